@@ -365,6 +365,7 @@ pub mod manual;
 pub mod monitor;
 mod persistence;
 pub mod ring;
+mod s2;
 pub mod server;
 pub mod shard;
 #[cfg(test)]
@@ -375,6 +376,7 @@ pub mod stream;
 mod streaming;
 pub mod subject;
 mod tls;
+mod topology;
 mod version;
 pub mod websocket;
 pub mod wire;

@@ -10,6 +10,7 @@
 
 pub(crate) mod access;
 pub(crate) mod cluster;
+pub(crate) mod compression;
 pub(crate) mod grammar;
 mod jetstream;
 pub(crate) mod keys;

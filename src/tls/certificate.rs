@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
@@ -11,7 +13,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::LoadError;
 use super::algorithms::{self, check_key, provider};
-use super::chain::{ClientVerifier, Link};
+use super::chain::{Link, Verifier};
 use super::names::Subject;
 use crate::config::listeners::pem;
 use crate::config::listeners::tls::Certificate;
@@ -93,7 +95,22 @@ impl ResolvesServerCert for Chain {
     }
 }
 
-fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+impl ResolvesClientCert for Chain {
+    /// The first certificate from an authority that the server names, or else the first that it can check.
+    fn resolve(&self, authorities: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let usable = || self.keys.iter().map(|(_, key)| key).filter(|key| key.key.choose_scheme(schemes).is_some());
+        let is_wanted = |der: &CertificateDer<'_>| {
+            Link::read(der).is_ok_and(|link| authorities.contains(&link.certificate.issuer().as_raw()))
+        };
+        usable().find(|key| key.cert.iter().any(is_wanted)).or_else(|| usable().next()).cloned()
+    }
+
+    fn has_certs(&self) -> bool {
+        !self.keys.is_empty()
+    }
+}
+
+pub(super) fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extension = certificate.subject_alternative_name().ok().flatten();
     let names = extension.into_iter().flat_map(|extension| &extension.value.general_names);
     names
@@ -105,7 +122,7 @@ fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
 }
 
 /// Whether one of `names`, of which the first label may be `*`, is `wanted`.
-fn covers(names: &[String], wanted: &str) -> bool {
+pub(super) fn covers(names: &[String], wanted: &str) -> bool {
     let wanted = wanted.to_ascii_lowercase();
     let below_wildcard = |name: &str| match (name.strip_prefix("*."), wanted.split_once('.')) {
         (Some(domain), Some((_, rest))) => domain == rest,
@@ -141,11 +158,11 @@ pub(crate) fn load_authorities(
     Ok(readable)
 }
 
-/// Checks certificates of clients against those of `file`, or else those that the system trusts.
-pub(super) fn authorities(file: Option<&Path>, warnings: &mut Vec<String>) -> Result<ClientVerifier, LoadError> {
+/// Checks certificates against those of `file`, or else those that the system trusts.
+pub(super) fn authorities(file: Option<&Path>, warnings: &mut Vec<String>) -> Result<Verifier, LoadError> {
     let algorithms = provider().signature_verification_algorithms;
     let Some(file) = file else {
-        return Ok(ClientVerifier::new(rustls_native_certs::load_native_certs().certs, algorithms));
+        return Ok(Verifier::new(rustls_native_certs::load_native_certs().certs, algorithms));
     };
     let trusted = load_authorities(file, warnings).map_err(LoadError)?;
     let now = SystemTime::now();
@@ -168,7 +185,7 @@ pub(super) fn authorities(file: Option<&Path>, warnings: &mut Vec<String>) -> Re
         return Err(LoadError::of(file, "root CA certificate", &unusable.join(", ")));
     }
     warnings.extend(unusable.iter().map(|what| format!("A certificate in {} is of no use: {what}", file.display())));
-    Ok(ClientVerifier::new(trusted, algorithms))
+    Ok(Verifier::new(trusted, algorithms))
 }
 
 #[cfg(test)]

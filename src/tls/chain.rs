@@ -1,4 +1,4 @@
-//! Whether a client's certificate is good: the path from it to a certificate that is trusted.
+//! Whether a peer's certificate is good: the path from it to a certificate that is trusted.
 //!
 //! The rules are those of Go's `crypto/x509`, which nats-server follows, so that the same clients get in. The library
 //! that rustls has for this is made for the certificates of web servers: it refuses client certificates that are
@@ -8,7 +8,7 @@
 //! - A certificate that is trusted itself is good; nobody has to have signed it.
 //! - Who signs for another one is an authority, may sign certificates if its key usage says anything, and has the name
 //!   that the other one gives. Trusted certificates of version 1 are authorities.
-//! - Every certificate of the path is in force, allows clients if it says for what it is, has not more authorities
+//! - Every certificate of the path is in force, allows its purpose if it names any, has not more authorities
 //!   below it than it allows, and no critical extension that is not looked at here. Names have to fit the constraints
 //!   above them.
 
@@ -28,8 +28,15 @@ use super::constraints::{self, Subtrees};
 /// Signatures that are checked for one client. Nobody has so many authorities of one name.
 const CHECKS_MAX: usize = 100;
 
-/// Checks certificates of clients against those that are trusted.
-pub(super) struct ClientVerifier {
+/// The side of a handshake that presents a certificate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Client,
+    Server,
+}
+
+/// Checks certificates against those that are trusted.
+pub(super) struct Verifier {
     /// By subject.
     trusted: HashMap<Vec<u8>, Vec<CertificateDer<'static>>>,
     /// Subjects of those that are trusted, for clients to choose a certificate by.
@@ -50,7 +57,8 @@ pub(super) struct Link<'a> {
     authorities_max: Option<u32>,
     may_sign: bool,
     is_for_clients: bool,
-    names: Vec<GeneralName<'a>>,
+    is_for_servers: bool,
+    pub(super) names: Vec<GeneralName<'a>>,
     names_der: Option<&'a [u8]>,
     constraints: Option<Subtrees<'a>>,
     /// It has a critical extension that nothing here looks at.
@@ -89,6 +97,7 @@ impl<'a> Link<'a> {
             authorities_max: None,
             may_sign: true,
             is_for_clients: true,
+            is_for_servers: true,
             names: Vec::new(),
             names_der: None,
             constraints: None,
@@ -117,6 +126,7 @@ impl<'a> Link<'a> {
                         || says.ocsp_signing
                         || !says.other.is_empty());
                     link.is_for_clients = says.any || says.client_auth || says_nothing;
+                    link.is_for_servers = says.any || says.server_auth || says_nothing;
                     true
                 }
                 ParsedExtension::SubjectAlternativeName(says) => {
@@ -147,7 +157,7 @@ impl<'a> Link<'a> {
     }
 
     /// Whether it cannot stand above `below`, and why. `below` begins with the client's certificate.
-    fn fault(&self, below: &[&Link<'_>], now: UnixTime) -> Result<(), CertificateError> {
+    fn fault(&self, below: &[&Link<'_>], purpose: Purpose, now: UnixTime) -> Result<(), CertificateError> {
         if self.is_beyond_us {
             return Err(CertificateError::UnhandledCriticalExtension);
         }
@@ -161,7 +171,8 @@ impl<'a> Link<'a> {
         if now > not_after {
             return Err(CertificateError::ExpiredContext { time: now, not_after });
         }
-        if !self.is_for_clients {
+        let serves_purpose = if purpose == Purpose::Client { self.is_for_clients } else { self.is_for_servers };
+        if !serves_purpose {
             return Err(refusal("certificate specifies an incompatible key usage"));
         }
         let between = below.len().saturating_sub(1);
@@ -202,7 +213,7 @@ fn sequence(der: &[u8]) -> Option<(&[u8], &[u8])> {
 /// An error of which the client learns `bad_certificate`, as from the reference, and the log `reason`. rustls derives
 /// the alert from the kind of error; of the kinds that lead to this one, only that for a wrong name has room for a
 /// text.
-fn refusal(reason: &str) -> CertificateError {
+pub(super) fn refusal(reason: &str) -> CertificateError {
     let expected = ServerName::IpAddress(std::net::IpAddr::from([0; 4]).into());
     CertificateError::NotValidForNameContext { expected, presented: vec![reason.to_owned()] }
 }
@@ -215,7 +226,7 @@ pub(crate) fn refusal_reason(error: &CertificateError) -> Option<&str> {
     }
 }
 
-impl ClientVerifier {
+impl Verifier {
     /// Trusts `trusted`.
     pub(super) fn new(trusted: Vec<CertificateDer<'static>>, algorithms: WebPkiSupportedAlgorithms) -> Self {
         let mut verifier = Self { trusted: HashMap::new(), subjects: Vec::new(), algorithms };
@@ -234,12 +245,19 @@ impl ClientVerifier {
         self.trusted.get(subject).into_iter().flatten()
     }
 
-    fn check(&self, own: &Link<'_>, others: &[Link<'_>], now: UnixTime) -> Result<(), CertificateError> {
-        own.fault(&[], now)?;
+    pub(super) fn check(
+        &self,
+        own: &Link<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let others = intermediates.iter().map(|der| Link::read(der)).collect::<Result<Vec<_>, _>>()?;
+        own.fault(&[], purpose, now)?;
         if self.trusted(own.certificate.subject().as_raw()).any(|trusted| **trusted == *own.der) {
             return Ok(());
         }
-        self.climb(&[own], others, now, &mut 0)
+        self.climb(&[own], &others, purpose, now, &mut 0)
     }
 
     /// Looks for a trusted certificate above the last one of `path`.
@@ -247,6 +265,7 @@ impl ClientVerifier {
         &self,
         path: &[&Link<'_>],
         others: &[Link<'_>],
+        purpose: Purpose,
         now: UnixTime,
         checks: &mut usize,
     ) -> Result<(), CertificateError> {
@@ -267,13 +286,13 @@ impl ClientVerifier {
                 continue;
             }
             let longer: Vec<&Link<'_>> = path.iter().copied().chain([candidate]).collect();
-            let outcome = candidate.fault(path, now).and_then(|()| match is_trusted {
+            let outcome = candidate.fault(path, purpose, now).and_then(|()| match is_trusted {
                 true => names_fit(&longer),
                 // Of version 1 it could be anybody's.
                 false if candidate.is_authority != Some(true) => {
                     Err(refusal("certificate is not authorized to sign other certificates"))
                 }
-                false => self.climb(&longer, others, now, checks),
+                false => self.climb(&longer, others, purpose, now, checks),
             });
             match outcome {
                 Ok(()) => return Ok(()),
@@ -293,13 +312,13 @@ fn names_fit(path: &[&Link<'_>]) -> Result<(), CertificateError> {
     if fit { Ok(()) } else { Err(CertificateError::NotValidForName) }
 }
 
-impl fmt::Debug for ClientVerifier {
+impl fmt::Debug for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientVerifier").field("subjects", &self.subjects.len()).finish_non_exhaustive()
+        f.debug_struct("Verifier").field("subjects", &self.subjects.len()).finish_non_exhaustive()
     }
 }
 
-impl ClientCertVerifier for ClientVerifier {
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
@@ -310,9 +329,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let own = Link::read(end_entity)?;
-        let others = intermediates.iter().map(|der| Link::read(der)).collect::<Result<Vec<_>, _>>()?;
-        self.check(&own, &others, now)?;
+        self.check(&Link::read(end_entity)?, intermediates, Purpose::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -38,7 +38,7 @@ fn below(issuer: &Issuer, params: CertificateParams) -> Issuer {
 /// gets.
 fn outcome(trusted: &[&Issuer], path: &[&Issuer]) -> Option<AlertDescription> {
     let trusted = trusted.iter().map(|one| one.der().clone()).collect();
-    let verifier = ClientVerifier::new(trusted, provider().signature_verification_algorithms);
+    let verifier = Verifier::new(trusted, provider().signature_verification_algorithms);
     let path: Vec<CertificateDer<'_>> = path.iter().map(|one| one.der().clone()).collect();
     match verifier.verify_client_cert(&path[0], &path[1..], UnixTime::now()) {
         Ok(_) => None,

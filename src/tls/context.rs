@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup, ring};
 use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, NamedGroup, ServerConfig, SupportedCipherSuite};
+use rustls::{CipherSuite, NamedGroup, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::algorithms;
 use super::certificate::{self, Chain};
@@ -70,6 +70,12 @@ impl fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
+impl From<rustls::Error> for LoadError {
+    fn from(error: rustls::Error) -> Self {
+        Self(format!("error in TLS configuration: {error}"))
+    }
+}
+
 impl Context {
     /// Reads the files that `options` name.
     ///
@@ -80,12 +86,7 @@ impl Context {
         let provider = Arc::new(provider(options, &mut warnings)?);
         let chain = Chain::load(&options.certificates)?;
         let not_after = chain.not_after;
-        let versions: &[_] = match options.min_version {
-            TlsVersion::V1_2 => &[&TLS13, &TLS12],
-            TlsVersion::V1_3 => &[&TLS13],
-        };
-        let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions);
-        let builder = builder.map_err(|error| LoadError(format!("error in TLS configuration: {error}")))?;
+        let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions(options))?;
         let mut config = if options.verify {
             let verifier = certificate::authorities(options.ca_file.as_deref(), &mut warnings)?;
             builder.with_client_cert_verifier(Arc::new(verifier))
@@ -100,8 +101,7 @@ impl Context {
             // A resumed session would outlive the certificate that was checked for the first one.
             config.send_tls13_tickets = 0;
         } else {
-            let ticketer = ring::Ticketer::new();
-            config.ticketer = ticketer.map_err(|error| LoadError(format!("error in TLS configuration: {error}")))?;
+            config.ticketer = ring::Ticketer::new()?;
         }
         Ok(Self {
             config: Arc::new(config),
@@ -134,8 +134,17 @@ impl Context {
     }
 }
 
+/// The versions of the protocol that `options` leave.
+pub(super) fn versions(options: &TlsOptions) -> &'static [&'static SupportedProtocolVersion] {
+    static ALL: [&SupportedProtocolVersion; 2] = [&TLS13, &TLS12];
+    match options.min_version {
+        TlsVersion::V1_2 => &ALL,
+        TlsVersion::V1_3 => &ALL[..1],
+    }
+}
+
 /// The algorithms that `options` leave. As in the reference, `cipher_suites` chooses among those of TLS 1.2 only.
-fn provider(options: &TlsOptions, warnings: &mut Vec<String>) -> Result<CryptoProvider, LoadError> {
+pub(super) fn provider(options: &TlsOptions, warnings: &mut Vec<String>) -> Result<CryptoProvider, LoadError> {
     let mut provider = algorithms::provider();
     if !options.cipher_suites.is_empty() {
         let all = std::mem::take(&mut provider.cipher_suites);

@@ -1,7 +1,7 @@
 //! What the rest of the broker learns of a handshake.
 
 use data_encoding::HEXLOWER;
-use rustls::{ProtocolVersion, ServerConnection};
+use rustls::{CommonState, ProtocolVersion};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
@@ -48,8 +48,14 @@ pub(crate) struct PeerNames {
 }
 
 impl TlsFacts {
+    /// Whether a DNS name in the peer's certificate stands for `host`.
+    pub(crate) fn names_host(&self, host: &str) -> bool {
+        let names = self.peer_names.iter().flat_map(|names| &names.dns);
+        super::certificate::covers(&names.map(|name| name.to_ascii_lowercase()).collect::<Vec<_>>(), host)
+    }
+
     /// Of a session whose handshake is complete.
-    pub(crate) fn of(session: &ServerConnection, first: bool) -> Self {
+    pub(crate) fn of(session: &CommonState, first: bool) -> Self {
         let suite = session.negotiated_cipher_suite().map(|suite| suite_name(suite.suite()));
         let parsed = |der| X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate);
         let presented = session.peer_certificates().unwrap_or_default();

@@ -11,6 +11,7 @@
 mod algorithms;
 mod certificate;
 mod chain;
+mod client;
 mod constraints;
 mod context;
 mod facts;
@@ -18,6 +19,7 @@ mod names;
 
 pub(crate) use certificate::{load_authorities, load_certificate};
 pub(crate) use chain::refusal_reason;
+pub(crate) use client::ClientContext;
 pub(crate) use context::{Context, Current, LoadError};
 pub(crate) use facts::{PeerCertificate, PeerNames, TlsFacts};
 pub(crate) use names::Subject;

@@ -7,8 +7,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustls::ServerConnection;
-
+use super::compressed::Compressed;
 use super::logins::{Login, Logins};
 use super::tls::handshakes::{Handshakes, Opening, Place, Ticket};
 use super::tls::session::{Session, Wire};
@@ -38,20 +37,73 @@ pub(crate) enum Link {
     Tls(TcpStream, Box<Session>),
     /// Frames, perhaps inside TLS.
     WebSocket(TcpStream, Box<WebSocket>),
+    /// Frames of S2 over one of the others.
+    Compressed(Box<Compressed>),
 }
 
 impl Link {
     /// A socket whose handshake is complete.
-    pub(crate) fn tls(stream: TcpStream, session: ServerConnection) -> Self {
+    pub(crate) fn tls(stream: TcpStream, session: impl Into<rustls::Connection>) -> Self {
         Self::Tls(stream, Box::new(Session::new(session)))
     }
 
-    fn stream(&self) -> Option<&TcpStream> {
+    pub(crate) fn stream(&self) -> Option<&TcpStream> {
         match self {
             Self::Plain(stream) | Self::Greeting(stream, _) | Self::Tls(stream, _) | Self::WebSocket(stream, _) => {
                 Some(stream)
             }
+            Self::Compressed(layer) => layer.below.stream(),
             Self::Away(_) => None,
+        }
+    }
+
+    /// As [`Session::recv`].
+    #[inline]
+    pub(crate) fn recv(&mut self, read_on: bool, buf: &mut [u8], scratch: &mut Scratch) -> Recv {
+        match self {
+            Self::Plain(stream) => stream.recv_more(read_on, buf),
+            Self::Tls(stream, session) => session.recv(stream, read_on, buf, &mut scratch.records),
+            Self::WebSocket(stream, socket) => socket.recv(stream, read_on, buf, scratch),
+            Self::Compressed(layer) => layer.recv(read_on, buf, scratch),
+            Self::Greeting(..) | Self::Away(_) => Recv::Nothing,
+        }
+    }
+
+    /// As [`Io::send`]. What is not taken has to be offered again.
+    pub(crate) fn send(&mut self, bufs: &[IoSlice<'_>], scratch: &mut Scratch) -> Sent {
+        match self {
+            Self::Plain(stream) | Self::Greeting(stream, _) => stream.send_some(bufs),
+            Self::Tls(stream, session) => session.send(stream, bufs),
+            Self::WebSocket(stream, socket) => socket.send(stream, bufs, scratch),
+            Self::Compressed(layer) => layer.send(bufs, scratch),
+            Self::Away(_) => Sent::Bytes(0),
+        }
+    }
+
+    /// Whether the last output waits for the next turn, not for the socket.
+    pub(crate) fn yields(&self) -> bool {
+        match self {
+            Self::WebSocket(_, socket) => socket.yields(),
+            Self::Compressed(layer) => layer.yields(),
+            _ => false,
+        }
+    }
+
+    fn farewell(&mut self, reason: CloseReason, scratch: &mut Scratch) {
+        match self {
+            Self::WebSocket(stream, socket) => socket.farewell(stream, reason, scratch),
+            Self::Compressed(layer) => layer.below.farewell(reason, scratch),
+            _ => {}
+        }
+    }
+
+    /// Ends its TLS, if it has any.
+    pub(crate) fn close(&mut self) {
+        match self {
+            Self::Tls(stream, session) => session.close(stream),
+            Self::WebSocket(stream, socket) => socket.close(stream),
+            Self::Compressed(layer) => layer.below.close(),
+            Self::Plain(_) | Self::Greeting(..) | Self::Away(_) => {}
         }
     }
 }
@@ -189,6 +241,10 @@ impl Sockets {
             self.slots.resize_with(at + 1, || None);
         }
         debug_assert!(self.slots[at].is_none(), "a slot is closed before it is used again");
+        if !matches!(link, Link::Plain(_) | Link::Greeting(..)) {
+            // Its layers may hold input of which the socket knows nothing.
+            self.yielded.push(slot);
+        }
         self.put(slot, link)
     }
 
@@ -296,12 +352,7 @@ impl Io for Sockets {
         let Some(Socket { link, read_on, .. }) = slots.get_mut(slot.0 as usize).and_then(Option::as_mut) else {
             return Recv::Failed;
         };
-        match link {
-            Link::Plain(stream) => stream.recv_more(*read_on, buf),
-            Link::Tls(stream, session) => session.recv(stream, *read_on, buf, &mut scratch.records),
-            Link::WebSocket(stream, socket) => socket.recv(stream, *read_on, buf, scratch),
-            Link::Greeting(..) | Link::Away(_) => Recv::Nothing,
-        }
+        link.recv(*read_on, buf, scratch)
     }
 
     fn send(&mut self, slot: ConnSlot, bufs: &[IoSlice<'_>]) -> Sent {
@@ -311,15 +362,6 @@ impl Io for Sockets {
         };
         match link {
             Link::Plain(stream) => stream.send_some(bufs),
-            Link::Tls(stream, session) => session.send(stream, bufs),
-            Link::WebSocket(stream, socket) => {
-                let outcome = socket.send(stream, bufs, scratch);
-                if socket.yields() {
-                    yielded.push(slot);
-                }
-                outcome
-            }
-            Link::Away(_) => Sent::Bytes(0),
             Link::Greeting(stream, _) => {
                 let outcome = stream.send_some(bufs);
                 let offered = bufs.iter().map(|buf| buf.len()).sum();
@@ -331,26 +373,25 @@ impl Io for Sockets {
                 }
                 outcome
             }
+            layered => {
+                let outcome = layered.send(bufs, scratch);
+                if layered.yields() {
+                    yielded.push(slot);
+                }
+                outcome
+            }
         }
     }
 
     fn farewell(&mut self, slot: ConnSlot, reason: CloseReason) {
-        let Self { slots, scratch, .. } = self;
-        if let Some(Socket { link: Link::WebSocket(stream, socket), .. }) =
-            slots.get_mut(slot.0 as usize).and_then(Option::as_mut)
-        {
-            socket.farewell(stream, reason, scratch);
+        if let Some(Some(socket)) = self.slots.get_mut(slot.0 as usize) {
+            socket.link.farewell(reason, &mut self.scratch);
         }
     }
 
     fn close(&mut self, slot: ConnSlot) {
         if let Some(mut socket) = self.slots.get_mut(slot.0 as usize).and_then(Option::take) {
-            match &mut socket.link {
-                Link::Tls(stream, session) => session.close(stream),
-                Link::WebSocket(stream, socket) => socket.close(stream),
-                Link::Away(_) => return,
-                Link::Plain(_) | Link::Greeting(..) => {}
-            }
+            socket.link.close();
             // Without this an io_uring would keep the socket open. If it fails the kernel ends the watch with the
             // poller.
             if let Some(stream) = socket.link.stream()

@@ -51,12 +51,20 @@ pub(crate) struct Scratch {
     made: Vec<u8>,
     /// Output compressed in this turn, bytes.
     spent: usize,
+    pub(super) s2: super::compressed::Buffers,
 }
 
 impl Scratch {
     /// A turn begins.
     pub(crate) fn begin_turn(&mut self) {
         self.spent = 0;
+    }
+
+    /// Books the work of compressing so many bytes, unless this turn has had enough of that.
+    pub(super) fn spend(&mut self, bytes: usize) -> bool {
+        let has_time = self.spent < DEFLATED_PER_TURN;
+        self.spent += bytes;
+        has_time
     }
 }
 
@@ -227,7 +235,7 @@ impl WebSocket {
             if self.frame_left == 0 && self.head.is_empty() {
                 let rest = offered - taken;
                 let deflates = self.deflates && rest >= DEFLATED_BYTES_MIN;
-                if deflates && scratch.spent >= DEFLATED_PER_TURN {
+                if deflates && !scratch.spend(rest.min(PART_BYTES)) {
                     self.yields = true;
                     return Sent::Bytes(taken);
                 }
@@ -279,7 +287,6 @@ impl WebSocket {
         payload.clear();
         made.clear();
         if deflates {
-            scratch.spent += self.owed;
             if scratch.deflater.get_or_insert_default().deflate(parts, payload).is_none() {
                 return Sent::Failed;
             }
@@ -355,7 +362,7 @@ fn write<W: Wire>(tls: &mut Option<Box<Session>>, wire: &mut W, bufs: &[IoSlice<
 }
 
 /// `count` bytes of `bufs` from `skip` on.
-fn part<'a>(bufs: &'a [IoSlice<'_>], mut skip: usize, mut count: usize) -> impl Iterator<Item = &'a [u8]> {
+pub(super) fn part<'a>(bufs: &'a [IoSlice<'_>], mut skip: usize, mut count: usize) -> impl Iterator<Item = &'a [u8]> {
     bufs.iter().filter_map(move |buf| {
         let from = skip.min(buf.len());
         skip -= from;

@@ -6,9 +6,9 @@
 
 use std::ops::Range;
 
-use super::frames;
 use crate::clock::Time;
 use crate::log::format::varint::{ReadError, Reader, put, put_signed};
+use crate::s2;
 
 const MAGIC: &[u8] = b"NATSARC1";
 /// The entry with the state of the stream.
@@ -46,7 +46,7 @@ pub(crate) struct ArchiveWriter {
 impl ArchiveWriter {
     pub(crate) fn new() -> Self {
         let mut packed = Vec::new();
-        frames::begin(&mut packed);
+        s2::begin(&mut packed);
         Self { plain: MAGIC.to_vec(), packed }
     }
 
@@ -72,7 +72,7 @@ impl ArchiveWriter {
     }
 
     fn pack(&mut self) {
-        frames::pack(&self.plain, &mut self.packed);
+        s2::pack(&self.plain, &mut self.packed);
         self.plain.clear();
     }
 
@@ -205,9 +205,9 @@ impl ArchiveReader {
     /// Unpacks one frame. `false` if it is not there as a whole.
     fn unpack(&mut self) -> Result<bool, Damage> {
         let waiting = &self.packed[self.unpacked..];
-        let Some(frame) = frames::frame_bytes(waiting).and_then(|bytes| waiting.get(..bytes)) else { return Ok(false) };
+        let Some(frame) = s2::frame_bytes(waiting).and_then(|bytes| waiting.get(..bytes)) else { return Ok(false) };
         self.plain.drain(..std::mem::take(&mut self.used));
-        frames::unpack(frame, &mut self.plain).map_err(|_| DAMAGED)?;
+        s2::unpack(frame, &mut self.plain).map_err(|_| DAMAGED)?;
         self.unpacked += frame.len();
         Ok(true)
     }
@@ -265,7 +265,7 @@ mod tests {
         damaged[middle] ^= 1;
         assert_eq!(read(&damaged, 1 << 20), Err(DAMAGED));
         let mut tar = Vec::new();
-        frames::pack(b"meta.inf\0\0\0\0", &mut tar);
+        s2::pack(b"meta.inf\0\0\0\0", &mut tar);
         assert_eq!(read(&tar, 1 << 20), Err(OF_OTHERS));
     }
 }

@@ -5,7 +5,6 @@ pub(crate) mod archive;
 pub(crate) mod config;
 pub(crate) mod document;
 pub(crate) mod errors;
-pub(crate) mod frames;
 pub(crate) mod headers;
 pub(crate) mod requests;
 pub(crate) mod schedules;

@@ -18,8 +18,8 @@ use highway::{HighwayHash as _, HighwayHasher, Key};
 use sha2::{Digest as _, Sha256};
 
 use crate::clock::Time;
-use crate::jetstream::api::frames;
 use crate::log::format::varint::Reader;
+use crate::s2;
 
 const HEAD_BYTES: usize = 22;
 const CHECKSUM_BYTES: usize = 8;
@@ -114,12 +114,12 @@ impl Content {
 
     /// Each frame by itself, so that damage costs no more than that. The first one begins at `at` of the file.
     fn unpack(&mut self, mut packed: &[u8], mut at: usize) {
-        while let Some(bytes) = frames::frame_bytes(packed)
+        while let Some(bytes) = s2::frame_bytes(packed)
             && self.bytes.len() < BLOCK_BYTES_MAX
         {
             let bytes = bytes.min(packed.len());
             let (frame, rest) = packed.split_at(bytes);
-            if frames::unpack(frame, &mut self.bytes).is_err() {
+            if s2::unpack(frame, &mut self.bytes).is_err() {
                 self.damaged.push(at..at + bytes);
             }
             (packed, at) = (rest, at + bytes);

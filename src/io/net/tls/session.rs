@@ -6,7 +6,7 @@
 
 use std::io::{self, IoSlice, Read, Write};
 
-use rustls::ServerConnection;
+use rustls::Connection;
 use smallvec::SmallVec;
 
 use crate::shard::io::{Recv, Sent};
@@ -50,7 +50,7 @@ pub(crate) trait Wire {
 /// One connection's TLS after its handshake.
 #[derive(Debug)]
 pub(crate) struct Session {
-    tls: ServerConnection,
+    tls: Connection,
     /// Records that were read together with others for which there was room; given to `tls` from `fed` on.
     ahead: Vec<u8>,
     fed: usize,
@@ -59,7 +59,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(mut tls: ServerConnection) -> Self {
+    pub(crate) fn new(tls: impl Into<Connection>) -> Self {
+        let mut tls = tls.into();
         tls.set_buffer_limit(Some(RECORDS_BYTES_MAX));
         Self { tls, ahead: Vec::new(), fed: 0, owed: 0 }
     }
@@ -149,6 +150,11 @@ impl Session {
         Sent::Bytes(taken)
     }
 
+    /// What was wrong with the peer's records, or the alert in them.
+    pub(crate) fn failure(&mut self) -> Option<rustls::Error> {
+        self.tls.process_new_packets().err()
+    }
+
     /// Says goodbye, as far as the wire takes it.
     pub(crate) fn close<W: Wire>(&mut self, wire: &mut W) {
         self.tls.send_close_notify();
@@ -174,9 +180,12 @@ fn ended(filled: usize) -> Recv {
 }
 
 /// Gives records to the session until there are plain bytes to be taken from it; gives what is left of them.
-fn feed_most<'a>(tls: &mut ServerConnection, mut records: &'a [u8]) -> Result<&'a [u8], ()> {
+fn feed_most<'a>(tls: &mut Connection, mut records: &'a [u8]) -> Result<&'a [u8], ()> {
     while !records.is_empty() {
-        tls.read_tls(&mut records).map_err(drop)?;
+        if tls.read_tls(&mut records).map_err(drop)? == 0 {
+            // The peer has said goodbye; what follows does not count.
+            return Ok(&[]);
+        }
         if tls.process_new_packets().map_err(drop)?.plaintext_bytes_to_read() > 0 {
             break;
         }

@@ -1,4 +1,5 @@
-//! Frames of S2, which snapshots and compressed files of nats-server consist of.
+//! Frames of S2, which snapshots, compressed files of nats-server and compressed connections between servers
+//! consist of.
 //!
 //! A frame is a kind, the length of the rest in three bytes, and then the checksum and the data, packed or not. The
 //! crate that packs the data has frames, too, but computes checksums byte by byte, which takes longer than all else.
@@ -17,6 +18,69 @@ const IDENTIFIER: &[u8] = b"\xff\x06\0\0S2sTwO";
 const DATA_BYTES: usize = 1 << 20;
 const DATA_BYTES_MAX: usize = 4 << 20;
 
+/// The longest frame that holds no more than that.
+pub(crate) const FRAME_BYTES_MAX: usize = DATA_BYTES_MAX + 64;
+/// Less data is not worth packing.
+const PACKED_BYTES_MIN: usize = 32;
+/// Less data does not repay clearing the tables of the best level, which have megabytes.
+const BEST_BYTES_MIN: usize = 4 << 10;
+
+/// How hard data is packed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Level {
+    Uncompressed,
+    Fast,
+    Better,
+    Best,
+}
+
+impl Level {
+    /// Roughly the work of packing `bytes`, as the bytes that deflate gets through in the same time.
+    pub(crate) fn effort(self, bytes: usize) -> usize {
+        match self {
+            Self::Uncompressed => 0,
+            Self::Fast => bytes / 4,
+            Self::Better => bytes,
+            Self::Best => bytes * 16,
+        }
+    }
+}
+
+/// Makes frames, and keeps its tables from one to the next.
+#[derive(Default)]
+pub(crate) struct Packer(s2::Encoder);
+
+impl Packer {
+    /// Appends one frame with the data of all `parts`.
+    pub(crate) fn frame<'a>(&mut self, parts: impl Iterator<Item = &'a [u8]>, level: Level, frames: &mut Vec<u8>) {
+        let (start, body) = (frames.len(), frames.len() + HEAD_BYTES + CHECKSUM_BYTES);
+        frames.resize(body, 0);
+        parts.for_each(|part| frames.extend_from_slice(part));
+        let data = &frames[body..];
+        let (mut kind, sum) = (PLAIN, checksum(data));
+        let packed = match level {
+            _ if data.len() < PACKED_BYTES_MIN => None,
+            Level::Uncompressed => None,
+            Level::Fast => Some(self.0.encode(data)),
+            Level::Best if data.len() >= BEST_BYTES_MIN => Some(self.0.encode_best(data)),
+            Level::Better | Level::Best => Some(self.0.encode_better(data)),
+        };
+        if let Some(packed) = packed.filter(|packed| packed.len() < data.len()) {
+            kind = PACKED;
+            frames.truncate(body);
+            frames.extend_from_slice(&packed);
+        }
+        let [low, middle, high, _] = ((frames.len() - start - HEAD_BYTES) as u32).to_le_bytes();
+        frames[start..body].copy_from_slice([[kind, low, middle, high], sum.to_le_bytes()].as_flattened());
+    }
+}
+
+impl std::fmt::Debug for Packer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Packer").finish_non_exhaustive()
+    }
+}
+
 /// The content of a frame is not what it was.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Damaged;
@@ -28,20 +92,20 @@ pub(crate) fn begin(frames: &mut Vec<u8>) {
 
 /// Appends `data` in frames.
 pub(crate) fn pack(data: &[u8], frames: &mut Vec<u8>) {
-    for data in data.chunks(DATA_BYTES) {
-        let packed = s2::encode(data);
-        let (kind, body) = if packed.len() < data.len() { (PACKED, &*packed) } else { (PLAIN, data) };
-        let [low, middle, high, _] = ((CHECKSUM_BYTES + body.len()) as u32).to_le_bytes();
-        frames.extend_from_slice(&[kind, low, middle, high]);
-        frames.extend_from_slice(&checksum(data).to_le_bytes());
-        frames.extend_from_slice(body);
-    }
+    let mut packer = Packer::default();
+    data.chunks(DATA_BYTES).for_each(|data| packer.frame([data].into_iter(), Level::Fast, frames));
 }
 
 /// Bytes of the frame that begins here, if its length is there.
 pub(crate) fn frame_bytes(frames: &[u8]) -> Option<usize> {
     let &[_, low, middle, high] = frames.first_chunk::<HEAD_BYTES>()?;
     Some(HEAD_BYTES + u32::from_le_bytes([low, middle, high, 0]) as usize)
+}
+
+/// The data of one whole frame, if it is neither packed nor damaged.
+pub(crate) fn plain_data(frame: &[u8]) -> Option<&[u8]> {
+    let (expected, data) = frame.get(HEAD_BYTES..)?.split_first_chunk::<CHECKSUM_BYTES>()?;
+    (frame[0] == PLAIN && checksum(data) == u32::from_le_bytes(*expected)).then_some(data)
 }
 
 /// Appends the data of one whole frame to `data`, or nothing if it is damaged.

@@ -1,0 +1,3 @@
+//! Connections to other servers, until their handshakes are over.
+
+mod transport;

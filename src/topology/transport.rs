@@ -1,0 +1,243 @@
+//! A connection to another server during its handshake.
+//!
+//! It reads and writes through the same [`Link`] that a shard gets afterwards, so whatever TLS, WebSocket or compression
+//! have buffered goes to the shard with them. Only waiting for the socket is added here.
+
+use std::io::{self, IoSlice};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::{ClientConnection, ServerConnection};
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncWriteExt, Interest};
+use tokio::net::TcpStream as AsyncStream;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use crate::config::compression::Agreement;
+use crate::io::net::compressed::Compressed;
+use crate::io::net::sockets::Link;
+use crate::io::net::tls::handshakes::{describe, not_pinned};
+use crate::io::net::websocket::Scratch;
+use crate::shard::io::{Recv, Sent};
+use crate::tls::{ClientContext, Context, TlsFacts};
+
+/// Protocol text read at once.
+const READ_BYTES: usize = 4 << 10;
+/// Time for the other server to read why it is refused.
+const FAREWELL: Duration = Duration::from_millis(500);
+const HAS_LINK: &str = "the link is put back as soon as a layer has been added";
+
+/// A connection whose handshake is under way. Only TLS handshakes and farewells have time limits of their own.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    /// A second descriptor of the link's socket, to wait on.
+    socket: AsyncStream,
+    link: Option<Link>,
+    scratch: Box<Scratch>,
+    unread: Vec<u8>,
+    /// Something has been written or read.
+    is_used: bool,
+    tls: Option<Arc<TlsFacts>>,
+    peer: SocketAddr,
+    local: SocketAddr,
+}
+
+/// A connection as a shard takes it.
+#[derive(Debug)]
+pub(crate) struct Finished {
+    pub(crate) link: Link,
+    /// Protocol text behind the last line that was read.
+    pub(crate) unread: Vec<u8>,
+    pub(crate) tls: Option<Arc<TlsFacts>>,
+    pub(crate) peer: SocketAddr,
+}
+
+impl Connection {
+    pub(crate) fn new(stream: AsyncStream) -> io::Result<Self> {
+        Self::over(Link::Plain(stream.into_std()?), None)
+    }
+
+    /// Goes on with a link that was made elsewhere, whose socket does not block.
+    pub(crate) fn over(link: Link, tls: Option<Arc<TlsFacts>>) -> io::Result<Self> {
+        let socket = link.stream().ok_or(io::ErrorKind::NotConnected)?.try_clone()?;
+        socket.set_nodelay(true)?;
+        let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+        Ok(Self {
+            peer: canonical(socket.peer_addr()?),
+            local: canonical(socket.local_addr()?),
+            socket: AsyncStream::from_std(socket)?,
+            link: Some(link),
+            scratch: Box::default(),
+            unread: Vec::new(),
+            is_used: false,
+            tls,
+        })
+    }
+
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.peer
+    }
+
+    pub(crate) fn local(&self) -> SocketAddr {
+        self.local
+    }
+
+    pub(crate) fn tls(&self) -> Option<&Arc<TlsFacts>> {
+        self.tls.as_ref()
+    }
+
+    /// The next line, without its end. Nothing is lost if the future is dropped.
+    pub(crate) async fn read_line(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut searched = 0;
+        loop {
+            let end = memchr::memchr(b'\n', &self.unread[searched..]).map(|at| searched + at);
+            searched = end.unwrap_or(self.unread.len());
+            if searched > bytes_max {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "maximum control line exceeded"));
+            }
+            if let Some(end) = end {
+                let mut line: Vec<u8> = self.unread.drain(..=end).take(end).collect();
+                line.pop_if(|last| *last == b'\r');
+                return Ok(line);
+            }
+            self.receive().await?;
+        }
+    }
+
+    /// Adds to what is unread, or waits until that may be possible.
+    async fn receive(&mut self) -> io::Result<()> {
+        // A peer that never pauses leaves time for other connections, and for deadlines.
+        yield_now().await;
+        self.is_used = true;
+        let mut buf = vec![0; READ_BYTES];
+        match self.link.as_mut().expect(HAS_LINK).recv(true, &mut buf, &mut self.scratch) {
+            Recv::Data { bytes, .. } => self.unread.extend_from_slice(&buf[..bytes]),
+            Recv::Nothing => changed(&self.socket, Interest::READABLE).await?,
+            Recv::End => {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other side has closed the connection"));
+            }
+            Recv::Failed => return Err(self.broken()),
+        }
+        Ok(())
+    }
+
+    /// Returns when all of `bytes` is in the socket.
+    pub(crate) async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        self.is_used = true;
+        while !bytes.is_empty() {
+            self.scratch.begin_turn();
+            let link = self.link.as_mut().expect(HAS_LINK);
+            let Sent::Bytes(taken) = link.send(&[IoSlice::new(bytes)], &mut self.scratch) else {
+                return Err(self.broken());
+            };
+            bytes = &bytes[taken..];
+            if !bytes.is_empty() && !link.yields() {
+                changed(&self.socket, Interest::WRITABLE).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// With TLS 1.3 a client learns only after its handshake that its certificate is refused.
+    fn broken(&mut self) -> io::Error {
+        if let Some(Link::Tls(_, session)) = &mut self.link
+            && let Some(error) = session.failure()
+        {
+            return io::Error::other(describe(&io::Error::other(error)).text);
+        }
+        io::Error::new(io::ErrorKind::ConnectionReset, "the connection is broken")
+    }
+
+    /// Makes a TLS handshake as the server.
+    pub(crate) async fn accept_tls(&mut self, context: &Context) -> io::Result<()> {
+        let session = ServerConnection::new(context.config.clone()).map_err(io::Error::other)?;
+        self.secure(Box::new(session.into()), context.timeout, &context.pinned).await
+    }
+
+    /// Makes a TLS handshake as the client of `host`, a name or an address.
+    pub(crate) async fn connect_tls(&mut self, context: &ClientContext, host: &str) -> io::Result<()> {
+        let name =
+            ServerName::try_from(host.to_owned()).map_err(|error| io::Error::other(format!("{error} {host:?}")))?;
+        let session = ClientConnection::new(context.config.clone(), name).map_err(io::Error::other)?;
+        self.secure(Box::new(session.into()), context.timeout, &context.pinned).await
+    }
+
+    async fn secure(
+        &mut self,
+        mut session: Box<rustls::Connection>,
+        time: Duration,
+        pinned: &[String],
+    ) -> io::Result<()> {
+        // Such bytes would pass for ones that TLS has protected.
+        let (Some(Link::Plain(stream)), []) = (&self.link, &self.unread[..]) else {
+            return Err(io::Error::other("tls: unexpected data before the handshake"));
+        };
+        let stream = stream.try_clone()?;
+        let outcome = timeout(time, shake_hands(&self.socket, &stream, &mut session))
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        outcome.map_err(|error| io::Error::new(error.kind(), describe(&error).text))?;
+        let facts = TlsFacts::of(&session, !self.is_used);
+        if let Some(failure) = not_pinned(&facts, pinned) {
+            tracing::debug!("{} - {}", self.peer, failure.detail.unwrap_or_default());
+            return Err(io::Error::other(failure.text));
+        }
+        self.link = Some(Link::tls(stream, *session));
+        self.tls = Some(Arc::new(facts));
+        Ok(())
+    }
+
+    /// Compresses both directions from here on, if that is the agreement.
+    pub(crate) fn compress(&mut self, agreement: &Agreement) {
+        if agreement.compresses() {
+            let (below, received) = (self.link.take().expect(HAS_LINK), std::mem::take(&mut self.unread));
+            self.link = Some(Link::Compressed(Box::new(Compressed::new(below, agreement.clone(), received))));
+        }
+    }
+
+    /// Says why the connection ends, and ends it.
+    pub(crate) async fn refuse(mut self, text: &str) {
+        let line = format!("-ERR '{}'\r\n", text.replace(char::is_control, " "));
+        let farewell = async {
+            self.write(line.as_bytes()).await?;
+            self.link.as_mut().expect(HAS_LINK).close();
+            self.socket.shutdown().await?;
+            // A socket closed with unread bytes would take the line away from the peer.
+            while self.receive().await.is_ok() {
+                self.unread.clear();
+            }
+            io::Result::Ok(())
+        };
+        // A peer that is gone needs no reason.
+        let _ = timeout(FAREWELL, farewell).await;
+    }
+
+    pub(crate) fn finish(self) -> Finished {
+        Finished { link: self.link.expect(HAS_LINK), unread: self.unread, tls: self.tls, peer: self.peer }
+    }
+}
+
+/// Waits until the socket is worth trying again, which the caller has to do before it waits once more.
+async fn changed(socket: &AsyncStream, interest: Interest) -> io::Result<()> {
+    socket.ready(interest).await?;
+    // This is how tokio is told to forget what it knows of the socket.
+    let _: io::Result<()> = socket.try_io(interest, || Err(io::ErrorKind::WouldBlock.into()));
+    Ok(())
+}
+
+async fn shake_hands(socket: &AsyncStream, mut stream: &TcpStream, session: &mut rustls::Connection) -> io::Result<()> {
+    while session.is_handshaking() || session.wants_write() {
+        if session.wants_write() {
+            socket.async_io(Interest::WRITABLE, || session.write_tls(&mut stream)).await?;
+        } else if socket.async_io(Interest::READABLE, || session.read_tls(&mut stream)).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        } else if let Err(error) = session.process_new_packets() {
+            // The alert, if the socket takes it.
+            let _ = session.write_tls(&mut stream);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+        }
+    }
+    Ok(())
+}
