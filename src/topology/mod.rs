@@ -1,3 +1,4 @@
 //! Connections to other servers, until their handshakes are over.
 
+mod credentials;
 mod transport;

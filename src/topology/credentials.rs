@@ -1,0 +1,51 @@
+//! The nkey with which this server logs in at another one.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use data_encoding::BASE64URL_NOPAD;
+use nkeys::KeyPair;
+
+use crate::config::values::text::without_mark;
+
+/// Longest file of credentials.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A user's private key, and the JWT about it if there is one.
+pub(super) struct Signer {
+    pub(super) jwt: Option<String>,
+    pair: KeyPair,
+}
+
+impl Signer {
+    pub(super) fn from_seed(seed: &str) -> Result<Self, String> {
+        let pair = KeyPair::from_seed(seed).map_err(|_| "malformed seed of an nkey")?;
+        Ok(Self { jwt: None, pair })
+    }
+
+    /// Reads a `.creds` file, or one that holds only a seed.
+    pub(super) fn from_file(path: &Path) -> Result<Self, String> {
+        let mut bytes = Vec::new();
+        let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+        let signer = read.map_err(|error| error.to_string()).and_then(|_| Self::parse(&bytes));
+        signer.map_err(|cause| format!("credentials file {path:?}: {cause}"))
+    }
+
+    /// JWT and seed have a line each, and are told from the text around them by how they begin.
+    fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let text = String::from_utf8_lossy(without_mark(bytes)?);
+        let line = |start| text.lines().map(str::trim).find(|line| line.starts_with(start) && !line.contains(' '));
+        let seed = line("SU").ok_or("it holds no seed of a user nkey")?;
+        Ok(Self { jwt: line("ey").map(str::to_owned), ..Self::from_seed(seed)? })
+    }
+
+    pub(super) fn public_key(&self) -> String {
+        self.pair.public_key()
+    }
+
+    /// The signature of a nonce, as CONNECT has it.
+    pub(super) fn sign(&self, nonce: &str) -> Result<String, String> {
+        let signature = self.pair.sign(nonce.as_bytes()).map_err(|error| format!("signing the nonce: {error}"))?;
+        Ok(BASE64URL_NOPAD.encode(&signature))
+    }
+}
