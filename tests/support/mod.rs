@@ -47,6 +47,29 @@ pub(crate) fn wait_until(what: &str, limit: Duration, mut condition: impl FnMut(
     wait_for(what, limit, || condition().then_some(()));
 }
 
+/// A port of 127.0.0.1 that has to be known before its server starts. It stays bound, without listening, until the tests
+/// end: so the kernel gives it to nobody else, also while that server is down.
+pub(crate) fn free_port() -> u16 {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+    socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).expect("a free port");
+    socket.set_reuse_address(true).expect("SO_REUSEADDR should be settable");
+    let address = socket.local_addr().ok().and_then(|address| address.as_socket()).expect("it is bound");
+    std::mem::forget(socket);
+    address.port()
+}
+
+/// Runs cases that mostly wait at the same time, each on a thread that is named after it.
+pub(crate) fn side_by_side<C: std::fmt::Debug + Send, T: Send>(
+    cases: impl IntoIterator<Item = C>,
+    run: impl Fn(C) -> T + Sync,
+) -> Vec<T> {
+    std::thread::scope(|scope| {
+        let start = |case| std::thread::Builder::new().name(format!("{case:?}")).spawn_scoped(scope, || run(case));
+        let threads: Vec<_> = cases.into_iter().map(|case| start(case).expect("a thread should start")).collect();
+        threads.into_iter().map(|thread| thread.join().expect("the case should pass")).collect()
+    })
+}
+
 /// Whether `subject` matches `pattern`, written in the simplest way: the model that servers are compared with.
 pub(crate) fn matches(pattern: &str, subject: &str) -> bool {
     let (mut pattern, mut subject) = (pattern.split('.'), subject.split('.'));
