@@ -14,6 +14,8 @@ mod node;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;
 mod python;
+#[path = "../support/python_scripts.rs"]
+mod python_scripts;
 mod rust;
 mod rust_limits;
 #[path = "../support/scripts.rs"]

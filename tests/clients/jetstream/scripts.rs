@@ -22,7 +22,7 @@ macro_rules! played {
     };
 }
 
-played!(python, |case, url| crate::python::python_script("jetstream.py", case, url) => {
+played!(python, |case, url| crate::python_scripts::python_script("jetstream.py", case, url) => {
     streams, limits, retention, publishing, republishing, counters, batches, schedules, pull, push, ordered,
     acknowledgements, selections, consumers, restart, key_value, key_value_watch, key_value_expiry, key_value_markers,
     object_store, accounts,
