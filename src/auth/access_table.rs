@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::accounts::crossings::Crossings;
+use super::accounts::crossings::{Crossings, ServiceCrossing};
 use super::accounts::mapping::Mappings;
 use super::accounts::trust::Trust;
 use super::grant::{Grant, Reason};
@@ -56,6 +56,8 @@ pub struct AccessTable {
     /// How many came before this one.
     version: u64,
     accounts: Vec<AccountFacts>,
+    numbers: HashMap<Box<[u8]>, AccountNo>,
+    system: Option<AccountNo>,
     pub(super) users: HashMap<String, Arc<User>>,
     pub(super) nkeys: HashMap<String, Arc<User>>,
     /// Credentials for the listener for clients.
@@ -149,6 +151,12 @@ impl AccessTable {
         let mut table = Self {
             version,
             accounts: before.iter().map(AccountFacts::without_settings).collect(),
+            numbers: before
+                .iter()
+                .enumerate()
+                .map(|(at, facts)| (facts.name.as_bytes().into(), AccountNo::at(at)))
+                .collect(),
+            system: None,
             users: HashMap::new(),
             nkeys: HashMap::new(),
             clients: Door::default(),
@@ -172,6 +180,8 @@ impl AccessTable {
         if !access.no_system_account {
             let number = table.number(access.system_account_name());
             table.accounts[number.index()].is_system = true;
+            table.accounts[number.index()].serves_others = true;
+            table.system = Some(number);
             // Whatever its token allows.
             table.accounts[number.index()].storage = None;
         }
@@ -221,12 +231,10 @@ impl AccessTable {
 
     /// The number of an account, a new one if it is not known.
     fn number(&mut self, name: &str) -> AccountNo {
-        let known = self.accounts.iter().position(|account| *account.name == *name);
-        let number = known.unwrap_or_else(|| {
+        *self.numbers.entry(name.as_bytes().into()).or_insert_with(|| {
             self.accounts.push(AccountFacts::new(name));
-            self.accounts.len() - 1
-        });
-        AccountNo::at(number)
+            AccountNo::at(self.accounts.len() - 1)
+        })
     }
 
     fn add_account(&mut self, account: &Account) {
@@ -266,10 +274,9 @@ impl AccessTable {
         let default =
             Account { name: DEFAULT_ACCOUNT.to_owned(), mappings: access.mappings.clone(), ..Account::default() };
         let accounts: Vec<&Account> = std::iter::once(&default).chain(accounts).collect();
-        let numbers = accounts.iter().filter_map(|account| {
-            let number = self.accounts.iter().position(|facts| *facts.name == *account.name)?;
-            Some((account.name.as_str(), AccountNo::at(number)))
-        });
+        let numbers = accounts
+            .iter()
+            .filter_map(|account| Some((account.name.as_str(), self.account_named(account.name.as_bytes())?)));
         for (number, crossings) in Crossings::of_all(&accounts, &numbers.collect(), options.cluster_name()) {
             for service in crossings.services.values() {
                 self.accounts[service.to.index()].serves_others = true;
@@ -296,7 +303,15 @@ impl AccessTable {
     /// The number of the account of this name.
     #[must_use]
     pub(crate) fn account_named(&self, name: &[u8]) -> Option<AccountNo> {
-        self.accounts.iter().position(|facts| facts.name.as_bytes() == name).map(AccountNo::at)
+        self.numbers.get(name).copied()
+    }
+
+    /// The service of the system account that clients of `account` reach under `subject` without importing it.
+    #[must_use]
+    pub(crate) fn system_service(&self, account: AccountNo, subject: &[u8]) -> Option<ServiceCrossing> {
+        // The system account asks about all accounts under the other subjects.
+        let system = self.system.filter(|system| *system != account || subject == b"$SYS.REQ.USER.INFO")?;
+        ServiceCrossing::of_system(system, &self.account(account).name, subject)
     }
 
     /// Tells tables that follow each other apart.
@@ -396,8 +411,13 @@ impl AccountFacts {
     /// Whether messages of its clients may leave it.
     #[must_use]
     pub(crate) fn crosses(&self) -> bool {
-        let leave = |crossings: &Crossings| !crossings.streams.is_empty() || !crossings.services.is_empty();
-        self.serves_others || self.crossings.as_ref().is_some_and(leave)
+        self.awaits_answers() || self.crossings.as_ref().is_some_and(|crossings| !crossings.streams.is_empty())
+    }
+
+    /// Whether answers that belong into other accounts may be published in it.
+    #[must_use]
+    pub(crate) fn awaits_answers(&self) -> bool {
+        self.serves_others || self.crossings.as_ref().is_some_and(|crossings| !crossings.services.is_empty())
     }
 
     /// Its mappings, if it has any.

@@ -5,7 +5,7 @@
 //! moment (`Spin`).
 #![expect(unsafe_code, reason = "system calls without a safe wrapper")]
 
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,11 +27,10 @@ use crate::disk::store_directory::StoreDirectory;
 use crate::log::LogId;
 use crate::monitor::{ShardSnapshot, Want};
 use crate::shard::connection::secure::{Failure, Severity};
-use crate::shard::neighbours::Dialled;
+use crate::shard::neighbours::terms::{ClusterNotice, Established, Instruction};
 use crate::shard::service::Service;
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Config, Next, ServerState, Shard};
-use crate::wire::cluster::Info;
 
 /// What other threads ask of a shard. Followed by a ring of its doorbell.
 #[derive(Debug)]
@@ -58,12 +57,14 @@ pub(crate) enum Order {
         /// How it goes on.
         outcome: Outcome,
     },
-    /// Take over a connection to another server of the cluster.
-    AdoptServer(Box<NewServer>),
-    /// Tell the servers connected here of one that has joined.
-    SpreadWord(Box<Info>),
-    /// Tell clients where they find the other servers.
-    SetClientUrls(Arc<[String]>),
+    /// Take over a connection to another server.
+    AdoptNeighbour(Link, Box<Established>),
+    /// Do something with the connection to another server that has this id.
+    Instruct(u64, Instruction),
+    /// Tell clients of the cluster.
+    SetCluster(Arc<ClusterNotice>),
+    /// Close the connections to servers that have got everything; answered with the number of the others.
+    LeaveNeighbours(Sender<usize>),
     /// Answer a monitoring request.
     Snapshot(Want, Sender<ShardSnapshot>),
     /// Accept no more connections; answered when the listener is closed.
@@ -82,17 +83,6 @@ pub(crate) enum Order {
     CloseExcess(usize),
     /// Leave, when the service is stopped if there is one.
     Stop,
-}
-
-/// A connection to another server of the cluster.
-#[derive(Debug)]
-pub(crate) struct NewServer {
-    pub(crate) stream: TcpStream,
-    pub(crate) peer: SocketAddr,
-    /// Address of this end.
-    pub(crate) local: IpAddr,
-    /// This server has made the connection.
-    pub(crate) dialled: Option<Dialled>,
 }
 
 /// Everything a shard's thread starts from.
@@ -308,9 +298,12 @@ impl Driver {
         match order {
             Order::Adopt(stream, peer) => adopt(shard, sockets, self.opening, stream, peer),
             Order::AdoptWebSocket(upgraded) => adopt_websocket(shard, sockets, *upgraded),
-            Order::AdoptServer(server) => adopt_server(shard, sockets, *server),
-            Order::SpreadWord(info) => shard.spread_word(&info),
-            Order::SetClientUrls(urls) => shard.set_client_urls(urls),
+            Order::AdoptNeighbour(link, established) => adopt_neighbour(shard, sockets, link, *established),
+            Order::Instruct(id, instruction) => shard.instruct(sockets, id, instruction),
+            Order::SetCluster(cluster) => shard.set_cluster(cluster),
+            Order::LeaveNeighbours(answer) => {
+                let _ = answer.send(shard.leave_neighbours(sockets));
+            }
             Order::Opened { place, source, outcome } => go_on(shard, sockets, place, source, outcome)?,
             Order::LoginDecided { slot, cid, grant } => shard.login_decided(slot, cid, grant),
             Order::Snapshot(want, answer) => {
@@ -410,11 +403,13 @@ fn adopt_websocket(shard: &mut Shard, sockets: &mut Sockets, upgraded: Upgraded)
     shard.accept_websocket(sockets, peer, facts, tls);
 }
 
-fn adopt_server(shard: &mut Shard, sockets: &mut Sockets, server: NewServer) {
-    let NewServer { stream, peer, local, dialled } = server;
-    prepare(&stream, peer);
-    match sockets.insert(shard.next_slot(), Link::Plain(stream)) {
-        Ok(()) => drop(shard.accept_server(sockets, peer, local, dialled)),
+fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Link, established: Established) {
+    let peer = established.peer;
+    if let Some(stream) = link.stream() {
+        prepare(stream, peer);
+    }
+    match sockets.insert(shard.next_slot(), link) {
+        Ok(()) => drop(shard.adopt_neighbour(sockets, established)),
         Err(error) => tracing::error!("Error watching a connection to {peer}: {error}"),
     }
 }

@@ -21,6 +21,7 @@ pub use snapshot::{
     ServiceSnapshot, ServiceWant, ShardSnapshot, StreamingClient, StreamingSnapshot, SubSnapshot, SubscriptionSnapshot,
     Want,
 };
+pub(crate) use snapshot::{InterestMode, InterestSnapshot};
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::auth::TokenUser;
 use crate::clock::Moment;
 use crate::jetstream::snapshot::{JetStreamSnapshot, JetStreamWant};
+use crate::shard::neighbours::terms::Terms;
 use crate::tls::TlsFacts;
 
 /// What a monitoring request needs from every shard.
@@ -19,6 +20,8 @@ pub struct Want {
     pub(crate) closed: bool,
     /// Include each connection's subscriptions (`subs=1|detail`).
     pub(crate) subscriptions: bool,
+    /// Include what other servers have subscribed to.
+    pub(crate) neighbour_subscriptions: bool,
     /// Only the connection with this id.
     pub(crate) cid: Option<u64>,
     /// Include the numbers of the subscription indexes.
@@ -84,22 +87,41 @@ pub struct ShardSnapshot {
     pub(crate) places: usize,
     /// The services inside it; `None` if it has none.
     pub(crate) service: Option<ServiceSnapshot>,
-    /// Connections to other servers of the cluster.
+    /// Connections to other servers.
     pub(crate) neighbours: Vec<NeighbourSnapshot>,
 }
 
 /// A connection to another server.
 #[derive(Clone, Debug)]
 pub struct NeighbourSnapshot {
-    pub(crate) id: String,
-    pub(crate) name: String,
-    /// This server has made it.
-    pub(crate) has_dialled: bool,
-    /// The configuration names the address.
-    pub(crate) is_configured: bool,
-    /// Subjects that clients there want, each with its queue group.
-    pub(crate) interest: u64,
+    pub(crate) terms: Arc<Terms>,
+    /// What it wants, by account.
+    pub(crate) interest: Vec<InterestSnapshot>,
     pub(crate) connection: ConnSnapshot,
+}
+
+/// What another server wants in one account.
+#[derive(Clone, Debug)]
+pub(crate) struct InterestSnapshot {
+    pub(crate) account: String,
+    pub(crate) mode: InterestMode,
+    /// Subjects that it has refused in optimistic mode.
+    pub(crate) refused_count: u64,
+    pub(crate) subscription_count: u64,
+    /// Subjects, each with its queue group, if wanted.
+    pub(crate) subscriptions: Vec<(String, Option<String>)>,
+}
+
+/// Which messages of an account another cluster gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum InterestMode {
+    /// All that it has not refused.
+    Optimistic,
+    /// The same, while it tells what it wants.
+    Transitioning,
+    /// Those that it has asked for.
+    #[default]
+    InterestOnly,
 }
 
 /// The subscription index of an account on one shard.

@@ -1,6 +1,5 @@
 //! A running broker: shards on their threads ([`start`]), and the handle by which the control thread steers them.
 
-mod cluster;
 pub(crate) mod control;
 mod start;
 
@@ -13,27 +12,25 @@ use std::time::{Duration, Instant, SystemTime};
 pub(crate) use start::store_directory;
 pub use start::{StartError, store_options};
 
-use cluster::ClusterThreads;
-
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::auth::AccessTable;
 use crate::clock::Moment;
 use crate::config::Options;
-use crate::config::cluster::ClusterOptions;
 use crate::config::listeners::tls::{HandshakeFirst, TlsOptions};
 use crate::io::doorbell::Doorbell;
 use crate::io::driver::Order;
 use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
 use crate::io::net::upgrades::Upgrades;
 use crate::monitor::{ShardSnapshot, Want};
-use crate::shard::neighbours::members::Cluster;
 use crate::shard::{Config, ServerState};
 use crate::tls::{Context, Current, LoadError};
 use crate::wire::info::{ServerInfo, TlsNotice};
 
 /// Longest wait for a shard's answer to the control thread.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
+/// Longest wait for other servers to take the last messages.
+const LEAVE_TIME: Duration = Duration::from_secs(10);
 /// Longest wait for a shard's answer about the health of its logs.
 const FAULTS_TIME: Duration = Duration::from_millis(500);
 
@@ -56,11 +53,6 @@ pub struct Server {
     /// What INFO says of it to clients of the WebSocket listener.
     websocket_info: Option<Arc<ServerInfo>>,
     access: Arc<AccessTable>,
-    /// The cluster that the server is in, and the threads that connect it.
-    cluster: Option<Arc<Cluster>>,
-    cluster_threads: Option<ClusterThreads>,
-    /// What the options said of it at the start.
-    cluster_options: Option<ClusterOptions>,
 }
 
 impl Server {
@@ -103,9 +95,6 @@ impl Server {
     /// Works by other options from now on; nothing in them may need a restart. Returns when all shards do so; gives the
     /// number of connections that had to be closed because there were too many.
     pub(crate) fn reload(&mut self, options: &Options) -> usize {
-        if !ClusterOptions::connect_alike(self.cluster_options.as_ref(), options.cluster.as_ref()) {
-            tracing::warn!("Connections to other servers change at the next start only");
-        }
         let (host, port) = advertised(options, self.address());
         self.info = Arc::new(ServerInfo { host, port, tls: notice(options), ..(*self.info).clone() });
         self.access = Arc::new(self.access.successor(options));
@@ -211,23 +200,27 @@ impl Server {
             drop(done);
             gather(&all, self.orders.len(), read_deadline);
         }
+        self.repeat_order(Order::CloseIdle, deadline, || self.shared.connections() == 0);
+    }
+
+    /// Gives all shards an order again and again, until they answer that nothing is left and the rest `is_done` too.
+    fn repeat_order(&self, order: fn(Sender<usize>) -> Order, deadline: Instant, is_done: impl Fn() -> bool) {
         loop {
             let (answer, answers) = bounded(self.orders.len());
-            self.order_all(|| Order::CloseIdle(answer.clone()));
+            self.order_all(|| order(answer.clone()));
             drop(answer);
             let left: usize = gather(&answers, self.orders.len(), answer_deadline()).into_iter().sum();
-            if (left == 0 && self.shared.connections() == 0) || Instant::now() >= deadline {
+            if (left == 0 && is_done()) || Instant::now() >= deadline {
                 return;
             }
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
-    /// Ends all shards; connections are closed as they are. Services are stopped first, which may take some seconds.
+    /// Ends all shards; clients' connections are closed as they are. Other servers get what is queued for them, and
+    /// services are stopped first, which may take some seconds.
     pub fn stop(&mut self) {
-        if let Some(mut threads) = self.cluster_threads.take() {
-            threads.stop();
-        }
+        self.repeat_order(Order::LeaveNeighbours, Instant::now() + LEAVE_TIME, || true);
         self.order_all(|| Order::Stop);
         for thread in self.threads.drain(..) {
             match thread.join() {
@@ -240,7 +233,7 @@ impl Server {
 
     fn config(&self, options: &Options) -> Config {
         let config = Config::new(options, self.orders.len(), self.access.clone(), self.info.clone());
-        Config { websocket_info: self.websocket_info.clone(), cluster: self.cluster.clone(), ..config }
+        Config { websocket_info: self.websocket_info.clone(), ..config }
     }
 
     fn order_all(&self, mut order: impl FnMut() -> Order) {

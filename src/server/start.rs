@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use glommio::{LocalExecutorBuilder, Placement};
 
-use super::{Server, advertised, cluster, load_tls, notice, opening};
+use super::{Server, advertised, load_tls, notice, opening};
 use crate::auth::AccessTable;
 use crate::clock::{self, Moment};
 use crate::config::listeners::websocket::WebsocketOptions;
@@ -116,8 +116,6 @@ impl Server {
         let (addresses, listeners) = listen_for_clients(options, shards)?;
         let shared = Arc::new(ServerState::new(shards));
         let info = server_info(options, addresses[0][0]);
-        let cluster = cluster::prepare(options, &info, addresses[0][0]);
-        let cluster = cluster.map_err(|(address, error)| StartError::Listen(address, error))?;
         let websocket_info = websocket.as_ref().map(|found| Arc::new(found.info(&info)));
         let websocket_addresses = websocket.as_ref().map(|found| found.addresses.clone()).unwrap_or_default();
         let bells = (0..shards).map(|_| Doorbell::new()).collect::<Result<Arc<[_]>, _>>();
@@ -149,9 +147,6 @@ impl Server {
             info: Arc::new(info),
             websocket_info,
             access: Arc::new(AccessTable::new(options)),
-            cluster: cluster.as_ref().map(|start| start.cluster.clone()),
-            cluster_threads: None,
-            cluster_options: options.cluster.clone(),
         };
         let (mut services, mut websocket) = (services.into_iter(), websocket_listeners.unwrap_or_default().into_iter());
         let parts = receivers.into_iter().zip(listeners).map(|(orders, listeners)| {
@@ -159,10 +154,6 @@ impl Server {
             ShardParts { orders, listeners, websocket, service }
         });
         server.start_shards(options, parts.collect())?;
-        if let Some(start) = cluster {
-            let threads = start.run(server.orders.clone(), server.bells.clone());
-            server.cluster_threads = Some(threads.map_err(StartError::Thread)?);
-        }
         Ok(server)
     }
 

@@ -23,6 +23,8 @@ pub trait Io {
     /// Writes as much as fits. When that is less than everything, the connection is put on the ready list when
     /// there is room again.
     fn send(&mut self, conn: ConnSlot, bufs: &[IoSlice<'_>]) -> Sent;
+    /// The round trip to another server has been measured: compression may depend on it.
+    fn measured(&mut self, _conn: ConnSlot, _rtt: std::time::Duration) {}
     /// The connection is about to be closed: says so where what carries it has words for that.
     fn farewell(&mut self, _conn: ConnSlot, _reason: CloseReason) {}
     /// Closes the socket; `conn` is free for reuse afterwards.

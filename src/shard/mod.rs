@@ -40,8 +40,11 @@ use self::connection::conn::{Conn, Sub};
 use self::connection::timers::Timers;
 use self::links::batch::Origin;
 use self::links::peers::{Links, Peers};
-use self::neighbours::members::Cluster;
-use self::routing::account::{Account, Others};
+use self::neighbours::Neighbours;
+use self::neighbours::delivery::PENDING_FACTOR;
+use self::neighbours::replies::Directory;
+use self::neighbours::terms::ClusterNotice;
+use self::routing::account::Account;
 use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
 use self::service::hosted::Hosted;
@@ -93,15 +96,14 @@ pub struct Config {
     pub websocket_ping_interval: u64,
     /// As `auth_timeout`, for those.
     pub websocket_auth_timeout: u64,
-    /// The cluster that the server is in.
-    pub cluster: Option<Arc<Cluster>>,
+    /// Name of the server's cluster, if it has gateways.
+    pub gateway: Option<Arc<str>>,
 }
 
 impl Config {
     /// What `options` say to each of `shards` shards.
     #[must_use]
     pub fn new(options: &Options, shards: usize, access: Arc<AccessTable>, info: Arc<ServerInfo>) -> Self {
-        let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX / 4);
         let websocket = options.websocket.as_ref();
         let websocket_ping_interval = websocket.and_then(|websocket| websocket.ping_interval);
         let websocket_auth_timeout = websocket.and_then(|websocket| websocket.authorization.timeout);
@@ -124,8 +126,18 @@ impl Config {
             websocket_info: None,
             websocket_ping_interval: nanos(websocket_ping_interval.unwrap_or(options.ping_interval)),
             websocket_auth_timeout: nanos(websocket_auth_timeout.unwrap_or_else(|| options.auth_timeout())),
-            cluster: None,
+            gateway: None,
         }
+    }
+
+    /// Most bytes queued towards a connection.
+    fn max_pending(&self, conn: &Conn) -> usize {
+        self.max_pending.saturating_mul(if conn.neighbour.is_some() { PENDING_FACTOR } else { 1 })
+    }
+
+    /// Time for them to be written.
+    fn write_deadline(&self, conn: &Conn) -> u64 {
+        conn.neighbour.as_ref().map_or(self.write_deadline, |neighbour| nanos(neighbour.card.terms.write_deadline))
     }
 
     /// Time between pings of a connection of this kind.
@@ -137,6 +149,10 @@ impl Config {
     fn auth_timeout(&self, kind: ConnectionType) -> u64 {
         if kind == ConnectionType::Websocket { self.websocket_auth_timeout } else { self.auth_timeout }
     }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX / 4)
 }
 
 /// State that all shards share: counters touched at accept and close only.
@@ -151,6 +167,7 @@ pub struct ServerState {
     advisories: AtomicU64,
     connections: AtomicUsize,
     connections_by_shard: Box<[AtomicUsize]>,
+    directory: Directory,
 }
 
 impl ServerState {
@@ -164,6 +181,7 @@ impl ServerState {
             advisories: AtomicU64::new(0),
             connections: AtomicUsize::new(0),
             connections_by_shard: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
+            directory: Directory::default(),
         }
     }
 
@@ -178,6 +196,11 @@ impl ServerState {
         let chosen = if own > least + least / 16 { least_shard as u16 } else { accepting };
         self.connections_by_shard[usize::from(chosen)].fetch_add(1, Ordering::Relaxed);
         chosen
+    }
+
+    /// An id for a new connection, of a client or to another server.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.next_cid.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Index of the shard with most connections.
@@ -241,12 +264,10 @@ pub struct Shard {
     cpu: usize,
     peers: Peers,
     accounts: Vec<Account>,
-    /// Who beside this shard has to know what its clients want.
-    others: Others,
-    /// Connections to other servers of the cluster.
-    neighbours: Vec<ConnSlot>,
-    /// Where clients find those.
-    client_urls: Arc<[String]>,
+    /// Connections to other servers.
+    neighbours: Neighbours,
+    /// What clients are told of those.
+    cluster: Arc<ClusterNotice>,
     local: Local,
     /// Connections that may have something to read or room to write.
     ready: Vec<ConnSlot>,
@@ -287,8 +308,7 @@ impl Shard {
     pub fn new(config: Config, shared: Arc<ServerState>, links: Links, cpu: usize, seed: u64) -> Self {
         let peers = Peers::new(links);
         let accounts = config.access.accounts().iter();
-        let others = Others { shards: !peers.is_empty(), servers: config.cluster.is_some() };
-        let accounts = accounts.map(|facts| Account::of(facts, others)).collect();
+        let accounts = accounts.map(|facts| Account::of(facts, !peers.is_empty())).collect();
         let awaited = Awaited::new(shared.answer_tag, peers.shard());
         let local = Local {
             conns: Slots::default(),
@@ -318,9 +338,8 @@ impl Shard {
             cpu,
             peers,
             accounts,
-            others,
-            neighbours: Vec::new(),
-            client_urls: Arc::default(),
+            neighbours: Neighbours::default(),
+            cluster: Arc::default(),
             local,
             ready: Vec::new(),
             serving: Vec::new(),

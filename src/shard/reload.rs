@@ -9,7 +9,7 @@ use super::Shard;
 use super::connection::conn::Stage;
 use super::connection::timers::Timer;
 use super::io::Io;
-use super::routing::account::{Account, Others};
+use super::routing::account::Account;
 use super::rules::{Rule, broken};
 use crate::auth::{AccessTable, AccountNo, Grant, Permits, Receives, Review};
 use crate::logging;
@@ -20,15 +20,17 @@ impl Shard {
     /// Works by `config` from now on; gives the number of connections that may stay.
     pub(crate) fn reload<I: Io>(&mut self, io: &mut I, config: &Config) -> usize {
         self.now = io.now();
+        self.tell_neighbours();
         let before = std::mem::replace(&mut self.config, config.clone()).access;
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
         for (number, facts) in config.access.accounts().iter().enumerate() {
-            know_account(&mut self.accounts, AccountNo::at(number), self.others);
+            know_account(&mut self.accounts, AccountNo::at(number), !self.peers.is_empty());
             self.accounts[number].name = (&*facts.name).into();
             self.accounts[number].crosses = facts.crosses();
             self.accounts[number].maps = facts.mappings().is_some();
         }
+        self.reload_neighbours();
         self.configure_service();
         for slot in self.open_slots() {
             self.ping_earlier(slot);
@@ -169,9 +171,9 @@ impl Shard {
 }
 
 /// Makes room for account `number`: another shard that has reloaded already may speak of it first.
-pub(super) fn know_account(accounts: &mut Vec<Account>, number: AccountNo, others: Others) {
+pub(super) fn know_account(accounts: &mut Vec<Account>, number: AccountNo, has_peers: bool) {
     while accounts.len() <= number.index() {
-        accounts.push(Account::new("", others));
+        accounts.push(Account::new("", has_peers));
     }
 }
 

@@ -37,7 +37,7 @@ impl Shard {
             indexes,
             listed,
             places: self.local.subs.capacity(),
-            neighbours: self.neighbour_snapshots(),
+            neighbours: self.neighbour_snapshots(want),
             service,
         }
     }

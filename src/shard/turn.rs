@@ -16,8 +16,8 @@ use super::Shard;
 use super::connection::outbound::SEGMENTS_PER_WRITE;
 use super::connection::timers::Timer;
 use super::io::{Io, Sent};
+use super::links::batch::PeerInterest;
 use super::links::peers::Fate;
-use super::neighbours::delivery::PENDING_FACTOR;
 use super::reload;
 use super::rules::{Rule, broken};
 use crate::auth::AccountNo;
@@ -97,7 +97,7 @@ impl Shard {
 
     fn next_deadline(&self) -> Option<u64> {
         let trim = self.keeps_buffers().then_some(self.busy_at + TRIM_AFTER);
-        [self.timers.next(), trim, self.service_due_at()].into_iter().flatten().min()
+        [self.timers.next(), trim, self.service_due_at(), self.replies_due_at()].into_iter().flatten().min()
     }
 
     /// Whether there may be buffers for reuse. Timers write too, without making the shard busy.
@@ -144,10 +144,13 @@ impl Shard {
     }
 
     fn take_interest(&mut self) {
-        let (accounts, others) = (&mut self.accounts, self.others);
-        self.peers.take_interest(|pos, account, old, new, key| {
-            reload::know_account(accounts, account, others);
-            accounts[account.index()].peer_interest(pos, key, old, new);
+        let accounts = &mut self.accounts;
+        self.peers.take_interest(|pos, PeerInterest { account, holder, old, new, key }| {
+            reload::know_account(accounts, account, true);
+            match holder {
+                None => accounts[account.index()].peer_interest(pos, key, old, new),
+                Some(holder) => accounts[account.index()].neighbour_interest(holder, key, old, new),
+            }
         });
     }
 
@@ -212,10 +215,12 @@ impl Shard {
     /// the list, and not written to, since its client must not see a `PONG` or `+OK` before the messages have left. It
     /// goes on when all lists that it fed are empty.
     fn settle<I: Io>(&mut self, io: &mut I) {
-        if !self.others.are_there() {
+        if !self.neighbours.is_empty() {
+            self.tell_neighbours();
+        }
+        if self.peers.is_empty() {
             return;
         }
-        self.tell_neighbours();
         self.gather_interest();
         self.peers.commit_interest();
         self.peers.commit_messages(io.now());
@@ -247,7 +252,7 @@ impl Shard {
             if account.has_changes() {
                 let peers = &mut self.peers;
                 account.take_changes(|change| {
-                    peers.push_interest(AccountNo::at(number), change.old, change.new, &change.key)
+                    peers.push_interest(AccountNo::at(number), None, change.old, change.new, &change.key)
                 });
             }
         }
@@ -285,8 +290,7 @@ impl Shard {
             }
             self.flush(io, slot);
             if let Some(conn) = self.local.conns.get(slot)
-                && conn.out.pending()
-                    > self.local.pending_max * if conn.neighbour.is_some() { PENDING_FACTOR } else { 1 }
+                && conn.out.pending() > self.config.max_pending(conn)
                 && conn.closing.is_none()
             {
                 self.local.cut_off.push((slot, CloseReason::SlowConsumerPending));
@@ -338,7 +342,7 @@ impl Shard {
         }
         if conn.blocked && conn.write_goal == 0 {
             conn.write_goal = conn.written + conn.out.pending() as u64;
-            conn.write_due = self.now + self.config.write_deadline;
+            conn.write_due = self.now + self.config.write_deadline(conn);
             self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
         }
     }
@@ -351,6 +355,7 @@ impl Shard {
                 }
             }
         }
+        self.forget_old_replies();
         if self.keeps_buffers() && self.now >= self.busy_at + TRIM_AFTER {
             self.is_trimmed = true;
             self.local.buffers.trim();

@@ -45,7 +45,6 @@ impl<V> Arena<V> {
         self.chunks.get(index / CHUNK)?.get(index % CHUNK)
     }
 
-    #[cfg(test)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {
         self.chunks.iter().flatten()
     }

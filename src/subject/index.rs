@@ -163,7 +163,6 @@ impl<T: Copy + Eq + Hash> Index<T> {
     }
 
     /// Calls `f` with pattern, queue name and target of every subscription, in no particular order.
-    #[cfg(test)]
     pub(crate) fn for_each(&self, mut f: impl FnMut(&[u8], Option<&[u8]>, T)) {
         for literal in self.literals.iter() {
             literal.subs.for_each(|queue, target| f(&literal.subject, queue, target));

@@ -47,7 +47,6 @@ impl<V: Hashed> Table<V> {
         self.len == 0
     }
 
-    #[cfg(test)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {
         self.segments.iter().flatten()
     }

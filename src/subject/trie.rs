@@ -20,12 +20,10 @@ use std::ops::ControlFlow;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
-#[cfg(test)]
-use super::SEPARATOR;
 use super::arena::Arena;
 use super::table::{Hashed, Table, hash_of};
 use super::targets::{Heap, Subs};
-use super::{ONE, REST, tokens};
+use super::{ONE, REST, SEPARATOR, tokens};
 
 /// Tokens up to which matching a subject allocates nothing.
 const TOKENS_INLINE: usize = 16;
@@ -208,7 +206,6 @@ impl<T: Copy + Eq + Hash> Trie<T> {
         }
     }
 
-    #[cfg(test)]
     pub(super) fn for_each(&self, mut f: impl FnMut(&[u8], Option<&[u8]>, T)) {
         let mut pattern = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
@@ -227,7 +224,6 @@ impl<T: Copy + Eq + Hash> Trie<T> {
     }
 
     /// Writes the tokens from the root to `id`.
-    #[cfg(test)]
     fn write_path(&self, id: NodeId, pattern: &mut Vec<u8>) {
         let mut ids: SmallVec<[NodeId; TOKENS_INLINE]> = SmallVec::new();
         let mut next = id;

@@ -405,7 +405,8 @@ pub(crate) fn close_code(reason: CloseReason) -> u16 {
         | CloseReason::WriteError
         | CloseReason::StaleConnection
         | CloseReason::ServerShutdown
-        | CloseReason::DuplicateRoute => 1001,
+        | CloseReason::DuplicateRoute
+        | CloseReason::LoopDetected => 1001,
         CloseReason::TlsHandshakeFailure => 1015,
         CloseReason::ClientError | CloseReason::NoRespondersRequiresHeaders => 1011,
     }

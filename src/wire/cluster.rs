@@ -1,48 +1,109 @@
-//! The protocol between the servers of a cluster: what a client says, with the name of the account in front.
+//! The protocol between servers, once their handshake is over.
 //!
 //! | Line | Means |
 //! |---|---|
-//! | `RS+ account subject [queue weight]`, `RS- account subject [queue]` | what clients of the sender want, and no longer want |
+//! | `RS+ account subject [queue weight]`, `RS- account subject [queue]` | what the sender wants, and no longer wants |
 //! | `RMSG account subject [reply] size` | a message; `HMSG` with two sizes if it has headers |
 //! | `RMSG account subject \| queues… size`, `RMSG account subject + reply queues… size` | one for these queue groups too |
-//! | `CONNECT {…}`, `INFO {…}` | who the sender is; an INFO about another server tells of that one |
-//! | `PING`, `PONG`, `-ERR text` | as for clients |
+//! | `LS+ origin …`, `LS- origin …`, `LMSG origin …` | on a route: the same of a cluster of leafnodes; always two sizes |
+//! | `A+ account`, `A- account` | on a gateway: whether anything of an account is wanted |
+//! | `INFO {…}`, `PING`, `PONG`, `-ERR text` | as for clients |
+//!
+//! A connection for one account leaves its name out. That of a leafnode has `LS+`, `LS-` and `LMSG`, without origin.
 
+use data_encoding::BASE64;
 use memchr::memchr;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::parser::{More, ParseError};
+use super::message::Message;
+use super::parser::{CanonicalPub, Limits, More, ParseError, parse_canonical_arguments};
 
-/// Longest line: an INFO names all addresses of all servers.
-const LINE_BYTES_MAX: usize = 256 << 10;
-/// Largest payload that any server can be told to take.
-const PAYLOAD_BYTES_MAX: usize = 64 << 20;
+/// Longest INFO: it names all addresses of all servers.
+const INFO_BYTES_MAX: usize = 256 << 10;
+/// Longest other line. Ring items give the length of a name 16 bits, and a subject may get a prefix.
+const LINE_BYTES_MAX: usize = 63 << 10;
+/// Largest payload that any server can be told to take, and room for the header fields that servers add.
+const PAYLOAD_BYTES_MAX: usize = 65 << 20;
+/// Begins the reply subjects of messages that a consumer has sent.
+const ACKS: &[u8] = b"$JS.ACK.";
+/// Least number of dots in such a subject.
+const ACK_DOTS_MIN: usize = 8;
+
+/// How the lines of a connection look.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Dialect {
+    pub(crate) is_leaf: bool,
+    pub(crate) names_accounts: bool,
+    pub(crate) has_origins: bool,
+    pub(crate) has_origins_in_unsub: bool,
+    pub(crate) payload_max: usize,
+}
+
+impl Dialect {
+    pub(crate) const GATEWAY: Self = Self {
+        is_leaf: false,
+        names_accounts: true,
+        has_origins: false,
+        has_origins_in_unsub: false,
+        payload_max: PAYLOAD_BYTES_MAX,
+    };
+    pub(crate) const LEAF: Self = Self { is_leaf: true, names_accounts: false, ..Self::GATEWAY };
+
+    /// What stands before the subject of a message without headers and origin.
+    pub(crate) fn beginning(self, account: &[u8]) -> Vec<u8> {
+        let mut text = if self.is_leaf { b"LMSG " } else { b"RMSG " }.to_vec();
+        self.push_names(&mut text, b"", account);
+        text
+    }
+
+    #[inline]
+    fn push_names(self, out: &mut Vec<u8>, origin: &[u8], account: &[u8]) {
+        if !origin.is_empty() {
+            out.extend_from_slice(origin);
+            out.push(b' ');
+        }
+        if self.names_accounts {
+            out.extend_from_slice(account);
+            out.push(b' ');
+        }
+    }
+}
 
 /// A command of another server.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Command<'a> {
-    Connect(&'a [u8]),
     Info(&'a [u8]),
     Ping,
     Pong,
     Error(&'a [u8]),
-    /// So many members of a queue group want the subject, or anybody does; 0 if nobody wants it any more.
-    Interest {
-        account: &'a [u8],
-        subject: &'a [u8],
-        queue: Option<&'a [u8]>,
-        weight: u32,
+    /// `+OK`, or a CONNECT behind the handshake.
+    Ignored,
+    Interest(Interest<'a>),
+    Account {
+        name: &'a [u8],
+        is_wanted: bool,
     },
     Message(Routed<'a>),
 }
 
-/// A message of another server.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Routed<'a> {
+/// What a server wants. Origin and account are empty where the line has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Interest<'a> {
+    pub(crate) origin: &'a [u8],
     pub(crate) account: &'a [u8],
     pub(crate) subject: &'a [u8],
-    /// Empty if there is none.
+    pub(crate) queue: Option<&'a [u8]>,
+    /// Members of the queue group, or 1 without one; 0 if nobody wants it any more.
+    pub(crate) weight: u32,
+}
+
+/// A message of another server. Origin, account and reply are empty where the line has none.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Routed<'a> {
+    pub(crate) origin: &'a [u8],
+    pub(crate) account: &'a [u8],
+    pub(crate) subject: &'a [u8],
     pub(crate) reply: &'a [u8],
     /// Queue groups that get it, beside all who have subscribed without one.
     pub(crate) queues: SmallVec<[&'a [u8]; 2]>,
@@ -63,79 +124,117 @@ pub(crate) enum Step<'a> {
     More(More),
 }
 
+/// A whole message of the commonest form behind [`Dialect::beginning`], and how many bytes it takes.
+#[inline(always)]
+pub(crate) fn parse_canonical<'a>(
+    buf: &'a [u8],
+    beginning: &[u8],
+    dialect: Dialect,
+) -> Option<(CanonicalPub<'a>, usize)> {
+    if !crate::subject::is_same(buf.get(..beginning.len())?, beginning) {
+        return None;
+    }
+    let skipped = beginning.len() - b"PUB ".len();
+    let limits = Limits { control_line_max: LINE_BYTES_MAX / 2, payload_max: dialect.payload_max, headers: false };
+    let canonical = parse_canonical_arguments(&buf[skipped..], &limits)?;
+    let bytes = skipped + canonical.command_bytes();
+    Some((canonical, bytes))
+}
+
 /// Parses one command at the start of `buf`.
 ///
 /// # Errors
 /// See [`ParseError`]; the rest of the input is meaningless after one.
-pub(crate) fn parse(buf: &[u8]) -> Result<Step<'_>, ParseError> {
-    let Some(end) = memchr(b'\n', &buf[..buf.len().min(LINE_BYTES_MAX)]) else {
-        return if buf.len() < LINE_BYTES_MAX { Ok(Step::More(More::Line)) } else { Err(ParseError::ControlLine) };
+pub(crate) fn parse(buf: &[u8], dialect: Dialect) -> Result<Step<'_>, ParseError> {
+    let bytes_max = if let [b'I' | b'i', ..] = buf { INFO_BYTES_MAX } else { LINE_BYTES_MAX };
+    let Some(end) = memchr(b'\n', &buf[..buf.len().min(bytes_max)]) else {
+        return if buf.len() < bytes_max { Ok(Step::More(More::Line)) } else { Err(ParseError::ControlLine) };
     };
     let line_bytes = end + 1;
-    let line = buf[..end].strip_suffix(b"\r").unwrap_or(&buf[..end]);
-    let verb_bytes = line.iter().position(|byte| matches!(byte, b' ' | b'\t')).unwrap_or(line.len());
-    let (verb, text) = (&line[..verb_bytes], line[verb_bytes..].trim_ascii());
+    let (verb, text) = buf[..end].split_at(buf[..end].iter().position(is_blank).unwrap_or(end));
     let mut upper = [0; 8];
     let upper = upper.get_mut(..verb.len()).ok_or(ParseError::UnknownOperation)?;
     upper.copy_from_slice(verb);
     upper.make_ascii_uppercase();
-    let command = match &*upper {
-        b"RMSG" => return message(buf, line_bytes, text, false),
-        b"HMSG" => return message(buf, line_bytes, text, true),
-        b"RS+" => interest(text, true)?,
-        b"RS-" => interest(text, false)?,
-        b"PING" => Command::Ping,
-        b"PONG" => Command::Pong,
-        b"INFO" => Command::Info(text),
-        b"CONNECT" => Command::Connect(text),
-        b"-ERR" => Command::Error(text),
+    let arguments = |has_origin| Arguments::of(text, has_origin, dialect);
+    let command = match (&*upper, dialect.is_leaf) {
+        (b"RMSG", false) | (b"LMSG", true) => return message(buf, line_bytes, &arguments(false)?, 1, dialect),
+        (b"HMSG", _) => return message(buf, line_bytes, &arguments(false)?, 2, dialect),
+        (b"LMSG", false) => return message(buf, line_bytes, &arguments(true)?, 2, dialect),
+        (b"RS+", false) | (b"LS+", true) => interest(&arguments(false)?, true)?,
+        (b"RS-", false) | (b"LS-", true) => interest(&arguments(false)?, false)?,
+        (b"LS+", false) => interest(&arguments(true)?, true)?,
+        (b"LS-", false) => interest(&arguments(dialect.has_origins_in_unsub)?, false)?,
+        (b"A+", false) => Command::Account { name: text.trim_ascii(), is_wanted: true },
+        (b"A-", false) => Command::Account { name: text.trim_ascii(), is_wanted: false },
+        (b"PING", _) => Command::Ping,
+        (b"PONG", _) => Command::Pong,
+        (b"INFO", _) => Command::Info(text.trim_ascii()),
+        (b"-ERR", _) => Command::Error(text.trim_ascii()),
+        (b"+OK" | b"CONNECT", _) => Command::Ignored,
         _ => return Err(ParseError::UnknownOperation),
     };
     Ok(Step::Done(command, line_bytes))
 }
 
-fn tokens(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split(|byte| matches!(byte, b' ' | b'\t')).filter(|token| !token.is_empty())
+fn is_blank(byte: &u8) -> bool {
+    matches!(byte, b' ' | b'\t' | b'\r')
+}
+
+/// Of a line about a subject.
+struct Arguments<'a> {
+    origin: &'a [u8],
+    account: &'a [u8],
+    subject: &'a [u8],
+    others: SmallVec<[&'a [u8]; 6]>,
+}
+
+impl<'a> Arguments<'a> {
+    fn of(text: &'a [u8], has_origin: bool, dialect: Dialect) -> Result<Self, ParseError> {
+        let mut tokens = text.split(is_blank).filter(|token| !token.is_empty());
+        let mut next = |is_there| if is_there { tokens.next().ok_or(ParseError::Arguments) } else { Ok(&b""[..]) };
+        let (origin, account, subject) = (next(has_origin)?, next(dialect.names_accounts)?, next(true)?);
+        Ok(Self { origin, account, subject, others: tokens.collect() })
+    }
 }
 
 fn number(text: &[u8]) -> Result<usize, ParseError> {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.ok_or(ParseError::Arguments)
+    let push = |sum: usize, byte: &u8| sum.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)? as usize);
+    text.iter().try_fold(0, push).ok_or(ParseError::Arguments)
 }
 
-fn interest(text: &[u8], is_wanted: bool) -> Result<Command<'_>, ParseError> {
-    let parts: SmallVec<[&[u8]; 4]> = tokens(text).collect();
-    let (account, subject, queue, weight) = match (parts[..].iter().as_slice(), is_wanted) {
-        (&[account, subject], _) => (account, subject, None, u32::from(is_wanted)),
-        (&[account, subject, queue], false) => (account, subject, Some(queue), 0),
-        (&[account, subject, queue, weight], true) => {
-            let weight = u32::try_from(number(weight)?).map_err(|_| ParseError::Arguments)?;
-            (account, subject, Some(queue), weight)
+fn interest<'a>(arguments: &Arguments<'a>, is_wanted: bool) -> Result<Command<'a>, ParseError> {
+    let Arguments { origin, account, subject, .. } = *arguments;
+    let (queue, weight) = match (&arguments.others[..], is_wanted) {
+        ([], _) => (None, u32::from(is_wanted)),
+        (&[queue], false) => (Some(queue), 0),
+        (&[queue, weight], true) => {
+            (Some(queue), u32::try_from(number(weight)?).map_err(|_| ParseError::Arguments)?.max(1))
         }
         _ => return Err(ParseError::Arguments),
     };
-    Ok(Command::Interest { account, subject, queue, weight })
+    Ok(Command::Interest(Interest { origin, account, subject, queue, weight }))
 }
 
-fn message<'a>(buf: &'a [u8], line_bytes: usize, text: &'a [u8], has_headers: bool) -> Result<Step<'a>, ParseError> {
-    let parts: SmallVec<[&[u8]; 8]> = tokens(text).collect();
-    let sizes = if has_headers { 2 } else { 1 };
-    let (names, sizes) = parts.split_at_checked(parts.len().saturating_sub(sizes)).ok_or(ParseError::Arguments)?;
-    let &[account, subject, ref others @ ..] = names else { return Err(ParseError::Arguments) };
-    let (reply, queues): (&[u8], &[&[u8]]) = match others {
+fn message<'a>(
+    buf: &'a [u8],
+    line_bytes: usize,
+    arguments: &Arguments<'a>,
+    size_count: usize,
+    dialect: Dialect,
+) -> Result<Step<'a>, ParseError> {
+    let Arguments { origin, account, subject, ref others } = *arguments;
+    let (names, sizes) = others.split_at(others.len().checked_sub(size_count).ok_or(ParseError::Arguments)?);
+    let (reply, queues): (&[u8], &[&[u8]]) = match names {
         [] => (b"", &[]),
+        [reply] => (reply, &[]),
         [b"|", queues @ ..] => (b"", queues),
         [b"+", reply, queues @ ..] => (reply, queues),
-        [reply] => (reply, &[]),
         _ => return Err(ParseError::Arguments),
     };
-    let (header_text, size_text): (&[u8], &[u8]) = match sizes {
-        [all] => (b"", all),
-        [headers, all] => (headers, all),
-        _ => return Err(ParseError::Arguments),
-    };
-    let (header_bytes, size) = (if has_headers { number(header_text)? } else { 0 }, number(size_text)?);
-    if size > PAYLOAD_BYTES_MAX {
+    let size_text = sizes[size_count - 1];
+    let (header_bytes, size) = (if size_count == 2 { number(sizes[0])? } else { 0 }, number(size_text)?);
+    if size > dialect.payload_max {
         return Err(ParseError::Payload(size));
     }
     if header_bytes > size {
@@ -146,98 +245,145 @@ fn message<'a>(buf: &'a [u8], line_bytes: usize, text: &'a [u8], has_headers: bo
         return Ok(Step::More(More::Payload { command_bytes, line_bytes }));
     };
     if !body.ends_with(b"\r\n") {
-        return Err(ParseError::Arguments);
+        return Err(ParseError::UnknownOperation);
     }
-    let behind_subject = subject.as_ptr().addr() - buf.as_ptr().addr() + subject.len();
-    // Single blanks and no queue groups: as a publish of a client.
-    let expected: usize = others.iter().chain(sizes).map(|part| 1 + part.len()).sum::<usize>() + 2;
-    let is_plain = others.len() <= 1 && queues.is_empty() && line_bytes - behind_subject == expected;
-    let message = Routed {
-        account,
-        subject,
-        reply,
-        queues: queues.into(),
-        header_bytes,
-        size_text: (header_text, size_text),
-        body,
-        tail: is_plain.then(|| &buf[behind_subject..command_bytes]),
-    };
-    Ok(Step::Done(Command::Message(message), command_bytes))
+    let header_text = if header_bytes > 0 { sizes[0] } else { b"" };
+    let tail = &buf[subject.as_ptr().addr() - buf.as_ptr().addr() + subject.len()..command_bytes];
+    // As a client gets them: behind single blanks, and nothing else.
+    let mut parts = [reply, header_text, size_text].into_iter().filter(|part| !part.is_empty());
+    let rest = parts.try_fold(tail, |rest, part| rest.strip_prefix(b" ")?.strip_prefix(part));
+    let tail = rest.is_some_and(|rest| rest.starts_with(b"\r\n")).then_some(tail);
+    let (queues, size_text) = (queues.into(), (header_text, size_text));
+    let routed = Routed { origin, account, subject, reply, queues, header_bytes, size_text, body, tail };
+    Ok(Step::Done(Command::Message(routed), command_bytes))
 }
 
-/// What servers say of themselves, and of others.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(crate) struct Info {
-    pub(crate) server_id: String,
-    pub(crate) server_name: String,
-    pub(crate) version: String,
-    pub(crate) proto: i64,
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) headers: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) auth_required: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) tls_required: bool,
-    pub(crate) max_payload: usize,
-    /// It replicates streams, as the reference does.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) jetstream: bool,
-    /// It has streams of its own.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_streams: bool,
-    /// Where others reach the server: `nats-route://host:port/`, filled in by whoever tells of it.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) ip: String,
-    pub(crate) cluster: String,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) cluster_dynamic: bool,
-    /// Where its clients connect.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) connect_urls: Vec<String>,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) domain: String,
-    /// It is about to end.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) ldm: bool,
-    /// Whether who hears of a server tells it on: 0 as ever, 1 no, 2 yes.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub(crate) gossip_mode: u8,
-    /// The server is one of another cluster.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) gateway: String,
+/// `$JS.ACK.…@subject` in its parts: what a consumer delivers shows the subject of its stream, which travels behind
+/// that for the acknowledgement.
+pub(crate) fn split_shown_subject(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+    if !reply.starts_with(ACKS) {
+        return None;
+    }
+    let mut dots = 0;
+    let at = reply[..reply.len() - 1].iter().position(|byte| {
+        dots += usize::from(*byte == b'.');
+        *byte == b'@' && dots >= ACK_DOTS_MIN
+    })?;
+    Some((&reply[..at], &reply[at + 1..]))
 }
 
-/// What who has connected says first.
-#[derive(Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(crate) struct Connect {
-    pub(crate) echo: bool,
-    pub(crate) verbose: bool,
-    pub(crate) pedantic: bool,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) user: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) pass: String,
-    pub(crate) tls_required: bool,
-    pub(crate) headers: bool,
-    /// Its id.
-    pub(crate) name: String,
-    pub(crate) cluster: String,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) cluster_dynamic: bool,
-    /// Only clients have a language.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) lang: String,
-    /// Only servers of other clusters name theirs so.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) gateway: String,
+impl Interest<'_> {
+    /// Appends its line.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, dialect: Dialect) {
+        out.push(if dialect.is_leaf || !self.origin.is_empty() { b'L' } else { b'R' });
+        out.extend_from_slice(if self.weight > 0 { b"S+ " } else { b"S- " });
+        dialect.push_names(out, self.origin, self.account);
+        out.extend_from_slice(self.subject);
+        if let Some(queue) = self.queue {
+            out.push(b' ');
+            out.extend_from_slice(queue);
+            if self.weight > 0 {
+                out.push(b' ');
+                out.extend_from_slice(itoa::Buffer::new().format(self.weight).as_bytes());
+            }
+        }
+        out.extend_from_slice(b"\r\n");
+    }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
-fn is_zero(number: &u8) -> bool {
-    *number == 0
+/// What a server is told with a message, and a client is not.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Envelope<'a> {
+    /// The cluster of leafnodes where it was published; empty if it is from none.
+    pub(crate) origin: &'a [u8],
+    /// Stands before the reply subject.
+    pub(crate) reply_prefix: &'a [u8],
+    /// The queue groups that are to have it.
+    pub(crate) queues: &'a [&'a [u8]],
+}
+
+impl Envelope<'_> {
+    /// Most bytes that [`Envelope::write`] appends.
+    #[inline]
+    pub(crate) fn bytes_max(&self, account: &[u8], message: &Message<'_>) -> usize {
+        const MARKS: usize = b"L  + @ 0".len();
+        let queues: usize = self.queues.iter().map(|queue| 1 + queue.len()).sum();
+        message.written_bytes(account) + message.to.len() + self.origin.len() + self.reply_prefix.len() + queues + MARKS
+    }
+
+    /// Appends a message of an account, all but a shared body.
+    #[inline]
+    pub(crate) fn write(&self, out: &mut Vec<u8>, dialect: Dialect, account: &[u8], message: &Message<'_>) {
+        let origin = if dialect.has_origins { self.origin } else { b"" };
+        out.extend_from_slice(match message.header_bytes {
+            _ if !origin.is_empty() => b"LMSG ",
+            0 if dialect.is_leaf => b"LMSG ",
+            0 => b"RMSG ",
+            _ => b"HMSG ",
+        });
+        dialect.push_names(out, origin, account);
+        out.extend_from_slice(message.destination());
+        let (reply, mut rest) = (message.reply(), message.inline_tail());
+        if !self.queues.is_empty() {
+            out.extend_from_slice(if reply.is_empty() { b" |" } else { b" +" });
+        }
+        if !reply.is_empty() {
+            rest = &rest[1 + reply.len()..];
+            out.push(b' ');
+            out.extend_from_slice(self.reply_prefix);
+            out.extend_from_slice(reply);
+            if !message.to.is_empty() && reply.starts_with(ACKS) {
+                out.push(b'@');
+                out.extend_from_slice(message.subject);
+            }
+        }
+        for queue in self.queues {
+            out.push(b' ');
+            out.extend_from_slice(queue);
+        }
+        if !origin.is_empty() && message.header_bytes == 0 {
+            out.extend_from_slice(b" 0");
+        }
+        out.extend_from_slice(rest);
+    }
+}
+
+/// The INFO by which a cluster says that it begins to tell all of its interest in an account, or has done so.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ModeSwitch {
+    pub(crate) account: Vec<u8>,
+    pub(crate) is_complete: bool,
+}
+
+#[derive(Deserialize, Serialize)]
+struct GatewayCommand {
+    #[serde(default)]
+    gateway: String,
+    gateway_cmd: u8,
+    gateway_cmd_payload: String,
+}
+
+impl ModeSwitch {
+    const BEGINS: u8 = 2;
+    const IS_COMPLETE: u8 = 3;
+
+    /// `None` for any other INFO.
+    pub(crate) fn read(json: &[u8]) -> Option<Self> {
+        let GatewayCommand { gateway_cmd, gateway_cmd_payload, .. } = serde_json::from_slice(json).ok()?;
+        let account = BASE64.decode(gateway_cmd_payload.as_bytes()).ok()?;
+        let is_complete = gateway_cmd == Self::IS_COMPLETE;
+        (is_complete || gateway_cmd == Self::BEGINS).then_some(Self { account, is_complete })
+    }
+
+    /// Appends its line, as the cluster `gateway` says it.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, gateway: &str) {
+        let command = GatewayCommand {
+            gateway: gateway.to_owned(),
+            gateway_cmd: if self.is_complete { Self::IS_COMPLETE } else { Self::BEGINS },
+            gateway_cmd_payload: BASE64.encode(&self.account),
+        };
+        out.extend_from_slice(&line("INFO", &command));
+    }
 }
 
 /// `verb {…}` with its line end.
@@ -249,67 +395,5 @@ pub(crate) fn line(verb: &str, document: &impl Serialize) -> Vec<u8> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn routed(text: &[u8]) -> Routed<'_> {
-        match parse(text) {
-            Ok(Step::Done(Command::Message(message), used)) if used == text.len() => message,
-            other => panic!("{}: {other:?}", text.escape_ascii()),
-        }
-    }
-
-    #[test]
-    fn messages_in_all_shapes() {
-        let message = routed(b"RMSG A foo.bar 5\r\nhello\r\n");
-        assert_eq!((message.account, message.subject, message.reply), (&b"A"[..], &b"foo.bar"[..], &b""[..]));
-        assert_eq!((message.tail, message.body), (Some(&b" 5\r\nhello\r\n"[..]), &b"hello\r\n"[..]));
-        let message = routed(b"RMSG A foo.bar rep.ly 5\r\nhello\r\n");
-        assert_eq!((message.reply, message.tail), (&b"rep.ly"[..], Some(&b" rep.ly 5\r\nhello\r\n"[..])));
-        let message = routed(b"RMSG A q.one | w v 2\r\nq1\r\n");
-        assert_eq!((&message.queues[..], message.reply, message.tail), (&[&b"w"[..], b"v"][..], &b""[..], None));
-        let message = routed(b"RMSG A q.one + r.e w 2\r\nq1\r\n");
-        assert_eq!((&message.queues[..], message.reply, message.tail), (&[&b"w"[..]][..], &b"r.e"[..], None));
-        let message = routed(b"HMSG A foo 14 16\r\nNATS/1.0\r\n\r\n  hi\r\n");
-        assert_eq!((message.header_bytes, message.size_text), (14, (&b"14"[..], &b"16"[..])));
-        assert_eq!(routed(b"rmsg  A  foo  0 \n\r\n").tail, None);
-    }
-
-    #[test]
-    fn interest_in_all_shapes() {
-        type Case = (&'static [u8], Option<&'static [u8]>, u32);
-        let cases: [Case; 4] = [
-            (b"RS+ A foo.*\r\n", None, 1),
-            (b"RS+ A foo.* w 7\r\n", Some(b"w"), 7),
-            (b"RS- A foo.*\r\n", None, 0),
-            (b"RS- A foo.* w\r\n", Some(b"w"), 0),
-        ];
-        for (text, queue, weight) in cases {
-            let expected = Command::Interest { account: b"A", subject: b"foo.*", queue, weight };
-            assert_eq!(parse(text), Ok(Step::Done(expected, text.len())));
-        }
-    }
-
-    #[test]
-    fn what_is_not_whole_waits_and_what_is_wrong_is_refused() {
-        let text = b"RMSG A foo.bar 5\r\nhello\r\n";
-        for end in 0..text.len() {
-            assert!(matches!(parse(&text[..end]), Ok(Step::More(_))), "{end}");
-        }
-        for wrong in [
-            &b"RS+ A\r\n"[..],
-            b"RS+ A b c\r\n",
-            b"RS+ A b c x\r\n",
-            b"RMSG A 5\r\n",
-            b"RMSG A b c d 5\r\n",
-            b"RMSG A b x\r\n",
-            b"HMSG A b 6 5\r\nhello\r\n",
-            b"RMSG A b 5\r\nhelloxx",
-        ] {
-            assert_eq!(parse(wrong), Err(ParseError::Arguments), "{}", wrong.escape_ascii());
-        }
-        assert_eq!(parse(b"SUB a 1\r\n"), Err(ParseError::UnknownOperation));
-        assert_eq!(parse(b"RMSG A b 99999999999\r\n"), Err(ParseError::Payload(99_999_999_999)));
-        assert_eq!(parse(&[b'x'; LINE_BYTES_MAX]), Err(ParseError::ControlLine));
-    }
-}
+#[path = "cluster_tests.rs"]
+mod tests;

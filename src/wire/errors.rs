@@ -49,6 +49,8 @@ pub enum CloseReason {
     ServerShutdown,
     /// There is another connection to the same server, or the server is this one.
     DuplicateRoute,
+    /// Leafnode connections lead in a circle.
+    LoopDetected,
     /// Its user has left the configuration, or belongs to another account.
     UserGone,
     /// The token that let it in has lost its force.
@@ -97,7 +99,7 @@ impl CloseReason {
     pub(crate) fn monitor_text(self) -> &'static str {
         match self {
             Self::ClientClosed | Self::UserGone => "Client Closed",
-            Self::UnknownOperation | Self::ParseError => "Protocol Violation",
+            Self::UnknownOperation | Self::ParseError | Self::LoopDetected => "Protocol Violation",
             Self::ClientError => "Parse Error",
             Self::AuthorizationViolation | Self::Lapsed(Lapse::Signer) => "Authentication Failure",
             Self::Lapsed(Lapse::User | Lapse::Account) => "Authentication Expired",

@@ -6,6 +6,8 @@
 
 use bytes::Bytes;
 
+use super::parser::CanonicalPub;
+
 /// Where the bytes behind the sid are.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tail<'a> {
@@ -120,36 +122,38 @@ impl<'a> Message<'a> {
     }
 }
 
-impl Message<'_> {
-    /// Appends the message as another server gets it, for an account there, everybody without queue group and one member
-    /// of each of `queues`: all but a shared body. Where they are to see another subject than their own, that stands behind the
-    /// reply subject.
-    pub(crate) fn write_routed(&self, out: &mut Vec<u8>, account: &[u8], queues: &[&[u8]]) {
-        let (reply, is_moved) = (self.reply(), !self.to.is_empty());
-        out.extend_from_slice(if self.header_bytes == 0 { b"RMSG " } else { b"HMSG " });
-        out.extend_from_slice(account);
-        out.push(b' ');
-        out.extend_from_slice(self.destination());
-        if !is_moved && queues.is_empty() {
-            return out.extend_from_slice(self.inline_tail());
+impl<'a> From<&CanonicalPub<'a>> for Message<'a> {
+    #[inline(always)]
+    fn from(canonical: &CanonicalPub<'a>) -> Self {
+        Self {
+            subject: canonical.subject(),
+            to: b"",
+            reply_bytes: canonical.reply().len(),
+            header_bytes: 0,
+            argument_bytes: canonical.argument_bytes(),
+            tail: Tail::Joined(canonical.tail()),
         }
-        if !queues.is_empty() {
-            out.extend_from_slice(if reply.is_empty() { b" |" } else { b" +" });
+    }
+}
+
+impl<'a> Tail<'a> {
+    /// Makes one in `buffer`, where the arguments cannot be forwarded as they came; gives their bytes too. `body` is
+    /// copied unless it is `shared`.
+    pub(crate) fn rebuilt(
+        buffer: &'a mut Vec<u8>,
+        reply: &[u8],
+        (header_text, size_text): (&[u8], &[u8]),
+        body: &[u8],
+        shared: Option<&'a Bytes>,
+    ) -> (usize, Self) {
+        buffer.clear();
+        push_arguments(buffer, reply, header_text, size_text);
+        let argument_bytes = buffer.len();
+        if let Some(body) = shared {
+            return (argument_bytes, Self::Shared { arguments: buffer, body });
         }
-        if !reply.is_empty() {
-            out.push(b' ');
-            out.extend_from_slice(reply);
-            if is_moved {
-                out.push(b'@');
-                out.extend_from_slice(self.subject);
-            }
-        }
-        for queue in queues {
-            out.push(b' ');
-            out.extend_from_slice(queue);
-        }
-        let sizes = if reply.is_empty() { 0 } else { 1 + reply.len() };
-        out.extend_from_slice(&self.inline_tail()[sizes..]);
+        buffer.extend_from_slice(body);
+        (argument_bytes, Self::Joined(buffer))
     }
 }
 
@@ -190,33 +194,6 @@ mod tests {
         let (header_bytes, _) = push_no_responders(&mut out, b"nobody");
         assert_eq!(header_bytes, 38);
         assert_eq!(out, b"HMSG _INBOX.z 9 38 38\r\nNATS/1.0 503\r\nNats-Subject: nobody\r\n\r\n\r\n");
-    }
-
-    #[test]
-    fn other_servers_get_account_and_queue_groups() {
-        let with_reply = Message {
-            subject: b"a",
-            to: b"",
-            reply_bytes: 3,
-            header_bytes: 0,
-            argument_bytes: 8,
-            tail: Tail::Joined(b" r.e 2\r\nhi\r\n"),
-        };
-        let without = Message { reply_bytes: 0, argument_bytes: 4, tail: Tail::Joined(b" 2\r\nhi\r\n"), ..with_reply };
-        type Case<'a> = (Message<'a>, &'a [&'a [u8]], &'a [u8]);
-        let cases: [Case<'_>; 6] = [
-            (with_reply, &[], b"RMSG A a r.e 2\r\nhi\r\n"),
-            (with_reply, &[b"q", b"w"], b"RMSG A a + r.e q w 2\r\nhi\r\n"),
-            (without, &[], b"RMSG A a 2\r\nhi\r\n"),
-            (without, &[b"q"], b"RMSG A a | q 2\r\nhi\r\n"),
-            (Message { to: b"t", ..with_reply }, &[], b"RMSG A t r.e@a 2\r\nhi\r\n"),
-            (Message { to: b"t", ..without }, &[], b"RMSG A t 2\r\nhi\r\n"),
-        ];
-        for (message, queues, expected) in cases {
-            let mut out = Vec::new();
-            message.write_routed(&mut out, b"A", queues);
-            assert_eq!(out, expected, "{}", out.escape_ascii());
-        }
     }
 
     #[test]

@@ -212,6 +212,12 @@ pub fn parse_canonical_pub<'a>(buf: &'a [u8], limits: &Limits) -> Option<Canonic
     if buf.len() < 12 || buf[..4] != *b"PUB " {
         return None;
     }
+    parse_canonical_arguments(buf, limits)
+}
+
+/// The same, whatever the first four bytes are.
+#[inline(always)]
+pub(super) fn parse_canonical_arguments<'a>(buf: &'a [u8], limits: &Limits) -> Option<CanonicalPub<'a>> {
     let line_max = buf.len().min(limits.control_line_max + 4);
     let mut at = 4;
     while at < line_max && buf[at] > b' ' {

@@ -8,10 +8,12 @@ use super::mapping::{Mappings, Transform};
 use crate::auth::AccountNo;
 use crate::config::access::accounts::Account;
 use crate::config::access::exports::{ExportKind, Import, ImportKind, ResponseType, Service};
-use crate::subject::{PatternMap, is_subset};
+use crate::subject::{PatternMap, intersection, is_subset};
 
 /// How long answers of an imported service are waited for, unless the export says otherwise.
 const RESPONSE_TIME: Duration = Duration::from_secs(120);
+/// Begins the subjects of the services that every account imports from the system account.
+pub(crate) const SYSTEM_REQUESTS: &[u8] = b"$SYS.REQ.";
 
 /// Where messages that clients of one account publish go beside the account itself.
 #[derive(Debug, Default)]
@@ -22,6 +24,8 @@ pub(crate) struct Crossings {
     pub(crate) streams: PatternMap<StreamCrossing>,
     /// Services that this account imports, by the subject here.
     pub(crate) services: PatternMap<ServiceCrossing>,
+    /// Streams that this account imports: interest here is interest there.
+    pub(crate) stream_imports: Vec<StreamImport>,
 }
 
 /// Messages that another account gets.
@@ -29,6 +33,16 @@ pub(crate) struct Crossings {
 pub(crate) struct StreamCrossing {
     /// Number of the other account.
     pub(crate) to: AccountNo,
+    pub(crate) import: StreamImport,
+}
+
+/// The same, as the other account sees them.
+#[derive(Clone, Debug)]
+pub(crate) struct StreamImport {
+    /// Number of the exporting account.
+    pub(crate) from: AccountNo,
+    /// Their subjects in the importing one.
+    pattern: Box<[u8]>,
     local: Option<Transform>,
 }
 
@@ -39,6 +53,8 @@ pub(crate) struct ServiceCrossing {
     pub(crate) to: AccountNo,
     /// The subject under which that account exports it.
     pub(crate) exported: Arc<str>,
+    /// Their subjects here.
+    pattern: Box<[u8]>,
     /// From the subject there to the one here.
     local: Option<Transform>,
     /// How many answers there are.
@@ -71,9 +87,11 @@ impl Crossings {
                     continue;
                 };
                 let local = import.local.as_ref().map(|local| Transform::new(&import.subject, local));
+                let pattern = import.local_pattern().as_bytes().into();
                 match import.kind {
                     ImportKind::Stream { .. } => {
-                        let stream = StreamCrossing { to: here, local };
+                        let stream = StreamCrossing { to: here, import: StreamImport { from: *from, pattern, local } };
+                        all.entry(here).or_default().stream_imports.push(stream.import.clone());
                         all.entry(*from).or_default().streams.push(import.subject.as_bytes(), stream);
                     }
                     ImportKind::Service { share } => {
@@ -81,6 +99,7 @@ impl Crossings {
                         let service = ServiceCrossing {
                             to: *from,
                             exported,
+                            pattern,
                             local,
                             response: service.response,
                             response_time: service.threshold.unwrap_or(RESPONSE_TIME),
@@ -92,6 +111,11 @@ impl Crossings {
             }
         }
         all
+    }
+
+    /// The patterns of messages that become others here, whether or not anybody has subscribed to them.
+    pub(crate) fn entrances(&self) -> impl Iterator<Item = &[u8]> {
+        self.services.values().map(|service| &*service.pattern).chain(self.mappings.sources())
     }
 }
 
@@ -114,14 +138,45 @@ impl StreamCrossing {
     /// The subject in the other account of a message that crosses.
     #[must_use]
     pub(crate) fn carry(&self, subject: &[u8]) -> Vec<u8> {
-        match &self.local {
+        match &self.import.local {
             Some(local) => local.apply(subject, &mut |_| 0),
             None => subject.to_vec(),
         }
     }
 }
 
+impl StreamImport {
+    /// The pattern in the exporting account of what a subscription to `pattern` gets of the stream, if it gets anything.
+    #[must_use]
+    pub(crate) fn upstream(&self, pattern: &[u8]) -> Option<Vec<u8>> {
+        let part = intersection(pattern, &self.pattern)?;
+        Some(self.local.as_ref().map(|local| local.invert(&part)).unwrap_or(part))
+    }
+}
+
 impl ServiceCrossing {
+    /// The service of the `system` account that tells the clients of an `account` about themselves under this subject.
+    #[must_use]
+    pub(crate) fn of_system(system: AccountNo, account: &str, subject: &[u8]) -> Option<Self> {
+        let (of, what, response) = match subject.strip_prefix(SYSTEM_REQUESTS)? {
+            b"USER.INFO" => ("USER", "INFO", ResponseType::Single),
+            b"ACCOUNT.PING.CONNZ" | b"SERVER.PING.CONNZ" => ("ACCOUNT", "CONNZ", ResponseType::Stream),
+            b"ACCOUNT.PING.STATZ" => ("ACCOUNT", "STATZ", ResponseType::Stream),
+            _ => return None,
+        };
+        let there = format!("$SYS.REQ.{of}.{account}.{what}");
+        let (pattern, local) = (subject.into(), Some(Transform::from_literal(&there)));
+        Some(Self {
+            to: system,
+            exported: there.into(),
+            pattern,
+            local,
+            response,
+            response_time: RESPONSE_TIME,
+            share: true,
+        })
+    }
+
     /// The subject in the other account of a request that crosses.
     #[must_use]
     pub(crate) fn carry(&self, subject: &[u8]) -> Vec<u8> {

@@ -18,6 +18,12 @@ impl Transform {
         Self { source: source.as_bytes().into(), tokens: transform.tokens.clone() }
     }
 
+    /// From one subject. Only the way back is of use, which leads there from anywhere.
+    #[must_use]
+    pub(crate) fn from_literal(source: &str) -> Self {
+        Self { source: source.as_bytes().into(), tokens: Vec::new() }
+    }
+
     /// The subject that `subject`, which matches the source, becomes. `random` gives a number below its argument.
     #[must_use]
     pub(crate) fn apply(&self, subject: &[u8], random: &mut impl FnMut(u32) -> u32) -> Vec<u8> {
@@ -124,7 +130,7 @@ fn push_number(out: &mut Vec<u8>, number: u32) {
 }
 
 /// FNV-1a, 32 bits.
-fn fnv1a<'a>(bytes: impl Iterator<Item = &'a u8>) -> u32 {
+pub(crate) fn fnv1a<'a>(bytes: impl Iterator<Item = &'a u8>) -> u32 {
     bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
@@ -205,6 +211,11 @@ impl Mapping {
 }
 
 impl Mappings {
+    /// The patterns of the subjects that are mapped.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &[u8]> {
+        self.by_source.values().map(|mapping| &*mapping.source)
+    }
+
     /// As the configuration says it. Destinations for the cluster of the server go before those for none; those for
     /// other clusters do not count.
     #[must_use]

@@ -283,6 +283,7 @@ pub(crate) const WANT: Want = Want {
     open: false,
     closed: false,
     subscriptions: false,
+    neighbour_subscriptions: false,
     cid: None,
     indexes: false,
     places_from: None,

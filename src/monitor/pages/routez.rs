@@ -40,8 +40,12 @@ struct Route<'a> {
 }
 
 pub(crate) fn routez<'a>(facts: &'a Facts, shards: &'a [ShardSnapshot], now: Moment) -> Routez<'a> {
-    let mut routes: Vec<Route<'_>> =
-        shards.iter().flat_map(|shard| &shard.neighbours).map(|neighbour| route(neighbour, now)).collect();
+    let mut routes: Vec<Route<'_>> = shards
+        .iter()
+        .flat_map(|shard| &shard.neighbours)
+        .filter(|neighbour| matches!(neighbour.terms.role, crate::shard::neighbours::terms::Role::Route(_)))
+        .map(|neighbour| route(neighbour, now))
+        .collect();
     routes.sort_by_key(|route| route.rid);
     Routez {
         server_id: &facts.server_id,
@@ -53,13 +57,13 @@ pub(crate) fn routez<'a>(facts: &'a Facts, shards: &'a [ShardSnapshot], now: Mom
 }
 
 fn route(neighbour: &NeighbourSnapshot, now: Moment) -> Route<'_> {
-    let NeighbourSnapshot { id, name, has_dialled, is_configured, interest, connection } = neighbour;
+    let NeighbourSnapshot { terms, interest, connection } = neighbour;
     Route {
         rid: connection.cid,
-        remote_id: id,
-        remote_name: name,
-        did_solicit: *has_dialled,
-        is_configured: *is_configured,
+        remote_id: &terms.server_id,
+        remote_name: &terms.server_name,
+        did_solicit: terms.has_dialled,
+        is_configured: terms.is_configured,
         ip: connection.peer.ip().to_canonical().to_string(),
         port: connection.peer.port(),
         start: timestamp(connection.start.label),
@@ -72,7 +76,7 @@ fn route(neighbour: &NeighbourSnapshot, now: Moment) -> Route<'_> {
         out_msgs: connection.out_msgs,
         in_bytes: connection.in_bytes,
         out_bytes: connection.out_bytes,
-        subscriptions: *interest,
-        compression: "off",
+        subscriptions: interest.iter().map(|account| account.subscription_count).sum(),
+        compression: terms.compression,
     }
 }

@@ -25,6 +25,7 @@ const WANT: Want = Want {
     open: false,
     closed: false,
     subscriptions: false,
+    neighbour_subscriptions: false,
     cid: None,
     indexes: false,
     places_from: None,

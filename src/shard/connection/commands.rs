@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::conn::Sub;
 use super::permission::Permission;
 use super::trace;
+use crate::auth::accounts::crossings::SYSTEM_REQUESTS;
 use crate::auth::{AccountNo, Receives};
 use crate::shard::Shard;
 use crate::shard::io::Io;
@@ -15,7 +16,7 @@ use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::subject;
 use crate::wire::connect;
 use crate::wire::errors::{CloseReason, Violation};
-use crate::wire::message::{Message, Tail, push_arguments};
+use crate::wire::message::{Message, Tail};
 use crate::wire::parser::{Command, Publish};
 
 /// Longest queue group name; ring items give its length 16 bits.
@@ -123,25 +124,13 @@ impl Shard {
         if !is_delivered {
             return self.pass_over(slot, subject, publish);
         }
-        let (header_text, size_text) = publish.size_text;
-        let shared;
+        let shared = block.map(|block| block.slice_ref(publish.body));
         let mut rebuilt = Vec::new();
-        let (argument_bytes, tail) = match (block, publish.tail) {
-            (Some(block), _) => {
+        let (argument_bytes, tail) = match publish.tail.filter(|_| block.is_none()) {
+            Some(tail) => (tail.len() - publish.body.len(), Tail::Joined(tail)),
+            None => {
                 rebuilt = std::mem::take(&mut self.rebuilt);
-                rebuilt.clear();
-                push_arguments(&mut rebuilt, publish.reply, header_text, size_text);
-                shared = block.slice_ref(publish.body);
-                (rebuilt.len(), Tail::Shared { arguments: &rebuilt, body: &shared })
-            }
-            (None, Some(tail)) => (tail.len() - publish.body.len(), Tail::Joined(tail)),
-            (None, None) => {
-                rebuilt = std::mem::take(&mut self.rebuilt);
-                rebuilt.clear();
-                push_arguments(&mut rebuilt, publish.reply, header_text, size_text);
-                let argument_bytes = rebuilt.len();
-                rebuilt.extend_from_slice(publish.body);
-                (argument_bytes, Tail::Joined(&rebuilt[..]))
+                Tail::rebuilt(&mut rebuilt, publish.reply, publish.size_text, publish.body, shared.as_ref())
             }
         };
         let message = Message {
@@ -152,7 +141,12 @@ impl Shard {
             argument_bytes,
             tail,
         };
-        self.publish(io, slot, &message, rules);
+        if subject.starts_with(SYSTEM_REQUESTS) {
+            let publisher = self.count_publisher(slot, &message);
+            self.publish_rarely(io, slot, &publisher, &message, rules);
+        } else {
+            self.publish(io, slot, &message, rules);
+        }
         if rebuilt.capacity() > 0 {
             self.rebuilt = rebuilt;
         }

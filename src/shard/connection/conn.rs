@@ -214,7 +214,7 @@ pub(crate) struct Conn {
     pub(crate) tls: Option<Arc<TlsFacts>>,
     /// The HTTP request that opened the WebSocket; `None` without WebSocket.
     pub(crate) websocket: Option<Box<websocket::Facts>>,
-    /// It leads to another server of the cluster.
+    /// It leads to another server.
     pub(crate) neighbour: Option<Box<Neighbour>>,
 }
 
@@ -295,8 +295,10 @@ impl Conn {
     /// Prefix of log lines about this connection, as the reference server writes it.
     pub(crate) fn label(&self) -> String {
         let (ip, port, cid) = (self.peer.ip().to_canonical(), self.peer.port(), self.cid);
+        if let Some(neighbour) = &self.neighbour {
+            return format!("{ip}:{port} - {}:{cid}", neighbour.log_names().0);
+        }
         let mut label = match self.websocket.as_deref() {
-            None if self.neighbour.is_some() => format!("{ip}:{port} - rid:{cid}"),
             None => format!("{ip}:{port} - cid:{cid}"),
             Some(websocket::Facts { forwarded_for: Some(behind), .. }) => format!("{behind}/{ip}:{port} - wid:{cid}"),
             Some(_) => format!("{ip}:{port} - wid:{cid}"),

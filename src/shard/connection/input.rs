@@ -14,7 +14,7 @@ use crate::shard::io::{Io, Recv};
 use crate::shard::slots::ConnSlot;
 use crate::wire::cluster;
 use crate::wire::errors::CloseReason;
-use crate::wire::message::{Message, Tail};
+use crate::wire::message::Message;
 use crate::wire::parser::{CanonicalPub, Command, Limits, More, ParseError, Step, parse, parse_canonical_pub};
 
 /// Most bytes read from one connection in a turn: 16–64 KiB measured best.
@@ -297,15 +297,7 @@ impl Shard {
         canonical: &CanonicalPub<'_>,
         rules: Option<PermissionsId>,
     ) {
-        let message = Message {
-            subject: canonical.subject(),
-            to: b"",
-            reply_bytes: canonical.reply().len(),
-            header_bytes: 0,
-            argument_bytes: canonical.argument_bytes(),
-            tail: Tail::Joined(canonical.tail()),
-        };
-        self.publish(io, slot, &message, rules);
+        self.publish(io, slot, &Message::from(canonical), rules);
         if !self.local.large.is_empty() {
             self.flush_large(io);
         }
@@ -313,9 +305,9 @@ impl Shard {
 
     /// Executes the one command of a completed block.
     fn run_shared<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: &bytes::Bytes) {
-        if self.local.conns[slot].neighbour.is_some() {
-            return match cluster::parse(block) {
-                Ok(cluster::Step::Done(command, _)) => self.obey_neighbour(io, slot, &command, Some(block)),
+        if let Some(neighbour) = &self.local.conns[slot].neighbour {
+            return match cluster::parse(block, neighbour.dialect) {
+                Ok(cluster::Step::Done(command, _)) => self.obey_neighbour(io, slot, &command, block, Some(block)),
                 Ok(cluster::Step::More(_)) => unreachable!("the block has the size that the parser asked for"),
                 Err(error) => self.parse_failed(io, slot, error, block),
             };
@@ -363,6 +355,9 @@ impl Shard {
     /// The server's limit, or the account's or the user's if that is lower.
     pub(crate) fn max_payload(&self, slot: ConnSlot) -> usize {
         let conn = &self.local.conns[slot];
+        if let Some(neighbour) = &conn.neighbour {
+            return neighbour.dialect.payload_max;
+        }
         let account = self.config.access.account(conn.account).limits.max_payload;
         let limits = [account, conn.basis.limits().max_payload];
         limits.into_iter().flatten().fold(self.config.max_payload, usize::min)
@@ -388,8 +383,8 @@ impl Shard {
         if rest.is_empty() {
             return;
         }
-        let missing = if conn.neighbour.is_some() {
-            match cluster::parse(rest) {
+        let missing = if let Some(neighbour) = &conn.neighbour {
+            match cluster::parse(rest, neighbour.dialect) {
                 Ok(cluster::Step::More(more)) => Some(more),
                 _ => None,
             }

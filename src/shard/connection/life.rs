@@ -12,6 +12,7 @@ use crate::config::access::authorization::ConnectionType;
 use crate::monitor::Want;
 use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};
+use crate::shard::neighbours::terms::ClusterNotice;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::CloseReason;
 use crate::wire::info::{self, ClientFacts};
@@ -29,7 +30,7 @@ pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arr
     let Arrival { greeting, tls, websocket } = arrival;
     shard.now = io.now();
     let shared = &shard.shared;
-    let cid = shared.next_cid.fetch_add(1, Ordering::Relaxed);
+    let cid = shared.next_id();
     let is_full = shared.connections.fetch_add(1, Ordering::Relaxed) >= shard.config.max_connections;
     let nonce = shard.nonce();
     let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, shard.now) };
@@ -87,7 +88,7 @@ impl Shard {
         // Who may come without credentials is not asked for any at first, except over WebSocket.
         let asks = access.is_required(conn.kind())
             && (conn.pings.started || conn.websocket.is_some() || !access.has_no_auth_user(conn.kind()));
-        let cluster = self.config.cluster.as_ref().map(|cluster| cluster.name());
+        let cluster = &self.cluster;
         let facts = ClientFacts {
             client_id: conn.cid,
             client_ip,
@@ -98,8 +99,8 @@ impl Shard {
             max_payload: self.max_payload(slot),
             account: answers_connect.then_some(&*account.name),
             account_is_system: answers_connect && account.is_system,
-            cluster: cluster.as_deref(),
-            connect_urls: &self.client_urls,
+            cluster: cluster.name.as_deref(),
+            connect_urls: if conn.websocket.is_some() { &cluster.ws_connect_urls } else { &cluster.connect_urls },
         };
         let server = match &self.config.websocket_info {
             Some(info) if conn.websocket.is_some() => info,
@@ -130,6 +131,7 @@ impl Shard {
                 }
             }
             _ if conn.closing.is_some() => {}
+            Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(io, slot),
             Timer::Ping => self.ping(io, slot),
             Timer::Expiry => self.check_expiry(io, slot),
             Timer::Auth => {
@@ -141,7 +143,7 @@ impl Shard {
                 }
             }
             Timer::WriteDeadline => {
-                if conn.write_goal != 0 && self.now >= conn.write_due {
+                if conn.write_goal != 0 && self.now >= conn.write_due && !self.retry_write(slot) {
                     self.close(io, slot, CloseReason::SlowConsumerDeadline);
                 }
             }
@@ -172,12 +174,17 @@ impl Shard {
                 self.local.counters.stale_connections += 1;
                 return self.close(io, slot, CloseReason::StaleConnection);
             }
-            conn.pings.outstanding += 1;
-            conn.pings.sent_at = self.now;
-            self.say(slot, b"PING\r\n");
+            self.send_ping(slot);
         }
         let cid = self.local.conns[slot].cid;
         self.timers.set_coarse(self.now, self.now + interval, (slot, cid, Timer::Ping));
+    }
+
+    pub(crate) fn send_ping(&mut self, slot: ConnSlot) {
+        let pings = &mut self.local.conns[slot].pings;
+        pings.outstanding += 1;
+        pings.sent_at = self.now;
+        self.say(slot, b"PING\r\n");
     }
 
     /// Begins to close a connection: subscriptions go at once, the last words and the socket at the end of the turn.
@@ -192,12 +199,12 @@ impl Shard {
         match reason {
             CloseReason::SlowConsumerPending => {
                 self.local.counters.slow_consumers += 1;
-                let max = self.config.max_pending;
+                let max = self.config.max_pending(conn);
                 tracing::info!("{label} - Slow Consumer Detected: MaxPending of {max} Exceeded");
             }
             CloseReason::SlowConsumerDeadline => {
                 self.local.counters.slow_consumers += 1;
-                let deadline = std::time::Duration::from_nanos(self.config.write_deadline);
+                let deadline = std::time::Duration::from_nanos(self.config.write_deadline(conn));
                 let pending = conn.out.pending();
                 tracing::info!(
                     "{label} - Slow Consumer Detected: WriteDeadline of {deadline:?} exceeded with {pending} total bytes."
@@ -215,16 +222,14 @@ impl Shard {
                 }
             }
         }
-        if self.neighbours.contains(&slot) {
-            tracing::info!("{label} - Router connection closed: {}", reason.monitor_text());
-        } else {
+        if !is_neighbour {
             tracing::debug!("{label} - Client connection closed: {}", reason.monitor_text());
         }
         if let Some(text) = reason.error_text() {
             self.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
         }
         if is_neighbour {
-            self.lose_neighbour(slot);
+            self.lose_neighbour(slot, reason);
         } else {
             self.record(slot, reason);
         }
@@ -311,13 +316,12 @@ impl Shard {
 
     /// Tells all clients that understand it that the server is about to close.
     pub(crate) fn announce_lame_duck(&mut self) {
-        self.warn_neighbours();
         self.inform_clients();
     }
 
     /// Tells clients where else they could be connected.
-    pub(crate) fn set_client_urls(&mut self, urls: Arc<[String]>) {
-        self.client_urls = urls;
+    pub(crate) fn set_cluster(&mut self, cluster: Arc<ClusterNotice>) {
+        self.cluster = cluster;
         self.inform_clients();
     }
 
@@ -333,10 +337,10 @@ impl Shard {
         }
     }
 
-    /// Closes up to `count` connections.
+    /// Closes up to `count` connections of clients.
     pub(crate) fn close_some<I: Io>(&mut self, io: &mut I, count: usize) {
         self.now = io.now();
-        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none());
+        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
         let slots: Vec<ConnSlot> = open.map(|(slot, _)| slot).take(count).collect();
         for slot in slots {
             self.close(io, slot, CloseReason::ServerShutdown);
@@ -358,18 +362,18 @@ impl Shard {
         let is_waiting = |conn: &Conn| conn.closing.is_none() && (!conn.held.is_empty() || conn.stalled_until != 0);
         let is_answered = self.has_service_answered();
         is_answered
-            && self.ready.is_empty()
+            && self.ready.iter().filter_map(|slot| self.local.conns.get(*slot)).all(|conn| conn.neighbour.is_some())
             && !self.peers.is_spilled()
             && !self.local.conns.iter().any(|(_, conn)| is_waiting(conn))
     }
 
-    /// Closes every connection that has nothing queued; gives the number of those that have. The second half of a
+    /// Closes every client's connection that has nothing queued; gives the number of those that have. The second half of a
     /// graceful stop, repeated until it gives 0 or time is up.
     pub(crate) fn close_idle<I: Io>(&mut self, io: &mut I) -> usize {
         self.now = io.now();
         // What other shards have read may be for a connection that looks idle.
         self.look(io);
-        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none());
+        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
         let (idle, busy): (Vec<_>, Vec<_>) =
             open.partition(|(_, conn)| conn.out.pending() == 0 && conn.held.is_empty());
         let (idle, busy): (Vec<ConnSlot>, usize) = (idle.iter().map(|(slot, _)| *slot).collect(), busy.len());

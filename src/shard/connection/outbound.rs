@@ -10,6 +10,7 @@ use std::io::IoSlice;
 use bytes::Bytes;
 
 use super::buffers::{Buffers, CLASSES, RunPart};
+use crate::wire::cluster::{Dialect, Envelope};
 use crate::wire::message::{Message, Tail};
 
 /// Most segments handed to the kernel in one call (`UIO_MAXIOV` is 1024; more than this gains nothing).
@@ -18,8 +19,6 @@ pub(crate) const SEGMENTS_PER_WRITE: usize = 64;
 /// A part of a run that is smaller than this is copied when something else follows it: a copy costs less than one more
 /// segment to write.
 const PART_BYTES_MIN: usize = 1 << 10;
-/// What a message for another server has more than one for a client, beside names.
-const ROUTED_BYTES: usize = 8;
 
 /// Output of one connection, oldest first: `done`, then `part` or `open`, of which one is empty.
 #[derive(Debug, Default)]
@@ -85,19 +84,19 @@ impl Outbound {
         self.add_body(message);
     }
 
-    /// Appends a message for another server, see [`Message::write_routed`].
+    /// Appends a message for another server.
+    #[inline]
     pub(crate) fn write_routed(
         &mut self,
         buffers: &mut Buffers,
+        dialect: Dialect,
         account: &[u8],
-        queues: &[&[u8]],
+        envelope: &Envelope<'_>,
         message: &Message<'_>,
     ) {
-        let names: usize = queues.iter().map(|queue| 1 + queue.len()).sum();
-        let most = message.written_bytes(account) + message.to.len() + names + ROUTED_BYTES;
-        let out = self.room(buffers, most);
+        let out = self.room(buffers, envelope.bytes_max(account, message));
         let before = out.len();
-        message.write_routed(out, account, queues);
+        envelope.write(out, dialect, account, message);
         self.pending += out.len() - before;
         self.add_body(message);
     }

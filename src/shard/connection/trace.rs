@@ -3,6 +3,7 @@
 
 use super::conn::{Conn, Sub};
 use crate::logging::traced_bytes_max;
+use crate::wire::cluster::{self, Dialect, Envelope};
 use crate::wire::connect;
 use crate::wire::errors::Quoted;
 use crate::wire::message::Message;
@@ -51,6 +52,31 @@ pub(crate) fn delivery(conn: &Conn, sub: &Sub, message: &Message<'_>) {
     payload(conn, "->>", shown);
 }
 
+/// What another server sent: `text` begins with it.
+#[cold]
+pub(crate) fn from_server(conn: &Conn, command: &cluster::Command<'_>, text: &[u8]) {
+    if let cluster::Command::Info(_) | cluster::Command::Error(_) | cluster::Command::Ignored = command {
+        return;
+    }
+    tracing::trace!("{} - <<- [{}]", conn.label(), first_line(text));
+    if let cluster::Command::Message(routed) = command {
+        payload(conn, "<<-", &routed.body[..routed.body.len() - 2]);
+    }
+}
+
+/// A message written to another server.
+#[cold]
+pub(crate) fn to_server(conn: &Conn, dialect: Dialect, account: &[u8], envelope: &Envelope<'_>, message: &Message<'_>) {
+    let mut text = Vec::new();
+    envelope.write(&mut text, dialect, account, message);
+    tracing::trace!("{} - ->> [{}]", conn.label(), first_line(&text));
+    payload(conn, "->>", &message.body()[..message.size()]);
+}
+
+fn first_line(text: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(text.split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii_end())
+}
+
 /// A subscription that is gone, for whatever reason.
 #[cold]
 pub(crate) fn removal(conn: &Conn, sub: &Sub) {
@@ -60,13 +86,14 @@ pub(crate) fn removal(conn: &Conn, sub: &Sub) {
 /// Protocol text sent to a client. INFO is not shown: each has it and it says nothing about the client.
 #[cold]
 pub(crate) fn text(conn: &Conn, text: &[u8]) {
-    let text = String::from_utf8_lossy(text.trim_ascii_end());
-    let shown = match text.split_once(' ') {
-        Some(("INFO", _)) => return,
-        Some(("-ERR", quoted)) => format!("-ERR {}", quoted.trim_matches('\'')),
-        _ => text.trim_start_matches('+').to_owned(),
-    };
-    tracing::trace!("{} - ->> [{shown}]", conn.label());
+    for line in String::from_utf8_lossy(text).lines() {
+        let shown = match line.split_once(' ') {
+            Some(("INFO", _)) => continue,
+            Some(("-ERR", quoted)) => format!("-ERR {}", quoted.trim_matches('\'')),
+            _ => line.trim_start_matches('+').to_owned(),
+        };
+        tracing::trace!("{} - ->> [{shown}]", conn.label());
+    }
 }
 
 fn payload(conn: &Conn, arrow: &str, payload: &[u8]) {

@@ -23,10 +23,13 @@
 //! A message for plain subscriptions only, of the same account and origin as the message before it, has a shorter form:
 //! kind 3, flags, and the five lengths of bytes 24–43 as `u16`; then subject, arguments, body.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::auth::AccountNo;
 use crate::shard::links::masks::ShardMask;
+use crate::shard::neighbours::card::Holder;
 /// Where a message was published.
 pub(crate) use crate::shard::service::Source as Origin;
 use crate::shard::slots::ConnSlot;
@@ -53,7 +56,7 @@ pub(crate) struct MessageFlags {
     pub(crate) no_takers: NoTakersReply,
     /// It answers a request that was passed on to another account, and that the receiving shard remembers.
     pub(crate) answer: bool,
-    /// Deliver to other servers instead, and with `plain` to those where somebody has subscribed without queue group.
+    /// It is for other servers: in place of queue groups it has an itinerary (`neighbours/delivery.rs`).
     pub(crate) abroad: bool,
     /// Where it has been.
     pub(crate) trail: Trail,
@@ -490,16 +493,35 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// Changes of interest of one turn, in a ring of their own. Each: account, old and new weight, key length (`u32`
-/// little endian), key.
+/// A change of interest that one shard tells the others.
+#[derive(Debug)]
+pub(crate) struct PeerInterest<'a> {
+    pub(crate) account: AccountNo,
+    /// `None` for the shard's own subscribers.
+    pub(crate) holder: Option<&'a Arc<Holder>>,
+    pub(crate) old: u32,
+    pub(crate) new: u32,
+    pub(crate) key: &'a [u8],
+}
+
+/// Changes of interest of one turn, in a ring of their own. Each: account, place of the holder, old and new weight, key
+/// length (`u32` little endian), key.
 #[derive(Debug, Default)]
 pub(crate) struct InterestBatch {
     bytes: Vec<u8>,
+    holders: Vec<Arc<Holder>>,
 }
 
 impl InterestBatch {
-    pub(crate) fn push(&mut self, account: AccountNo, old: u32, new: u32, key: &[u8]) {
-        for number in [account.0, old, new, key.len() as u32] {
+    pub(crate) fn push(&mut self, change: &PeerInterest<'_>) {
+        let PeerInterest { account, holder, old, new, key } = *change;
+        let place = holder.map_or(u32::MAX, |holder| {
+            if self.holders.last().is_none_or(|last| last.number != holder.number) {
+                self.holders.push(holder.clone());
+            }
+            self.holders.len() as u32 - 1
+        });
+        for number in [account.0, place, old, new, key.len() as u32] {
             self.bytes.extend_from_slice(&number.to_le_bytes());
         }
         self.bytes.extend_from_slice(key);
@@ -514,22 +536,25 @@ impl InterestBatch {
         if self.bytes.capacity() > BUFFER_BYTES_KEPT {
             self.bytes = Vec::new();
         }
+        self.holders.clear();
     }
 
     pub(crate) fn copy_from(&mut self, other: &Self) {
         self.bytes.clear();
         self.bytes.extend_from_slice(&other.bytes);
+        self.holders.clone_from(&other.holders);
     }
 
-    /// `(account, old, new, key)` in order.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = (AccountNo, u32, u32, &[u8])> {
+    /// In order.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = PeerInterest<'_>> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
-            let (raw, after) = rest.split_first_chunk::<16>()?;
+            let (raw, after) = rest.split_first_chunk::<20>()?;
             let number = |n: usize| u32::from_le_bytes([raw[4 * n], raw[4 * n + 1], raw[4 * n + 2], raw[4 * n + 3]]);
-            let (key, after) = after.split_at(number(3) as usize);
+            let (key, after) = after.split_at(number(4) as usize);
             rest = after;
-            Some((AccountNo(number(0)), number(1), number(2), key))
+            let holder = self.holders.get(number(1) as usize);
+            Some(PeerInterest { account: AccountNo(number(0)), holder, old: number(2), new: number(3), key })
         })
     }
 }
@@ -625,9 +650,9 @@ mod tests {
     #[test]
     fn interest_comes_out_as_it_went_in() {
         let mut batch = InterestBatch::default();
-        batch.push(AccountNo(1), 0, 1, b"foo.>");
-        batch.push(AccountNo(0), 7, 2, b"foo q");
-        let all: Vec<_> = batch.changes().collect();
+        batch.push(&PeerInterest { account: AccountNo(1), holder: None, old: 0, new: 1, key: b"foo.>" });
+        batch.push(&PeerInterest { account: AccountNo(0), holder: None, old: 7, new: 2, key: b"foo q" });
+        let all: Vec<_> = batch.changes().map(|change| (change.account, change.old, change.new, change.key)).collect();
         assert_eq!(all, [(AccountNo(1), 0, 1, &b"foo.>"[..]), (AccountNo(0), 7, 2, &b"foo q"[..])]);
     }
 }

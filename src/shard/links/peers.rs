@@ -17,12 +17,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-use super::batch::{Batch, InterestBatch};
+use super::batch::{Batch, InterestBatch, PeerInterest};
 use crate::auth::AccountNo;
 use crate::config::values::SHARDS_MAX;
 use crate::ring::{Consumer, Horizon, Producer, Sleeper, ring, ring_with_budget};
 use crate::shard::io::Io;
 use crate::shard::links::masks::{PeerMask, PeerPos};
+use crate::shard::neighbours::card::Holder;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 
@@ -219,8 +220,15 @@ impl Peers {
     }
 
     /// Adds a change of interest, for all peers.
-    pub(crate) fn push_interest(&mut self, account: AccountNo, old: u32, new: u32, key: &[u8]) {
-        self.interest.push(account, old, new, key);
+    pub(crate) fn push_interest(
+        &mut self,
+        account: AccountNo,
+        holder: Option<&Arc<Holder>>,
+        old: u32,
+        new: u32,
+        key: &[u8],
+    ) {
+        self.interest.push(&PeerInterest { account, holder, old, new, key });
     }
 
     /// Publishes the interest gathered so far to every peer.
@@ -336,11 +344,11 @@ impl Peers {
     }
 
     /// Applies all interest that has arrived.
-    pub(crate) fn take_interest(&mut self, mut apply: impl FnMut(PeerPos, AccountNo, u32, u32, &[u8])) {
+    pub(crate) fn take_interest(&mut self, mut apply: impl FnMut(PeerPos, PeerInterest<'_>)) {
         for (pos, peer) in self.peers.iter_mut().enumerate() {
             while let Some(batch) = peer.link.interest.1.peek() {
-                for (account, old, new, key) in batch.changes() {
-                    apply(PeerPos::at(pos), account, old, new, key);
+                for change in batch.changes() {
+                    apply(PeerPos::at(pos), change);
                 }
                 batch.clear();
                 peer.link.interest.1.release();

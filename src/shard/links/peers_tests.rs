@@ -64,7 +64,7 @@ fn commit(sender: &mut Peers, io: &mut Bells, to: &[u8]) {
 fn handle_all(receiver: &mut Peers, io: &mut Bells) -> usize {
     let mut handled = 0;
     if receiver.note(io) {
-        receiver.take_interest(|_, _, _, _, _| {});
+        receiver.take_interest(|_, _| {});
         while let Some((pos, batch)) = receiver.next_batch() {
             receiver.finish_batch(pos, batch);
             handled += 1;
@@ -100,9 +100,9 @@ fn a_commit_does_not_appear_before_interest_that_waits() {
     let mut io = Bells::default();
     let [mut zero, mut one, mut two] = three_shards(&mut io);
     for _ in 0..3 {
-        zero.push_interest(AccountNo::DEFAULT, 0, 1, b"x");
+        zero.push_interest(AccountNo::DEFAULT, None, 0, 1, b"x");
         zero.commit_interest();
-        one.take_interest(|_, _, _, _, _| {});
+        one.take_interest(|_, _| {});
     }
     commit(&mut zero, &mut io, &[0]);
     assert_eq!(handle_all(&mut one, &mut io), 0, "shard 2 does not know all interest yet");

@@ -1,166 +1,181 @@
-//! Messages to other servers, and what clients here want of them.
+//! Messages to other servers.
+//!
+//! A server gets a message once, with the names of the queue groups that are to have it there. Where the connection
+//! belongs to another shard, the message goes there in a ring item whose list of names is an *itinerary*: the origin,
+//! the prefix of the reply subject, and then each connection's [`Address`] followed by its groups.
 
 use smallvec::SmallVec;
 
+use super::card::{Address, Card, Passage, Side, Stake};
+use super::hearing::is_optimistic;
 use crate::auth::AccountNo;
+use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
-use crate::shard::links::masks::{PeerMask, PeerPos};
-use crate::shard::routing::account::abroad::{Abroad, Taker};
-use crate::shard::routing::deliver::{Publisher, count_delivery};
-use crate::shard::slots::ConnSlot;
-use crate::shard::{Local, Shard};
+use crate::shard::links::masks::PeerPos;
+use crate::shard::routing::account::abroad::Abroad;
+use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
+use crate::wire::cluster::Envelope;
 use crate::wire::message::Message;
 
 /// A connection to another server is cut off where so many times `max_pending` wait for it.
 pub(crate) const PENDING_FACTOR: usize = 4;
+/// An itinerary that has so many names takes no further connection, and one connection no further group: a ring item
+/// counts its names in 16 bits.
+const NAMES_MAX: usize = 1 << 14;
 
-/// Names of queue groups.
-type Names<'a> = SmallVec<[&'a [u8]; 2]>;
+type Names<'a> = SmallVec<[&'a [u8]; 4]>;
+
+/// A neighbour that gets a message, and a queue group for which it does.
+pub(crate) type Recipient<'a> = (&'a Card, Option<&'a [u8]>);
 
 impl Shard {
-    /// Sends a message of this server to all other ones that want it. One queue member elsewhere gets it if its group
-    /// has none here. Gives whether there was anybody, and the shards whose batches have grown.
+    /// Sends a message to the neighbours that want it and may have it, and to those that were `chosen` for queue
+    /// groups. `false` if there are none. The caller commits batches that have grown large.
+    #[inline]
     pub(crate) fn publish_abroad(
         &mut self,
         abroad: &Abroad,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        account: AccountNo,
-    ) -> (bool, PeerMask) {
-        let mut here: SmallVec<[(ConnSlot, Names<'_>); 4]> =
-            abroad.plain.iter().map(|slot| (*slot, Names::new())).collect();
-        let mut elsewhere: SmallVec<[(PeerPos, Names<'_>); 2]> =
-            abroad.shards.iter().map(|pos| (pos, Names::new())).collect();
-        for group in abroad.groups.iter().filter(|group| !group.has_members_here) {
-            match group.choose(&mut self.rng) {
-                Some(Taker::Here(slot)) => add(&mut here, slot, &group.name),
-                Some(Taker::Shard(pos)) => add(&mut elsewhere, pos, &group.name),
-                None => {}
-            }
-        }
-        let mut mask = PeerMask::NONE;
-        for (pos, names) in &elsewhere {
-            mask |= *pos;
-            let flags = MessageFlags { plain: abroad.shards.has(*pos), abroad: true, ..MessageFlags::default() };
-            self.peers.open(*pos).push_message(account, publisher.origin, flags, names.iter().copied(), message);
-        }
-        self.feed(publisher, mask);
-        self.send_abroad(account, publisher, &here, message);
-        (!here.is_empty() || !mask.is_empty(), mask)
-    }
-
-    /// A message that another shard has for the servers connected here.
-    pub(crate) fn pass_abroad(
-        &mut self,
+        chosen: &[Recipient<'_>],
         account: AccountNo,
         publisher: &Publisher,
-        is_plain: bool,
-        queues: QueueNames<'_>,
         message: &Message<'_>,
-    ) {
-        let route = self.accounts[account.index()].route(message.destination());
-        let Some(abroad) = &route.abroad else { return };
-        let plain = if is_plain { &abroad.plain[..] } else { &[] };
-        let mut here: SmallVec<[(ConnSlot, Names<'_>); 4]> = plain.iter().map(|slot| (*slot, Names::new())).collect();
-        for name in queues {
-            let group = abroad.groups.iter().find(|group| *group.name == *name);
-            if let Some(slot) = group.and_then(|group| group.choose_here(&mut self.rng)) {
-                add(&mut here, slot, name);
-            }
+        passage: &Passage<'_>,
+    ) -> bool {
+        let reached = abroad.plain.iter().filter(|holder| passage.may_reach(holder));
+        let plain = reached.map(|holder| (&*holder.card, None));
+        if chosen.is_empty() {
+            return self.send_to_neighbours(account, publisher, message, passage, plain);
         }
-        self.send_abroad(account, publisher, &here, message);
+        let mut all: SmallVec<[Recipient<'_>; 4]> = plain.chain(chosen.iter().copied()).collect();
+        all.sort_by_key(|(card, _)| card.address);
+        self.send_to_neighbours(account, publisher, message, passage, all.into_iter())
     }
 
-    /// Sends a message to one member of a queue group elsewhere. `false` if there is none.
-    pub(crate) fn publish_to_group_abroad(
+    /// Sends an answer to the cluster that waits for it, where it is published for everybody. `false` if the message is
+    /// no such answer.
+    #[inline]
+    pub(crate) fn send_back(
         &mut self,
         abroad: &Abroad,
-        name: &[u8],
+        account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        account: AccountNo,
+        passage: &Passage<'_>,
     ) -> bool {
-        let group = abroad.groups.iter().find(|group| *group.name == *name);
-        match group.and_then(|group| group.choose(&mut self.rng)) {
-            Some(Taker::Here(slot)) => {
-                self.send_abroad(account, publisher, &[(slot, SmallVec::from_slice(&[name]))], message);
-                true
-            }
-            Some(Taker::Shard(pos)) => {
-                let flags = MessageFlags { abroad: true, ..MessageFlags::default() };
-                let names = std::iter::once(name);
-                self.peers.open(pos).push_message(account, publisher.origin, flags, names, message);
-                true
-            }
-            None => false,
-        }
+        let way = abroad.way_back.as_ref().filter(|_| passage.id == 0 && !passage.is_imported);
+        let Some((card, Stake::Answer { prefix })) = way.map(|way| (&*way.card, &way.stake)) else { return false };
+        let subject = [prefix, message.destination()].concat();
+        self.send_to_neighbours(account, publisher, &message.redirected(&subject), passage, [(card, None)].into_iter())
     }
 
-    fn send_abroad(
+    /// Sends a message to `recipients`, among which those of one connection follow each other. `false` if there are
+    /// none.
+    #[inline]
+    pub(crate) fn send_to_neighbours<'a>(
         &mut self,
         account: AccountNo,
         publisher: &Publisher,
-        to: &[(ConnSlot, Names<'_>)],
+        message: &Message<'_>,
+        passage: &Passage<'a>,
+        recipients: impl Iterator<Item = Recipient<'a>>,
+    ) -> bool {
+        let Passage { origin, reply_prefix, .. } = *passage;
+        let mut recipients = recipients.peekable();
+        let has_any = recipients.peek().is_some();
+        let mut itineraries: SmallVec<[(PeerPos, Names<'a>); 2]> = SmallVec::new();
+        let mut queues = Names::new();
+        while let Some((card, queue)) = recipients.next() {
+            if let Some(queue) = queue.filter(|_| queues.len() < NAMES_MAX) {
+                queues.push(queue);
+            }
+            if recipients.peek().is_some_and(|(next, _)| next.address == card.address) {
+                continue;
+            }
+            if let Some(pos) = self.peers.find(card.shard) {
+                let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);
+                let place = open.unwrap_or_else(|| {
+                    itineraries.push((pos, Names::from_slice(&[origin, reply_prefix])));
+                    itineraries.len() - 1
+                });
+                itineraries[place].1.push(card.address.bytes());
+                itineraries[place].1.extend_from_slice(&queues);
+            } else {
+                let envelope = Envelope { origin, reply_prefix, queues: &queues };
+                self.write_to_neighbour(card.address, account, publisher, envelope, message);
+            }
+            queues.clear();
+        }
+        for (pos, names) in &itineraries {
+            let flags = MessageFlags { abroad: true, ..MessageFlags::default() };
+            self.feed(publisher, (*pos).into());
+            self.peers.open(*pos).push_message(account, publisher.origin, flags, names.iter().copied(), message);
+        }
+        has_any
+    }
+
+    /// A message that another shard has for neighbours of this one.
+    pub(crate) fn follow_itinerary(
+        &mut self,
+        account: AccountNo,
+        publisher: &Publisher,
+        mut names: QueueNames<'_>,
         message: &Message<'_>,
     ) {
-        if to.is_empty() {
-            return;
-        }
-        // An answer must find the subscription that waits for it.
-        if self.accounts[account.index()].has_news() {
-            self.tell_neighbours();
-        }
-        let name = &self.accounts[account.index()].name;
-        for (slot, queues) in to {
-            self.local.send_abroad(*slot, name.as_bytes(), queues, message, publisher);
+        let (origin, reply_prefix) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
+        let mut names = names.peekable();
+        while let Some(address) = names.next().and_then(Address::read) {
+            let queues: Names<'_> =
+                std::iter::from_fn(|| names.next_if(|name| Address::read(name).is_none())).collect();
+            let envelope = Envelope { origin, reply_prefix, queues: &queues };
+            self.write_to_neighbour(address, account, publisher, envelope, message);
         }
     }
 
-    /// Tells the neighbours what clients of this server want now.
-    pub(crate) fn tell_neighbours(&mut self) {
-        if self.config.cluster.is_none() {
-            return;
-        }
-        self.gather_interest();
-        let mut text = Vec::new();
-        for account in self.accounts.iter_mut().filter(|account| account.has_news()) {
-            account.take_news(&mut text);
-        }
-        if !text.is_empty() {
-            for slot in self.neighbours.clone() {
-                self.say(slot, &text);
+    fn write_to_neighbour(
+        &mut self,
+        address: Address,
+        account: AccountNo,
+        publisher: &Publisher,
+        envelope: Envelope<'_>,
+        message: &Message<'_>,
+    ) {
+        // An answer must find the subscription that waits for it.
+        self.tell_news(account);
+        let may_need_prefix = self.config.gateway.is_some() && message.reply_bytes != 0 && message.to.is_empty();
+        let prefix = if may_need_prefix { self.prefix_for(account, message.reply()) } else { None };
+        let (slot, local, name) = (address.slot(), &mut self.local, self.accounts[account.index()].name.as_bytes());
+        let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == address.id() && conn.closing.is_none());
+        // An account has no name on a shard that is yet to get the configuration with it.
+        let Some(conn) = conn.filter(|_| !name.is_empty()) else { return };
+        let Some(neighbour) = conn.neighbour.as_deref() else { return };
+        let mut envelope = envelope;
+        if neighbour.card.side == Side::Gateway {
+            let is_refused = is_optimistic(&neighbour.card) && neighbour.heard.refuses(name, message.destination());
+            if is_refused && envelope.queues.is_empty() {
+                return;
+            }
+            if let Some(prefix) = &prefix {
+                envelope.reply_prefix = prefix;
             }
         }
-    }
-}
-
-fn add<'a, T: PartialEq>(to: &mut SmallVec<impl smallvec::Array<Item = (T, Names<'a>)>>, taker: T, name: &'a [u8]) {
-    match to.iter_mut().find(|(known, _)| *known == taker) {
-        Some((_, names)) => names.push(name),
-        None => to.push((taker, SmallVec::from_slice(&[name]))),
-    }
-}
-
-impl Local {
-    fn send_abroad(
-        &mut self,
-        slot: ConnSlot,
-        account: &[u8],
-        queues: &[&[u8]],
-        message: &Message<'_>,
-        publisher: &Publisher,
-    ) {
-        let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else { return };
-        let pending = conn.out.pending();
-        conn.out.write_routed(&mut self.buffers, account, queues, message);
-        count_delivery(conn, &mut self.counters, message);
+        let (pending, dialect) = (conn.out.pending(), neighbour.dialect);
+        if message.header_bytes == 0 || conn.options.headers {
+            conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, message);
+        } else {
+            let plain = without_headers(&mut local.scratch, message);
+            conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, &plain);
+        }
+        count_delivery(conn, &mut local.counters, message);
+        if local.traces {
+            crate::shard::connection::trace::to_server(conn, dialect, name, &envelope, message);
+        }
         if !std::mem::replace(&mut conn.dirty, true) {
-            self.dirty.push(slot);
+            local.dirty.push(slot);
         }
         let pending_now = conn.out.pending();
-        if pending_now >> self.flush_shift != pending >> self.flush_shift || pending_now > self.pending_max {
-            self.large.push(slot);
+        if pending_now >> local.flush_shift != pending >> local.flush_shift {
+            local.large.push(slot);
         }
-        self.gate(pending, publisher);
+        local.gate(pending, publisher);
     }
 }

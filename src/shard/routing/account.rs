@@ -8,6 +8,7 @@ pub(crate) mod abroad;
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
@@ -16,26 +17,15 @@ use crate::auth::PermissionsId;
 use crate::auth::access_table::AccountFacts;
 use crate::monitor::IndexSnapshot;
 use crate::shard::links::masks::{PeerMask, PeerPos};
-use crate::shard::slots::{ConnSlot, SubSlot};
+use crate::shard::slots::SubSlot;
 use crate::subject::{self, Index, Matches};
 
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Joined;
 
-use abroad::{Abroad, MARK, Wanted};
-
-/// Who beside this shard has to know what its clients want.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Others {
-    pub(crate) shards: bool,
-    pub(crate) servers: bool,
-}
-
-impl Others {
-    pub(crate) fn are_there(self) -> bool {
-        self.shards || self.servers
-    }
-}
+use super::tally::{InterestChange, Tally, join_key, split_key};
+use crate::shard::neighbours::card::Holder;
+use abroad::{Abroad, JournalEntry, Journalled};
 
 /// A receiver of the messages of a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -44,8 +34,8 @@ pub(crate) enum Target {
     Sub(SubSlot),
     /// Another shard: `weight` queue members there, or 1 for any number of plain subscriptions.
     Peer { pos: PeerPos, weight: u32 },
-    /// Another server that this shard is connected to, with so many queue members, or 1 for any number of others.
-    Neighbour { conn: ConnSlot, weight: u32 },
+    /// Another server, by the number of its [`Holder`], with so many queue members, or 1 for any number of others.
+    Neighbour { holder: u32, weight: u32 },
 }
 
 /// Where messages of one subject go.
@@ -73,8 +63,21 @@ impl Route {
 
     /// Whether nobody wants messages of the subject.
     pub(crate) fn is_empty(&self) -> bool {
-        let is_wanted_abroad = self.abroad.as_ref().is_some_and(|abroad| abroad.takes());
-        self.plain.is_empty() && self.peers.is_empty() && self.queues.is_empty() && !is_wanted_abroad
+        !self.is_wanted_here() && self.abroad.is_none()
+    }
+
+    /// Whether other servers want them, and nobody on this one does.
+    pub(crate) fn is_only_abroad(&self) -> bool {
+        !self.is_wanted_here() && self.abroad.is_some()
+    }
+
+    fn is_wanted_here(&self) -> bool {
+        !self.plain.is_empty() || !self.peers.is_empty() || !self.queues.is_empty()
+    }
+
+    /// The members of a group on this server, if it has any.
+    pub(crate) fn queue(&self, name: &[u8]) -> Option<&QueueRoute> {
+        self.queues.iter().find(|queue| *queue.name == *name)
     }
 
     /// The rules allow to publish here, whenever.
@@ -94,24 +97,6 @@ pub(crate) struct QueueRoute {
     pub(crate) peers: SmallVec<[(PeerPos, u32); 2]>,
     /// Sum of `peers`.
     pub(crate) peer_weight: u32,
-}
-
-/// Change of the weight of one pattern since the other shards were last told.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct InterestChange {
-    /// Pattern, and behind a blank the queue group if there is one.
-    pub(crate) key: Box<[u8]>,
-    /// Weight the others know.
-    pub(crate) old: u32,
-    /// Weight now.
-    pub(crate) new: u32,
-}
-
-#[derive(Debug, Default)]
-struct Interest {
-    now: u32,
-    told: u32,
-    changed: bool,
 }
 
 /// How the index of an account has been used, for `/subsz`.
@@ -142,12 +127,14 @@ pub(crate) struct Account {
     /// The route looked up last, good while nothing has changed since.
     last: Option<(Box<[u8]>, Rc<Route>)>,
     matches: Matches<Target>,
-    /// Own interest per pattern; empty while nobody else has to know it.
-    interest: HashMap<Box<[u8]>, Interest, foldhash::fast::RandomState>,
-    changed: Vec<Box<[u8]>>,
-    has_others: bool,
-    /// What all shards want together, where there are other servers.
-    wanted: Option<Box<Wanted>>,
+    /// Own interest, as the other shards are told it; empty if there are none.
+    interest: Tally,
+    has_peers: bool,
+    /// Of other servers' interest, by number, each with the count of its entries in the index.
+    holders: HashMap<u32, (Arc<Holder>, usize), foldhash::fast::RandomState>,
+    pub(crate) journalled: Journalled,
+    /// Changes of interest that this shard's neighbours are yet to be told.
+    pub(crate) journal: Vec<JournalEntry>,
     /// What the service takes beside what its subscriptions say.
     joined: Option<Joined>,
     /// Slots below this one are the service's.
@@ -191,7 +178,7 @@ impl Watched {
 }
 
 impl Account {
-    pub(crate) fn new(name: &str, others: Others) -> Self {
+    pub(crate) fn new(name: &str, has_peers: bool) -> Self {
         Self {
             name: name.into(),
             crosses: false,
@@ -202,10 +189,11 @@ impl Account {
             routes: RouteMemo::default(),
             last: None,
             matches: Matches::default(),
-            interest: HashMap::default(),
-            changed: Vec::new(),
-            has_others: others.are_there(),
-            wanted: others.servers.then(Box::default),
+            interest: Tally::default(),
+            has_peers,
+            holders: HashMap::default(),
+            journalled: Journalled::Nobody,
+            journal: Vec::new(),
             joined: None,
             service_end: SubSlot(0),
             watched: None,
@@ -214,9 +202,9 @@ impl Account {
     }
 
     /// The account that an access table describes.
-    pub(crate) fn of(facts: &AccountFacts, others: Others) -> Self {
+    pub(crate) fn of(facts: &AccountFacts, has_peers: bool) -> Self {
         let maps = facts.mappings().is_some();
-        Self { crosses: facts.crosses(), maps, ..Self::new(&facts.name, others) }
+        Self { crosses: facts.crosses(), maps, ..Self::new(&facts.name, has_peers) }
     }
 
     /// Whether somebody has subscribed to this very subject, here or on another shard.
@@ -280,19 +268,15 @@ impl Account {
         self.usage.misses += 1;
         self.matches.clear();
         self.index.matches(subject, &mut self.matches);
-        let mut route = Route { generation: self.generation, ..Route::default() };
+        let mut route = Route { generation: self.generation, abroad: self.matches_abroad(subject), ..Route::default() };
         for target in &self.matches.plain {
             match *target {
                 Target::Sub(slot) => route.plain.push(slot),
                 Target::Peer { pos, .. } => route.peers |= pos,
-                Target::Neighbour { .. } => debug_assert!(false, "servers have groups"),
+                Target::Neighbour { .. } => {}
             }
         }
         for group in &self.matches.queues {
-            if let Some(name) = group.name.strip_prefix(MARK) {
-                route.abroad.get_or_insert_default().add(name, &group.members);
-                continue;
-            }
             let mut queue =
                 QueueRoute { name: group.name[..].into(), local: Vec::new(), peers: SmallVec::new(), peer_weight: 0 };
             for target in &group.members {
@@ -305,13 +289,12 @@ impl Account {
                             None => queue.peers.push((pos, weight)),
                         }
                     }
-                    Target::Neighbour { .. } => debug_assert!(false, "servers have groups of their own"),
+                    Target::Neighbour { .. } => {}
                 }
             }
-            route.queues.push(queue);
-        }
-        for group in route.abroad.iter_mut().flat_map(|abroad| &mut abroad.groups) {
-            group.has_members_here = route.queues.iter().any(|queue| queue.name == group.name);
+            if !queue.local.is_empty() || queue.peer_weight > 0 {
+                route.queues.push(queue);
+            }
         }
         if let Some(apart) = self.joined.and_then(|joined| joined.split(subject)) {
             self.add_service(&apart, &mut route);
@@ -378,12 +361,13 @@ impl Account {
         self.count(pattern, queue, 1);
     }
 
-    /// Adds a subscription of this shard of which the others are not told.
+    /// Adds a subscription of this shard of which other shards are not told.
     pub(crate) fn subscribe_here(&mut self, pattern: &[u8], queue: Option<&[u8]>, slot: SubSlot) {
         self.last = None;
         self.touch(pattern);
         self.choosy += u32::from(is_choosy(pattern));
         self.index.insert(pattern, queue, Target::Sub(slot));
+        self.note(None, pattern, queue, 1);
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
@@ -410,6 +394,7 @@ impl Account {
         let was_there = self.index.remove(pattern, queue, Target::Sub(slot));
         self.choosy -= u32::from(was_there && is_choosy(pattern));
         debug_assert!(was_there, "a live subscription stands in the index");
+        self.note(None, pattern, queue, -1);
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
@@ -425,11 +410,9 @@ impl Account {
 
     /// Another shard's interest in `key` changed.
     pub(crate) fn peer_interest(&mut self, pos: PeerPos, key: &[u8], old: u32, new: u32) {
-        if let Some(wanted) = &mut self.wanted {
-            wanted.change(key, old, new);
-        }
         self.replace(key, |weight| Target::Peer { pos, weight }, old, new);
         let (pattern, queue) = split_key(key);
+        self.note(None, pattern, queue, i64::from(new) - i64::from(old));
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
@@ -441,19 +424,6 @@ impl Account {
                 true
             });
         }
-    }
-
-    /// The interest of another server that this shard is connected to changed. In `key` the name of a queue group
-    /// stands behind two blanks, which are there without group too.
-    pub(crate) fn neighbour_interest(&mut self, conn: ConnSlot, key: &[u8], old: u32, new: u32) {
-        self.replace(key, |weight| Target::Neighbour { conn, weight }, old, new);
-        let (pattern, queue) = split_key(key);
-        if subject::has_wildcard(pattern) {
-            self.generation += 1;
-        } else {
-            self.routes.patch(pattern, self.generation, |_| false);
-        }
-        self.count(pattern, queue, new.cast_signed() - old.cast_signed());
     }
 
     /// Replaces the weight of somebody else's interest in the index.
@@ -472,52 +442,9 @@ impl Account {
         }
     }
 
-    /// Begins or ceases to want something of which other shards are not told, but other servers are.
-    pub(crate) fn want_from_abroad(&mut self, pattern: &[u8], is_wanted: bool) {
-        if let Some(wanted) = &mut self.wanted {
-            wanted.change(pattern, u32::from(!is_wanted), u32::from(is_wanted));
-        }
-    }
-
-    /// Whether other servers have to be told something.
-    #[inline]
-    pub(crate) fn has_news(&self) -> bool {
-        // Another shard may speak of an account that has no name here yet.
-        !self.name.is_empty() && self.wanted.as_ref().is_some_and(|wanted| wanted.has_news() || self.has_changes())
-    }
-
-    /// Appends what other servers have to be told since the last call, of what [`Account::take_changes`] has given out.
-    pub(crate) fn take_news(&mut self, text: &mut Vec<u8>) {
-        if let Some(wanted) = &mut self.wanted {
-            wanted.take_news(&self.name, text);
-        }
-    }
-
-    /// Appends all that clients of this server want, for a server that knows nothing yet.
-    pub(crate) fn tell_all(&self, text: &mut Vec<u8>) {
-        if let Some(wanted) = &self.wanted {
-            wanted.tell_all(&self.name, text);
-        }
-    }
-
-    fn count(&mut self, pattern: &[u8], queue: Option<&[u8]>, by: i32) {
-        if !self.has_others {
-            return;
-        }
-        let mut key = SmallVec::<[u8; 128]>::from_slice(pattern);
-        if let Some(queue) = queue {
-            key.push(b' ');
-            key.extend_from_slice(queue);
-        }
-        let interest = match self.interest.get_mut(&key[..]) {
-            Some(interest) => interest,
-            None => self.interest.entry(key[..].into()).or_default(),
-        };
-        interest.now = interest.now.checked_add_signed(by).expect("each removal follows its addition");
-        let told_now = if queue.is_some() { interest.now } else { interest.now.min(1) };
-        if told_now != interest.told && !interest.changed {
-            interest.changed = true;
-            self.changed.push(key[..].into());
+    fn count(&mut self, pattern: &[u8], queue: Option<&[u8]>, by: i64) {
+        if self.has_peers {
+            self.interest.add(&join_key(pattern, queue), queue.is_some(), by);
         }
     }
 
@@ -555,34 +482,12 @@ impl Account {
     /// Whether [`Account::take_changes`] has anything to look at.
     #[inline]
     pub(crate) fn has_changes(&self) -> bool {
-        !self.changed.is_empty()
+        self.interest.has_changes()
     }
 
     /// Gives out what the other shards have to be told since the last call.
-    pub(crate) fn take_changes(&mut self, mut tell: impl FnMut(InterestChange)) {
-        for key in std::mem::take(&mut self.changed) {
-            let Some(interest) = self.interest.get_mut(&key) else { continue };
-            let is_queue = split_key(&key).1.is_some();
-            let (old, new) = (interest.told, if is_queue { interest.now } else { interest.now.min(1) });
-            interest.told = new;
-            interest.changed = false;
-            if interest.now == 0 {
-                self.interest.remove(&key);
-            }
-            if old != new {
-                if let Some(wanted) = &mut self.wanted {
-                    wanted.change(&key, old, new);
-                }
-                tell(InterestChange { key, old, new });
-            }
-        }
-    }
-}
-
-fn split_key(key: &[u8]) -> (&[u8], Option<&[u8]>) {
-    match memchr::memchr(b' ', key) {
-        Some(at) => (&key[..at], Some(&key[at + 1..])),
-        None => (key, None),
+    pub(crate) fn take_changes(&mut self, tell: impl FnMut(InterestChange)) {
+        self.interest.take_changes(tell);
     }
 }
 

@@ -4,9 +4,12 @@
 //! All of it happens on the publisher's shard, which knows every account's interest on every shard, so a message takes
 //! one hop here as everywhere. A message of an account that shares nothing with others never comes here.
 //!
-//! A request to an imported service gets a reply subject of this shard, `_R_.<tag>.<id>`; the tag names server and
-//! shard. Whoever answers publishes to it in the service's account; that goes to this shard, wherever it was published,
+//! A request to an imported service gets a reply subject of this shard, `_R_.<server>.<shard><id>`.
+//! Whoever answers publishes to it in the service's account; that goes to this shard, wherever it was published,
 //! and from here to the reply subject that the asking client gave.
+//!
+//! Between servers a request crosses where it enters the cluster, and a stream where it is delivered: routes and
+//! gateways carry both in the exporting account.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
@@ -18,12 +21,15 @@ use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
 use super::account::Route;
-use super::deliver::{Publisher, Spread, Status};
+use super::deliver::{Publisher, Spread, Status, pick};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::ServiceCrossing;
 use crate::config::access::exports::ResponseType;
 use crate::shard::Shard;
+use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags};
+use crate::shard::neighbours::card::{Passage, Side};
+use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Source;
 use crate::wire::message::{self, Message, Tail};
@@ -36,8 +42,9 @@ const EXPIRY_SLACK: usize = 1024;
 const CHAIN_MAX: usize = 16;
 /// Begins the reply subjects of requests to imported services.
 pub(crate) const ANSWER_PREFIX: &[u8] = b"_R_.";
-/// Characters of a tag: four that name the server, two that name the shard.
-const TAG_BYTES: usize = 6;
+/// Characters of a tag: four that name the server and a dot, then two that name the shard.
+const SERVER_BYTES: usize = 5;
+const TAG_BYTES: usize = SERVER_BYTES + 2;
 
 /// The answers that a shard waits for.
 #[derive(Debug)]
@@ -73,10 +80,15 @@ struct Asked {
 impl Awaited {
     /// `server` is the same on all shards of a server.
     pub(crate) fn new(server: [u8; 4], shard: u16) -> Self {
-        let mut tag = [0; TAG_BYTES];
+        let mut tag = [b'.'; TAG_BYTES];
         tag[..4].copy_from_slice(&server);
-        tag[4..].copy_from_slice(&[digit(u64::from(shard) / 62), digit(u64::from(shard) % 62)]);
+        tag[SERVER_BYTES..].copy_from_slice(&[digit(u64::from(shard) / 62), digit(u64::from(shard) % 62)]);
         Self { tag, by_id: HashMap::default(), expiry: VecDeque::new() }
+    }
+
+    /// Matches the subjects of all answers that this server waits for.
+    pub(crate) fn pattern(&self) -> Vec<u8> {
+        [ANSWER_PREFIX, &self.tag[..SERVER_BYTES], b">"].concat()
     }
 
     /// Waits for an answer; gives the subject to send it to.
@@ -95,7 +107,6 @@ impl Awaited {
         self.by_id.insert(id, request);
         let mut subject = ANSWER_PREFIX.to_vec();
         subject.extend_from_slice(&self.tag);
-        subject.push(b'.');
         let mut rest = id;
         while rest > 0 {
             subject.push(digit(rest % 62));
@@ -108,8 +119,8 @@ impl Awaited {
     fn address(&self, subject: &[u8]) -> Option<(u16, u64)> {
         let rest = subject.strip_prefix(ANSWER_PREFIX)?;
         let (tag, rest) = rest.split_at_checked(TAG_BYTES)?;
-        let id = rest.strip_prefix(b".").filter(|id| !id.is_empty() && tag[..4] == self.tag[..4])?;
-        let shard = value(tag[4])? * 62 + value(tag[5])?;
+        let id = Some(rest).filter(|id| !id.is_empty() && tag[..SERVER_BYTES] == self.tag[..SERVER_BYTES])?;
+        let shard = value(tag[SERVER_BYTES])? * 62 + value(tag[SERVER_BYTES + 1])?;
         let number = |sum: u64, byte: &u8| sum.checked_mul(62)?.checked_add(value(*byte)?);
         Some((u16::try_from(shard).ok()?, id.iter().rev().try_fold(0, number)?))
     }
@@ -157,6 +168,8 @@ struct Asker {
     #[serde(skip_serializing_if = "Option::is_none")]
     server: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     kind: Option<Cow<'static, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     client_type: Option<Cow<'static, str>>,
@@ -192,8 +205,13 @@ struct Leg {
     account: AccountNo,
     subject: Vec<u8>,
     route: Rc<Route>,
-    /// Queue groups of the route that get it.
-    groups: SmallVec<[u16; 4]>,
+}
+
+/// The queue groups that get a message on one leg.
+#[derive(Default)]
+struct Groups<'a> {
+    here: SmallVec<[&'a [u8]; 2]>,
+    abroad: SmallVec<[Recipient<'a>; 2]>,
 }
 
 type Legs = SmallVec<[Leg; 2]>;
@@ -206,12 +224,14 @@ impl Shard {
         mappings.map(subject, &mut |below| rng.u32(..below))
     }
 
-    /// Sends a client's message to everybody who wants it, in whichever account.
-    pub(crate) fn publish_across(
+    /// Sends a message to everybody who wants it, in whichever account.
+    pub(crate) fn publish_across<I: Io>(
         &mut self,
+        io: &mut I,
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
+        passage: &Passage<'_>,
         status: Status,
     ) -> Spread {
         let block;
@@ -234,13 +254,15 @@ impl Shard {
                 legs.push(self.leg(stream.to, stream.carry(message.destination())));
             }
         }
-        // Other servers know what their accounts import.
-        let own = legs[0].route.clone();
-        let mut spread = self.publish_on(legs, publisher, &message, status);
-        if let Some(abroad) = &own.abroad {
-            spread.taken += usize::from(self.publish_abroad(abroad, publisher, &message, account).0);
+        let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
+        if !matches!(passage.from, Side::Route | Side::Gateway) {
+            spread += self.ask_services(account, publisher, &message, status, Caller::Client, 0);
         }
-        spread += self.ask_services(account, publisher, &message, status, Caller::Client, 0);
+        if message.destination().starts_with(ANSWER_PREFIX) {
+            spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message);
+        }
+        // Not earlier: whoever gets the message must not be able to speak of it before it is on its way to all others.
+        self.commit_large(io, self.peers.all());
         spread
     }
 
@@ -253,55 +275,78 @@ impl Shard {
         status: Status,
     ) -> Spread {
         let leg = self.leg(account, message.destination().to_vec());
-        self.publish_on(smallvec![leg], publisher, message, status)
+        self.publish_on(&[leg], publisher, message, &Passage::OWN, status)
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
         let route = self.accounts[account.index()].route(&subject);
-        Leg { account, subject, route, groups: SmallVec::new() }
+        Leg { account, subject, route }
     }
 
-    fn publish_on(&mut self, mut legs: Legs, publisher: &Publisher, message: &Message<'_>, status: Status) -> Spread {
-        self.assign_groups(&mut legs);
+    /// The first leg is the account of the message; streams have brought it to the others.
+    fn publish_on(
+        &mut self,
+        legs: &[Leg],
+        publisher: &Publisher,
+        message: &Message<'_>,
+        passage: &Passage<'_>,
+        status: Status,
+    ) -> Spread {
+        let groups = self.assign_groups(legs, publisher, passage);
         let mut spread = Spread::default();
-        for Leg { account, subject, route, groups } in &legs {
-            let message = message.redirected(subject);
+        for (n, (Leg { account, subject, route }, groups)) in legs.iter().zip(&groups).enumerate() {
+            let (message, passage) = (message.redirected(subject), Passage { is_imported: n > 0, ..*passage });
+            if let Some(abroad) = &route.abroad {
+                if self.send_back(abroad, *account, publisher, &message, &passage) {
+                    return Spread { taken: 1, sent: 0 };
+                }
+                let is_taken = self.publish_abroad(abroad, &groups.abroad, *account, publisher, &message, &passage);
+                spread.taken += usize::from(is_taken);
+            }
             spread.taken += self.local.deliver_to_all(&route.plain, &message, publisher);
             let (others, _) =
-                self.publish_to_groups_and_peers(route, publisher, &message, *account, status, Some(groups));
+                self.publish_to_groups_and_peers(route, publisher, &message, *account, status, Some(&groups.here));
             spread += others;
         }
         spread
     }
 
-    /// Members of a queue group in several accounts that share a stream are one group: one of them gets the message.
-    fn assign_groups(&mut self, legs: &mut [Leg]) {
-        let mut seen: SmallVec<[Box<[u8]>; 4]> = SmallVec::new();
-        for first in 0..legs.len() {
-            let names: Vec<Box<[u8]>> = legs[first].route.queues.iter().map(|queue| queue.name.clone()).collect();
-            for name in names.into_iter().filter(|name| !name.is_empty()) {
-                if seen.contains(&name) {
-                    continue;
+    /// Members of a queue group in several accounts that share a stream are one group: one of them gets the message, on
+    /// this server if any here takes it.
+    fn assign_groups<'a>(
+        &mut self,
+        legs: &'a [Leg],
+        publisher: &Publisher,
+        passage: &Passage<'_>,
+    ) -> SmallVec<[Groups<'a>; 2]> {
+        let mut assigned: SmallVec<[Groups<'a>; 2]> = legs.iter().map(|_| Groups::default()).collect();
+        let here = legs.iter().flat_map(|leg| &leg.route.queues).map(|queue| &*queue.name);
+        let abroad = legs.iter().flat_map(|leg| &leg.route.abroad).flat_map(|abroad| &abroad.groups);
+        let mut names: SmallVec<[&[u8]; 4]> = here.chain(abroad.map(|group| &*group.name)).collect();
+        names.sort_unstable();
+        names.dedup();
+        for name in names.into_iter().filter(|name| passage.is_for(name)) {
+            let members = legs.iter().enumerate().filter_map(|(n, leg)| {
+                let queue =
+                    leg.route.queue(name).filter(|queue| self.local.may_take(queue, &leg.subject, publisher))?;
+                Some((n, queue.local.len() as u32 + queue.peer_weight))
+            });
+            let members: SmallVec<[(usize, u32); 2]> = members.collect();
+            let all: u32 = members.iter().map(|(_, weight)| weight).sum();
+            if let Some(n) = pick(members, self.rng.u32(..all.max(1)).into()) {
+                assigned[n].here.push(name);
+                continue;
+            }
+            for (n, leg) in legs.iter().enumerate() {
+                let group = leg.route.abroad.as_ref().and_then(|abroad| abroad.group(name));
+                let passage = Passage { is_imported: n > 0, ..*passage };
+                if let Some(recipient) = group.and_then(|group| group.choose(&passage, &mut self.rng)) {
+                    assigned[n].abroad.push(recipient);
+                    break;
                 }
-                let members = |leg: &Leg| {
-                    let queue = leg.route.queues.iter().enumerate().find(|(_, queue)| queue.name == name);
-                    queue.map(|(n, queue)| (n as u16, queue.local.len() as u32 + queue.peer_weight))
-                };
-                let all: u32 = legs.iter().filter_map(members).map(|(_, weight)| weight).sum();
-                let mut chosen = if all == 0 { 0 } else { self.rng.u32(..all) };
-                for leg in legs.iter_mut() {
-                    let Some((n, weight)) = members(leg) else { continue };
-                    match chosen.checked_sub(weight) {
-                        Some(rest) => chosen = rest,
-                        None => {
-                            leg.groups.push(n);
-                            break;
-                        }
-                    }
-                }
-                seen.push(name);
             }
         }
+        assigned
     }
 
     /// Hands a request to the services that `account` imports under its subject.
@@ -317,8 +362,14 @@ impl Shard {
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
         let mut spread = Spread::default();
-        let Some(crossings) = facts.crossings.as_ref().filter(|_| depth < CHAIN_MAX) else { return spread };
-        for service in crossings.services.matching(message.destination()) {
+        let imported = facts.crossings.as_ref().map(|crossings| crossings.services.matching(message.destination()));
+        let imported = imported.unwrap_or_default();
+        // The other end of a leafnode connection has a system account of its own.
+        let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));
+        let is_client = matches!(caller, Caller::Client) && conn.is_some_and(|conn| conn.neighbour.is_none());
+        let built_in =
+            (is_client && imported.is_empty()).then(|| access.system_service(account, message.destination())).flatten();
+        for service in imported.iter().copied().chain(&built_in).filter(|_| depth < CHAIN_MAX) {
             let asker = match caller {
                 // It would ask itself.
                 Caller::Answer { of, service: answered, .. }
@@ -408,18 +459,14 @@ impl Shard {
             asker.lang = given(identity.lang);
             asker.ver = given(identity.version);
             asker.server = Some(self.config.info.server_name.clone());
-            asker.kind = Some("Client".into());
-            asker.client_type = Some("nats".into());
+            asker.cluster.clone_from(&self.cluster.name);
+            asker.kind = Some(conn.neighbour.as_ref().map_or("Client", |neighbour| neighbour.log_names().1).into());
+            asker.client_type = conn.neighbour.is_none().then(|| "nats".into());
         }
         asker
     }
 
-    /// A message published in `account` to a reply subject of some shard: passes it on to who waits for it.
-    pub(crate) fn answer(&mut self, account: AccountNo, publisher: &Publisher, message: &Message<'_>) -> usize {
-        self.answer_by(Answerer::Here(account), account, publisher, message)
-    }
-
-    /// As [`Shard::answer`], for an answer that another shard has passed on with what it `said` of who has given it.
+    /// An answer that another shard has passed on with what it `said` of who has given it.
     pub(crate) fn answer_of_peer(
         &mut self,
         said: &[u8],
@@ -430,6 +477,7 @@ impl Shard {
         self.answer_by(Answerer::Elsewhere(said), account, publisher, message)
     }
 
+    /// A message published in `account` to a reply subject of some shard: passes it on to who waits for it.
     fn answer_by(
         &mut self,
         by: Answerer<'_>,
@@ -593,11 +641,11 @@ mod tests {
                 expires: 10,
             };
             let subject = awaited.add(id, 0, request);
-            assert!(subject.starts_with(b"_R_.aB3z11."), "{subject:?}");
+            assert!(subject.starts_with(b"_R_.aB3z.11"), "{subject:?}");
             assert_eq!(awaited.address(&subject), Some((63, id)));
             assert_eq!(awaited.by_id.len(), n + 1);
         }
-        for subject in ["_R_.aB3z11.", "_R_.xxxx11.1", "_R_.aB3z", "_R_.aB3z11.!", "foo", "_R_.aB3z11.zzzzzzzzzzzzzzz"]
+        for subject in ["_R_.aB3z.11", "_R_.xxxx.111", "_R_.aB3z", "_R_.aB3z.11!", "foo", "_R_.aB3z.11zzzzzzzzzzzzzzz"]
         {
             assert_eq!(awaited.address(subject.as_bytes()), None, "{subject}");
         }

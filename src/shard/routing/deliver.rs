@@ -1,10 +1,11 @@
 //! From a publish to the outbound buffers of its subscribers and the batches for other shards.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::account::{QueueRoute, Route};
-use super::crossing::ANSWER_PREFIX;
 use crate::auth::{AccountNo, PermissionsId};
 use crate::monitor::Counters;
 use crate::shard::connection::buffers::RunPart;
@@ -13,11 +14,13 @@ use crate::shard::connection::permission::Permission;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags, NoTakersReply, Origin, Trail};
 use crate::shard::links::masks::{PeerMask, PeerPos};
+use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
 use crate::subject::is_same;
-use crate::wire::message::{self, Message, Tail};
+use crate::wire::message::{Message, Tail};
 
 /// A connection with this much queued is written to before the turn ends.
 pub(crate) const FLUSH_BYTES: usize = if cfg!(test) { 2 << 10 } else { 128 << 10 };
@@ -88,11 +91,8 @@ impl Shard {
         message: &Message<'_>,
         rules: Option<PermissionsId>,
     ) {
-        let conn = &mut self.local.conns[conn_slot];
-        count_publish(conn, &mut self.local.counters, message.size(), self.now);
-        let (account, options, cid) = (conn.account, conn.options, conn.cid);
-        let origin = Origin { shard: self.peers.shard(), conn: conn_slot, cid };
-        let publisher = Publisher { origin, here: Some(conn_slot), echo: options.echo };
+        let Conn { account, options, .. } = self.local.conns[conn_slot];
+        let publisher = self.count_publisher(conn_slot, message);
         let of_account = &mut self.accounts[account.index()];
         if of_account.crosses {
             return self.publish_rarely(io, conn_slot, &publisher, message, rules);
@@ -108,22 +108,49 @@ impl Shard {
             }
         };
         let wants_503 = options.no_responders && message.reply_bytes != 0;
-        let spread = self.publish_along(io, &route, &publisher, message, account, wants_503);
+        let spread = self.publish_along(io, (account, &route), &publisher, message, &Passage::OWN, wants_503);
         if spread.is_nowhere() && wants_503 {
             self.no_responders(account, conn_slot, message.subject, message.reply());
         }
         self.after_deliveries();
     }
 
-    /// Sends a message to everybody on its route, in an account that shares nothing with others.
+    /// Counts a client's message; gives the client as deliveries need it.
+    #[inline(always)]
+    pub(crate) fn count_publisher(&mut self, slot: ConnSlot, message: &Message<'_>) -> Publisher {
+        let conn = &mut self.local.conns[slot];
+        count_publish(conn, &mut self.local.counters, message.size(), self.now);
+        let origin = Origin { shard: self.peers.shard(), conn: slot, cid: conn.cid };
+        Publisher { origin, here: Some(slot), echo: conn.options.echo }
+    }
+
+    /// Sends a message of a service or of another server to everybody who wants it and may have it.
     #[inline]
-    pub(crate) fn publish_along<I: Io>(
+    pub(crate) fn publish_from<I: Io>(
         &mut self,
         io: &mut I,
-        route: &Route,
+        number: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        account: AccountNo,
+        passage: &Passage<'_>,
+    ) -> Spread {
+        let account = &mut self.accounts[number.index()];
+        if account.crosses {
+            return self.publish_across(io, number, publisher, message, passage, Status::Unwanted);
+        }
+        let route = account.route(message.destination());
+        self.publish_along(io, (number, &route), publisher, message, passage, false)
+    }
+
+    /// Sends a message to everybody on its route, in an account that shares nothing with others.
+    #[inline(always)]
+    fn publish_along<I: Io>(
+        &mut self,
+        io: &mut I,
+        (account, route): (AccountNo, &Route),
+        publisher: &Publisher,
+        message: &Message<'_>,
+        passage: &Passage<'_>,
         wants_503: bool,
     ) -> Spread {
         let block;
@@ -138,31 +165,61 @@ impl Shard {
             message.tail = Tail::Shared { arguments, body: &block };
         }
         let message = &message;
-        let taken = match route.plain[..] {
+        let mut spread = Spread::default();
+        let mut grown = PeerMask::NONE;
+        if route.abroad.is_some() {
+            grown = self.peers.all();
+            match self.publish_along_abroad(account, route, publisher, message, passage) {
+                ControlFlow::Continue(is_taken) => spread.taken = is_taken.into(),
+                ControlFlow::Break(()) => return Spread { taken: 1, sent: 0 },
+            }
+        }
+        spread.taken += match route.plain[..] {
             [] => 0,
             [only] => usize::from(self.local.deliver(only, message, publisher, None)),
             ref several => self.local.deliver_to_all(several, message, publisher),
         };
-        let mut spread = Spread { taken, sent: 0 };
-        if let Some(abroad) = &route.abroad {
-            let (is_taken, mask) = self.publish_abroad(abroad, publisher, message, account);
-            spread.taken += usize::from(is_taken);
-            self.commit_large(io, mask);
-        }
         if !route.queues.is_empty() || !route.peers.is_empty() {
-            let taken = spread.taken;
-            let may_be_refused = taken == 0 || broken(Rule::StatusInSpite);
+            let may_be_refused = spread.taken == 0 || broken(Rule::StatusInSpite);
             let status = if wants_503 && may_be_refused { Status::Wanted } else { Status::Unwanted };
-            let (others, mask) = self.publish_to_groups_and_peers(route, publisher, message, account, status, None);
+            let (others, mask) =
+                self.publish_to_groups_and_peers(route, publisher, message, account, status, passage.queues);
             spread += others;
-            self.commit_large(io, mask);
+            grown |= mask;
+        }
+        if !grown.is_empty() {
+            self.commit_large(io, grown);
         }
         spread
     }
 
-    /// As [`Shard::publish`], in an account that shares something with others.
+    /// The part of other servers in [`Shard::publish_along`]: whether any has got the message, or that nobody else is to
+    /// get it. Members of a queue group there get it if none here does.
     #[inline(never)]
-    fn publish_rarely<I: Io>(
+    fn publish_along_abroad(
+        &mut self,
+        account: AccountNo,
+        route: &Route,
+        publisher: &Publisher,
+        message: &Message<'_>,
+        passage: &Passage<'_>,
+    ) -> ControlFlow<(), bool> {
+        let Some(abroad) = &route.abroad else { return ControlFlow::Continue(false) };
+        if self.send_back(abroad, account, publisher, message, passage) {
+            return ControlFlow::Break(());
+        }
+        let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
+        for group in abroad.groups.iter().filter(|group| passage.is_for(&group.name)) {
+            if !route.queue(&group.name).is_some_and(|queue| self.local.may_take(queue, message.subject, publisher)) {
+                chosen.extend(group.choose(passage, &mut self.rng));
+            }
+        }
+        ControlFlow::Continue(self.publish_abroad(abroad, &chosen, account, publisher, message, passage))
+    }
+
+    /// As [`Shard::publish`], for a message that may go to other accounts, and has been counted.
+    #[inline(never)]
+    pub(crate) fn publish_rarely<I: Io>(
         &mut self,
         io: &mut I,
         conn_slot: ConnSlot,
@@ -176,13 +233,8 @@ impl Shard {
         let conn = &self.local.conns[conn_slot];
         let (account, wants_503) = (conn.account, conn.options.no_responders && message.reply_bytes != 0);
         let inquiry = wants_503.then(|| self.inquiries.open(publisher.origin, account, message));
-        let mut spread =
-            self.publish_across(account, publisher, message, inquiry.map_or(Status::Unwanted, Status::Inquiry));
-        if message.subject.starts_with(ANSWER_PREFIX) {
-            spread.taken += self.answer(account, publisher, message);
-        }
-        // Not earlier: whoever gets the message must not be able to speak of it before it is on its way to all others.
-        self.commit_large(io, self.peers.all());
+        let status = inquiry.map_or(Status::Unwanted, Status::Inquiry);
+        let spread = self.publish_across(io, account, publisher, message, &Passage::OWN, status);
         if let Some(inquiry) = inquiry
             && (spread.taken > 0 || spread.sent == 0)
         {
@@ -219,7 +271,7 @@ impl Shard {
     }
 
     /// Delivers to one member of each queue group of a route, and puts the message into the open batches of the shards
-    /// that have other takers. `groups` are the queue groups to serve, by their place in the route; `None` for all.
+    /// that have other takers. `groups` are the queue groups to serve; `None` for all.
     ///
     /// Gives the peers that the message goes to: the caller commits their batches if one has grown large, but not
     /// before the message is in all of them.
@@ -230,7 +282,7 @@ impl Shard {
         message: &Message<'_>,
         account: AccountNo,
         status: Status,
-        groups: Option<&[u16]>,
+        groups: Option<&[&[u8]]>,
     ) -> (Spread, PeerMask) {
         // Groups whose chosen member is elsewhere, with its shard. `refused_here` has those of which a member here was
         // chosen, but all members here refuse.
@@ -238,7 +290,7 @@ impl Shard {
         let mut refused_here: SmallVec<[(PeerPos, u16); 2]> = SmallVec::new();
         let mut taken = 0;
         for (n, queue) in route.queues.iter().enumerate() {
-            if groups.is_some_and(|groups| !groups.contains(&(n as u16))) {
+            if groups.is_some_and(|groups| !groups.contains(&&*queue.name)) {
                 continue;
             }
             match self.choose_member(queue, publisher, message) {
@@ -395,6 +447,18 @@ impl Local {
         taken
     }
 
+    /// Whether a group has a member on this server that is not known to refuse a message.
+    pub(crate) fn may_take(&mut self, queue: &QueueRoute, subject: &[u8], publisher: &Publisher) -> bool {
+        let takes = |slot: &SubSlot| {
+            let sub = &self.subs[*slot];
+            let permits =
+                self.conns.get_mut(sub.conn).and_then(|conn| conn.permits.as_mut()).filter(|_| sub.is_filtered);
+            (publisher.echo || publisher.here != Some(sub.conn))
+                && permits.is_none_or(|permits| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks))
+        };
+        queue.peer_weight > 0 || queue.local.iter().any(takes)
+    }
+
     /// Delivers to one member of a group, beginning with `first` and walking on while members cannot take it.
     pub(crate) fn deliver_to_one(
         &mut self,
@@ -465,7 +529,6 @@ impl Local {
                 },
             }
         } else {
-            self.scratch.clear();
             let plain = without_headers(&mut self.scratch, message);
             conn.out.write_message(&mut self.buffers, &sub.sid, &plain);
         }
@@ -518,12 +581,10 @@ fn slow_down(stalls: &mut Vec<(Origin, u8)>, publisher: &Publisher, is_full: boo
 }
 
 /// The message as a client without header support gets it.
-fn without_headers<'a>(scratch: &'a mut Vec<u8>, message: &Message<'a>) -> Message<'a> {
+pub(crate) fn without_headers<'a>(scratch: &'a mut Vec<u8>, message: &Message<'a>) -> Message<'a> {
     let payload = &message.body()[message.header_bytes..];
     let mut digits = itoa::Buffer::new();
     let size_text = digits.format(payload.len() - 2).as_bytes();
-    message::push_arguments(scratch, message.reply(), &[], size_text);
-    let argument_bytes = scratch.len();
-    scratch.extend_from_slice(payload);
-    Message { header_bytes: 0, argument_bytes, tail: Tail::Joined(scratch), ..*message }
+    let (argument_bytes, tail) = Tail::rebuilt(scratch, message.reply(), (&[], size_text), payload, None);
+    Message { header_bytes: 0, argument_bytes, tail, ..*message }
 }

@@ -6,4 +6,5 @@ pub(crate) mod crossing;
 pub(crate) mod deliver;
 pub(crate) mod inquiries;
 pub(crate) mod receive;
+pub(crate) mod tally;
 pub(crate) mod traced;

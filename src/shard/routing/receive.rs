@@ -60,11 +60,11 @@ impl Shard {
         mut queues: QueueNames<'_>,
         message: &Message<'_>,
     ) {
-        know_account(&mut self.accounts, account, self.others);
+        know_account(&mut self.accounts, account, true);
         let here = (origin.shard == self.peers.shard()).then_some(origin.conn);
         let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.echoes(slot, origin.cid)) };
         if flags.abroad {
-            return self.pass_abroad(account, &publisher, flags.plain, queues, message);
+            return self.follow_itinerary(account, &publisher, queues, message);
         }
         if flags.answer {
             self.answer_of_peer(queues.next().unwrap_or_default(), account, &publisher, message);
@@ -79,7 +79,7 @@ impl Shard {
         // Groups without a taker here, with the trail that their message has after this shard.
         let mut left: SmallVec<[(&QueueRoute, Trail); 2]> = SmallVec::new();
         for name in queues {
-            let Some(group) = route.queues.iter().find(|group| *group.name == *name) else { continue };
+            let Some(group) = route.queue(name) else { continue };
             let members = &group.local;
             if members.is_empty() {
                 // The members have left while the message was on its way. This shard is not marked as refusing: the

@@ -25,10 +25,11 @@ use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::PeerMask;
+use crate::shard::neighbours::card::Passage;
 use crate::shard::reload::know_account;
 use crate::shard::routing::account::Account;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
-use crate::shard::routing::deliver::{Publisher, Status};
+use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::wire::message::{self, Message, Tail};
 
@@ -104,12 +105,8 @@ impl Listeners<'_> {
     fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8]) -> bool {
         let Some(account) = self.accounts.get_mut(account.index()) else { return false };
         let route = account.route(subject);
-        let is_abroad = || route.abroad.as_ref().is_some_and(|abroad| abroad.has_group(group));
-        if group.is_empty() {
-            !route.is_empty()
-        } else {
-            route.queues.iter().any(|queue| *queue.name == *group) || is_abroad()
-        }
+        let is_abroad = || route.abroad.as_ref().is_some_and(|abroad| abroad.group(group).is_some());
+        if group.is_empty() { !route.is_empty() } else { route.queue(group).is_some() || is_abroad() }
     }
 }
 
@@ -191,11 +188,10 @@ impl Shard {
             max: u64::MAX,
         });
         self.local.intake.listen(self.id(), slot, subscription);
-        know_account(&mut self.accounts, *account, self.others);
+        know_account(&mut self.accounts, *account, !self.peers.is_empty());
         let account = &mut self.accounts[account.index()];
         if *of_own_shard {
             account.subscribe_here(pattern, None, slot);
-            account.want_from_abroad(pattern, true);
         } else {
             account.subscribe(pattern, None, slot);
         }
@@ -325,7 +321,7 @@ impl Shard {
     }
 
     fn watch_in(&mut self, hosted: &mut Hosted, account: AccountNo, subject: &[u8], is_on: bool) {
-        know_account(&mut self.accounts, account, self.others);
+        know_account(&mut self.accounts, account, !self.peers.is_empty());
         self.accounts[account.index()].watch(subject, is_on);
         if !hosted.watching.contains(&account) {
             hosted.watching.push(account);
@@ -437,7 +433,6 @@ impl Shard {
                         index.unsubscribe(pattern, None, slot);
                     } else {
                         index.unsubscribe_here(pattern, None, slot);
-                        index.want_from_abroad(pattern, false);
                     }
                     self.local.intake.ignore(slot);
                     self.local.subs.remove(slot);
@@ -458,7 +453,8 @@ impl Shard {
         unheard
     }
 
-    /// Answers a request with 503. Where somebody waits for the answer in another account it comes as a message.
+    /// Answers a request with 503. Where somebody waits for the answer in another account or on another server, it
+    /// comes as a message.
     fn refuse_for_service<I: Io>(
         &mut self,
         io: &mut I,
@@ -468,7 +464,7 @@ impl Shard {
         reply: &[u8],
     ) {
         if reply.is_empty() {
-        } else if reply.starts_with(ANSWER_PREFIX) {
+        } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account.index()].route(reply).is_only_abroad() {
             let mut tail = Vec::new();
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
             let tail = Tail::Joined(&tail);
@@ -492,9 +488,12 @@ impl Shard {
             return self.publish_for(io, account, &publisher, message);
         }
         let route = self.accounts[account.index()].route(message.destination());
-        let is_taken = match (route.queues.iter().find(|queue| *queue.name == *group), &route.abroad) {
+        let is_taken = match (route.queue(group), &route.abroad) {
             (Some(queue), _) => self.publish_to_group(io, queue, &publisher, message, account),
-            (None, Some(abroad)) => self.publish_to_group_abroad(abroad, group, &publisher, message, account),
+            (None, Some(abroad)) => {
+                let chosen = abroad.group(group).and_then(|group| group.choose(&Passage::OWN, &mut self.rng));
+                self.send_to_neighbours(account, &publisher, message, &Passage::OWN, chosen.into_iter())
+            }
             (None, None) => return false,
         };
         self.after_deliveries();
@@ -517,18 +516,7 @@ impl Shard {
         publisher: &Publisher,
         message: &Message<'_>,
     ) -> bool {
-        let account = &mut self.accounts[number.index()];
-        let spread = if account.crosses {
-            let mut spread = self.publish_across(number, publisher, message, Status::Unwanted);
-            if message.destination().starts_with(ANSWER_PREFIX) {
-                spread.taken += self.answer(number, publisher, message);
-            }
-            self.commit_large(io, self.peers.all());
-            spread
-        } else {
-            let route = account.route(message.destination());
-            self.publish_along(io, &route, publisher, message, number, false)
-        };
+        let spread = self.publish_from(io, number, publisher, message, &Passage::OWN);
         self.after_deliveries();
         if !self.local.large.is_empty() {
             self.flush_large(io);

@@ -1,165 +1,156 @@
-//! What clients of other servers want, in the index of an account, and what those of this server want, for the others.
-//!
-//! Interest of other servers has queue groups whose names begin with a blank, which no client's does: the blank alone
-//! for who has subscribed without group. So it travels between shards like other interest, and no look-up takes it for
-//! members of a group here.
+//! What other servers want, in the index of an account, and the journal from which they are told what is wanted here.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use hashbrown::HashMap;
 use smallvec::SmallVec;
 
-use super::{Target, split_key};
-use crate::shard::links::masks::{PeerMask, PeerPos};
+use super::{Account, Target, is_choosy};
+use crate::shard::neighbours::card::{Holder, Passage, Side, Stake};
+use crate::shard::neighbours::delivery::Recipient;
+use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
-use crate::shard::slots::ConnSlot;
-
-/// Begins the names of queue groups of other servers.
-pub(super) const MARK: &[u8] = b" ";
+use crate::shard::routing::tally::{join_key, split_key};
+use crate::subject;
 
 /// Other servers that want the messages of a subject.
 #[derive(Debug, Default)]
 pub(crate) struct Abroad {
-    /// Connections of this shard to servers where somebody has subscribed without queue group.
-    pub(crate) plain: SmallVec<[ConnSlot; 4]>,
-    /// Shards with such connections.
-    pub(crate) shards: PeerMask,
-    pub(crate) groups: SmallVec<[GroupAbroad; 1]>,
+    /// Where somebody has subscribed without queue group. Those of one connection stand side by side.
+    pub(crate) plain: SmallVec<[Arc<Holder>; 2]>,
+    pub(crate) groups: Vec<GroupAbroad>,
+    /// The subject is one for answers to another cluster.
+    pub(crate) way_back: Option<Arc<Holder>>,
 }
 
 /// A queue group with members on other servers.
 #[derive(Debug)]
 pub(crate) struct GroupAbroad {
-    pub(crate) name: Box<[u8]>,
-    /// Members on this server go first.
-    pub(crate) has_members_here: bool,
-    /// By connection of this shard, and by shard: the numbers of members behind them.
-    here: SmallVec<[(ConnSlot, u32); 2]>,
-    shards: SmallVec<[(PeerPos, u32); 2]>,
-}
-
-/// Who brings a message to a member of a queue group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taker {
-    Here(ConnSlot),
-    Shard(PeerPos),
+    pub(crate) name: Arc<[u8]>,
+    /// Each with its number of members.
+    holders: SmallVec<[(Arc<Holder>, u32); 2]>,
 }
 
 impl Abroad {
-    /// Whether a message of this server goes anywhere.
-    pub(crate) fn takes(&self) -> bool {
-        !self.plain.is_empty() || !self.shards.is_empty() || self.groups.iter().any(|group| !group.has_members_here)
-    }
-
-    /// Whether a queue group has members there.
-    pub(crate) fn has_group(&self, name: &[u8]) -> bool {
-        self.groups.iter().any(|group| *group.name == *name)
-    }
-
-    /// Adds the members of a group, whose name is empty for who has none.
-    pub(super) fn add(&mut self, name: &[u8], members: &[Target]) {
-        let mut group =
-            GroupAbroad { name: name.into(), has_members_here: false, here: SmallVec::new(), shards: SmallVec::new() };
-        for member in members {
-            match *member {
-                Target::Neighbour { conn, weight } => add(&mut group.here, conn, weight),
-                Target::Peer { pos, weight } => add(&mut group.shards, pos, weight),
-                Target::Sub(_) => {}
-            }
-        }
-        if name.is_empty() {
-            self.plain = group.here.into_iter().map(|(conn, _)| conn).collect();
-            self.shards = group.shards.into_iter().fold(PeerMask::NONE, |mask, (pos, _)| mask | pos);
-        } else {
-            self.groups.push(group);
-        }
-    }
-}
-
-fn add<T: PartialEq>(members: &mut SmallVec<[(T, u32); 2]>, place: T, weight: u32)
-where
-    [(T, u32); 2]: smallvec::Array<Item = (T, u32)>,
-{
-    match members.iter_mut().find(|(known, _)| *known == place) {
-        Some((_, sum)) => *sum += weight,
-        None => members.push((place, weight)),
+    pub(crate) fn group(&self, name: &[u8]) -> Option<&GroupAbroad> {
+        self.groups.iter().find(|group| *group.name == *name)
     }
 }
 
 impl GroupAbroad {
-    /// Chooses with equal chances for each member.
-    pub(crate) fn choose(&self, rng: &mut fastrand::Rng) -> Option<Taker> {
-        let here = self.here.iter().map(|(conn, weight)| (Taker::Here(*conn), *weight));
-        choose(here.chain(self.shards.iter().map(|(pos, weight)| (Taker::Shard(*pos), *weight))), rng)
+    /// Chooses among the nearest members that a message may reach, with equal chances for each.
+    pub(crate) fn choose(&self, passage: &Passage<'_>, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
+        let reached = self.holders.iter().filter(|(holder, _)| passage.may_reach(holder));
+        let ranked: SmallVec<[_; 4]> = reached.map(|(holder, weight)| (distance(holder), &**holder, *weight)).collect();
+        let least = ranked.iter().map(|(distance, ..)| *distance).min()?;
+        let nearest = ranked.iter().filter(|(distance, ..)| *distance == least);
+        let members: u64 = nearest.clone().map(|(.., weight)| u64::from(*weight)).sum();
+        pick(nearest.map(|(_, holder, weight)| ((&*holder.card, Some(&*self.name)), *weight)), rng.u64(..members))
     }
+}
 
-    /// The same among those that this shard is connected to.
-    pub(crate) fn choose_here(&self, rng: &mut fastrand::Rng) -> Option<ConnSlot> {
-        choose(self.here.iter().copied(), rng)
+/// The own cluster comes first, then leafnodes and hubs, then other clusters by their round trips.
+fn distance(holder: &Holder) -> u64 {
+    match holder.card.side {
+        Side::Route if holder.origin().is_empty() => 0,
+        Side::Gateway => holder.card.rtt.load(Ordering::Relaxed).max(2),
+        _ => 1,
     }
 }
 
-fn choose<T>(members: impl Iterator<Item = (T, u32)> + Clone, rng: &mut fastrand::Rng) -> Option<T> {
-    let all: u64 = members.clone().map(|(_, weight)| u64::from(weight)).sum();
-    if all == 0 { None } else { pick(members, rng.u64(..all)) }
+/// Whose changes of interest are kept in the journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Journalled {
+    #[default]
+    Nobody,
+    /// Clients, services and spokes: all that routes are told.
+    Near,
+    All,
 }
 
-/// What clients of this server want in one account, on all shards together.
-#[derive(Debug, Default)]
-pub(super) struct Wanted {
-    weights: HashMap<Box<[u8]>, u32, foldhash::fast::RandomState>,
-    /// The weights that other servers know where they have changed.
-    told: BTreeMap<Box<[u8]>, u32>,
+/// A change of interest.
+#[derive(Debug)]
+pub(crate) struct JournalEntry {
+    /// `None` for clients and services of this server.
+    pub(crate) holder: Option<Arc<Holder>>,
+    pub(crate) key: Box<[u8]>,
+    pub(crate) by: i64,
 }
 
-impl Wanted {
-    /// The weight of a key changes on some shard.
-    pub(super) fn change(&mut self, key: &[u8], old: u32, new: u32) {
-        let queue = split_key(key).1;
-        if queue.is_some_and(|queue| queue.starts_with(MARK)) {
-            return;
+impl Account {
+    /// The weight of another server's interest in `key` changes.
+    pub(crate) fn neighbour_interest(&mut self, holder: &Arc<Holder>, key: &[u8], old: u32, new: u32) {
+        let number = holder.number;
+        let is_choosy = || u32::from(holder.card.exports.patterns().any(is_choosy));
+        let (_, entries) = self.holders.entry(number).or_insert_with(|| {
+            self.choosy += is_choosy();
+            (holder.clone(), 0)
+        });
+        *entries = *entries + usize::from(new > 0) - usize::from(old > 0);
+        if *entries == 0 {
+            self.choosy -= is_choosy();
+            self.holders.remove(&number);
         }
-        let before = self.weights.get(key).copied().unwrap_or(0);
-        let after = before + new - old;
-        if after == 0 {
-            self.weights.remove(key);
+        self.replace(key, |weight| Target::Neighbour { holder: number, weight }, old, new);
+        let (pattern, queue) = split_key(key);
+        if subject::has_wildcard(pattern) {
+            self.generation += 1;
         } else {
-            self.weights.insert(key.into(), after);
+            self.routes.patch(pattern, self.generation, |_| false);
         }
-        self.told.entry(key.into()).or_insert(before);
+        let is_near = holder.card.side == Side::Spoke;
+        if matches!(holder.stake, Stake::Interest { .. }) && (is_near || self.journalled == Journalled::All) {
+            self.note(Some(holder), pattern, queue, i64::from(new) - i64::from(old));
+        }
     }
 
-    pub(super) fn has_news(&self) -> bool {
-        !self.told.is_empty()
+    #[inline]
+    pub(super) fn note(&mut self, holder: Option<&Arc<Holder>>, pattern: &[u8], queue: Option<&[u8]>, by: i64) {
+        if self.journalled != Journalled::Nobody {
+            self.journal.push(JournalEntry { holder: holder.cloned(), key: join_key(pattern, queue)[..].into(), by });
+        }
     }
 
-    /// Appends what has to be told to other servers since the last call.
-    pub(super) fn take_news(&mut self, account: &str, text: &mut Vec<u8>) {
-        for (key, before) in std::mem::take(&mut self.told) {
-            let now = self.weights.get(&key).copied().unwrap_or(0);
-            // Who has no group counts once.
-            let is_group = split_key(&key).1.is_some();
-            if if is_group { before != now } else { (before > 0) != (now > 0) } {
-                push_line(text, account, &key, now);
+    /// Calls `visit` for all interest, as a journal from the beginning would add up to it.
+    pub(crate) fn each_interest(&self, mut visit: impl FnMut(Option<&Holder>, &[u8], i64)) {
+        self.index.for_each(|pattern, queue, target| {
+            let (holder, weight) = match target {
+                Target::Sub(_) => (None, 1),
+                Target::Peer { weight, .. } => (None, weight),
+                Target::Neighbour { holder, weight } => (Some(&*self.holders[&holder].0), weight),
+            };
+            if holder.is_none_or(|holder| matches!(holder.stake, Stake::Interest { .. })) {
+                visit(holder, &join_key(pattern, queue), weight.into());
+            }
+        });
+    }
+
+    /// The other servers among the matches of `subject`, as far as it may go to them.
+    pub(super) fn matches_abroad(&self, subject: &[u8]) -> Option<Box<Abroad>> {
+        if self.holders.is_empty() {
+            return None;
+        }
+        let allowed = |target: &Target, queue: Option<&[u8]>| {
+            let Target::Neighbour { holder, weight } = target else { return None };
+            let holder = &self.holders[holder].0;
+            holder.card.exports.lets_message(without_prefix(subject), queue).then(|| (holder.clone(), *weight))
+        };
+        let mut abroad = Abroad::default();
+        for (holder, _) in self.matches.plain.iter().filter_map(|target| allowed(target, None)) {
+            match holder.stake {
+                Stake::Answer { .. } => abroad.way_back = Some(holder),
+                Stake::Interest { .. } | Stake::Assumed => abroad.plain.push(holder),
             }
         }
+        abroad.plain.sort_unstable_by_key(|holder| (holder.card.address, holder.number));
+        abroad.plain.dedup_by_key(|holder| holder.number);
+        for group in &self.matches.queues {
+            let holders: SmallVec<_> =
+                group.members.iter().filter_map(|target| allowed(target, Some(&group.name))).collect();
+            if !holders.is_empty() {
+                abroad.groups.push(GroupAbroad { name: group.name.clone(), holders });
+            }
+        }
+        (!abroad.plain.is_empty() || !abroad.groups.is_empty() || abroad.way_back.is_some()).then(|| Box::new(abroad))
     }
-
-    /// Appends all that is wanted, for a server that knows nothing yet.
-    pub(super) fn tell_all(&self, account: &str, text: &mut Vec<u8>) {
-        self.weights.iter().for_each(|(key, weight)| push_line(text, account, key, *weight));
-    }
-}
-
-/// `RS+ account subject[ queue weight]`, or `RS- account subject[ queue]` where nobody wants it any more.
-fn push_line(text: &mut Vec<u8>, account: &str, key: &[u8], weight: u32) {
-    text.extend_from_slice(if weight > 0 { b"RS+ " } else { b"RS- " });
-    text.extend_from_slice(account.as_bytes());
-    text.push(b' ');
-    text.extend_from_slice(key);
-    if weight > 0 && split_key(key).1.is_some() {
-        text.push(b' ');
-        text.extend_from_slice(itoa::Buffer::new().format(weight).as_bytes());
-    }
-    text.extend_from_slice(b"\r\n");
 }

@@ -1,0 +1,198 @@
+//! What all shards know of a connection to another server, and who may get what from whom.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use super::filter::Filter;
+use super::replies::{NameHash, name_hash};
+use super::terms::{Role, Terms};
+use crate::shard::slots::ConnSlot;
+
+/// Where a message or a subscription is from, or where it goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Side {
+    /// A client or service of this server.
+    Own,
+    Route,
+    Gateway,
+    /// A leafnode whose hub this server is.
+    Spoke,
+    /// The hub whose leafnode this server is.
+    Hub,
+}
+
+impl Side {
+    pub(crate) fn of(role: &Role) -> Self {
+        match role {
+            Role::Route(_) => Self::Route,
+            Role::OutboundGateway { .. } | Role::InboundGateway { .. } => Self::Gateway,
+            Role::Leafnode(leaf) if leaf.is_spoke => Self::Hub,
+            Role::Leafnode(_) => Self::Spoke,
+        }
+    }
+
+    /// Whether it is either end of a leafnode connection.
+    #[inline]
+    pub(crate) fn is_leaf(self) -> bool {
+        matches!(self, Self::Spoke | Self::Hub)
+    }
+
+    /// Whether a message from here goes on to `other`. Each server of a cluster has its own connections to the other
+    /// ones, to other clusters and to its hub, so nobody relays for it.
+    #[inline]
+    pub(crate) fn forwards_to(self, other: Self) -> bool {
+        !matches!(
+            (self, other),
+            (Self::Route, Self::Route | Self::Gateway | Self::Hub)
+                | (Self::Gateway, Self::Gateway)
+                | (Self::Hub, Self::Route)
+        )
+    }
+
+    /// Whether interest from here is told to `other`.
+    pub(crate) fn is_told_to(self, other: Self) -> bool {
+        matches!((self, other), (Self::Own | Self::Spoke, _) | (_, Self::Spoke) | (Self::Route, Self::Gateway))
+    }
+}
+
+/// A connection to another server, for whichever shard has a message for it.
+#[derive(Debug)]
+pub(crate) struct Card {
+    pub(crate) shard: u16,
+    pub(crate) address: Address,
+    pub(crate) side: Side,
+    pub(crate) terms: Arc<Terms>,
+    pub(crate) exports: Filter,
+    /// Of the cluster behind a gateway, else of the server's id.
+    pub(crate) hash: NameHash,
+    /// Last measured round trip, nanoseconds.
+    pub(crate) rtt: AtomicU64,
+}
+
+impl Card {
+    pub(crate) fn new(shard: u16, address: Address, terms: Terms) -> Self {
+        let hash = match &terms.role {
+            Role::OutboundGateway { cluster, .. } => name_hash(cluster),
+            _ => name_hash(&terms.server_id),
+        };
+        let (side, exports) = (Side::of(&terms.role), Filter::new(&terms.exports));
+        Self { shard, address, side, terms: Arc::new(terms), exports, hash, rtt: AtomicU64::new(u64::MAX) }
+    }
+
+    /// The cluster at the other end of a leafnode connection; empty for others.
+    pub(crate) fn leaf_cluster(&self) -> &[u8] {
+        match &self.terms.role {
+            // The name stands in lines of the protocol.
+            Role::Leafnode(leaf) if is_token(&leaf.cluster) => leaf.cluster.as_bytes(),
+            _ => b"",
+        }
+    }
+}
+
+fn is_token(name: &str) -> bool {
+    name.len() <= usize::from(u8::MAX) && !name.bytes().any(|byte| byte.is_ascii_whitespace())
+}
+
+/// Id and slot of a connection, as a ring item has them among names of queue groups: behind a blank, with which none of
+/// those begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Address([u8; 13]);
+
+impl Address {
+    pub(crate) fn new(id: u64, slot: ConnSlot) -> Self {
+        let mut bytes = [b' '; 13];
+        bytes[1..9].copy_from_slice(&id.to_le_bytes());
+        bytes[9..].copy_from_slice(&slot.0.to_le_bytes());
+        Self(bytes)
+    }
+
+    /// `None` for the name of a queue group.
+    pub(crate) fn read(name: &[u8]) -> Option<Self> {
+        name.try_into().ok().filter(|_| name.starts_with(b" ")).map(Self)
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    #[inline]
+    pub(crate) fn id(self) -> u64 {
+        u64::from_le_bytes(std::array::from_fn(|at| self.0[1 + at]))
+    }
+
+    #[inline]
+    pub(crate) fn slot(self) -> ConnSlot {
+        ConnSlot(u32::from_le_bytes(std::array::from_fn(|at| self.0[9 + at])))
+    }
+}
+
+/// On whose behalf interest of another server stands in the indexes.
+#[derive(Debug)]
+pub(crate) struct Holder {
+    /// Its name in the indexes of all shards.
+    pub(crate) number: u32,
+    pub(crate) card: Arc<Card>,
+    pub(crate) stake: Stake,
+}
+
+/// Why a [`Holder`] gets messages.
+#[derive(Debug)]
+pub(crate) enum Stake {
+    /// It has asked for them, for a cluster of leafnodes if `origin` is not empty.
+    Interest { origin: Box<[u8]> },
+    /// It is a cluster in optimistic mode, which gets all that it has not refused.
+    Assumed,
+    /// It leads to who waits for an answer in another cluster, which has to have `prefix` before its subject.
+    Answer { prefix: Box<[u8]> },
+}
+
+impl Holder {
+    pub(crate) fn new(card: &Arc<Card>, stake: Stake) -> Arc<Self> {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        Arc::new(Self { number: NEXT.fetch_add(1, Ordering::Relaxed), card: card.clone(), stake })
+    }
+
+    /// The cluster of leafnodes that the interest is from; empty if it is from none.
+    #[inline]
+    pub(crate) fn origin(&self) -> &[u8] {
+        match &self.stake {
+            Stake::Interest { origin } => origin,
+            Stake::Assumed | Stake::Answer { .. } => b"",
+        }
+    }
+}
+
+/// The way that a message has come, which decides where it may go.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Passage<'a> {
+    pub(crate) from: Side,
+    /// Id of the connection to the server that has sent it; 0 if none has.
+    pub(crate) id: u64,
+    /// The cluster of leafnodes where it was published; empty if it is from none.
+    pub(crate) origin: &'a [u8],
+    /// The queue groups that it is for; `None` for all.
+    pub(crate) queues: Option<&'a [&'a [u8]]>,
+    /// What other servers have to see before its reply subject, see `replies`.
+    pub(crate) reply_prefix: &'a [u8],
+    /// A stream has brought it from another account. Routes and gateways get it in that one.
+    pub(crate) is_imported: bool,
+}
+
+impl Passage<'_> {
+    /// Of a message that was published here.
+    pub(crate) const OWN: Passage<'static> =
+        Passage { from: Side::Own, id: 0, origin: b"", queues: None, reply_prefix: b"", is_imported: false };
+
+    pub(crate) fn is_for(&self, group: &[u8]) -> bool {
+        self.queues.is_none_or(|queues| queues.contains(&group))
+    }
+
+    #[inline]
+    pub(crate) fn may_reach(&self, holder: &Holder) -> bool {
+        let card = &holder.card;
+        self.from.forwards_to(card.side)
+            && (self.id != card.address.id() || !card.side.is_leaf())
+            && (self.origin.is_empty() || self.origin != holder.origin())
+            && (!self.is_imported || card.side.is_leaf())
+    }
+}

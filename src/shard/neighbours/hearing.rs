@@ -1,0 +1,261 @@
+//! What a neighbour wants.
+//!
+//! All that it has said is kept, also of accounts that are not known here and of subjects that may not go there: a
+//! reload can change either, and the neighbour would not say it again. The rest is *attached*: it stands in the indexes
+//! of all shards.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use foldhash::fast::RandomState;
+use hashbrown::{HashMap, HashSet};
+
+use super::card::{Card, Holder, Stake};
+use super::sort_if_simulated;
+use super::telling::{LOOP_PREFIX, is_between_servers};
+use super::terms::{Role, RouteAccounts, RouteTerms};
+use crate::auth::AccountNo;
+use crate::monitor::{InterestMode, InterestSnapshot};
+use crate::shard::Shard;
+use crate::shard::io::Io;
+use crate::shard::routing::tally::{join_key, split_key};
+use crate::shard::slots::ConnSlot;
+use crate::subject::{self, REST};
+use crate::wire::cluster::{Interest, ModeSwitch};
+use crate::wire::errors::{CloseReason, Quoted, Violation};
+
+/// Subjects that a cluster in optimistic mode may refuse in one account; it gets further ones all the same. Servers
+/// leave that mode after a thousand.
+const REFUSED_MAX: usize = 10_000;
+
+/// The interest of one neighbour, by the name of the account.
+#[derive(Debug, Default)]
+pub(super) struct Heard {
+    accounts: BTreeMap<Box<[u8]>, AccountInterest>,
+}
+
+#[derive(Debug, Default)]
+struct AccountInterest {
+    /// `None` while it is not attached.
+    number: Option<AccountNo>,
+    /// By the cluster of leafnodes that it is from; under the empty name if it is from none.
+    origins: BTreeMap<Box<[u8]>, OriginInterest>,
+    mode: InterestMode,
+    /// Stands in the index for all subjects until the mode is interest-only, unless the whole account is refused.
+    assumed: Option<Arc<Holder>>,
+    is_refused: bool,
+    refused: HashSet<Box<[u8]>, RandomState>,
+}
+
+#[derive(Debug)]
+struct OriginInterest {
+    holder: Arc<Holder>,
+    weights: HashMap<Box<[u8]>, u32, RandomState>,
+}
+
+impl Heard {
+    fn account(&mut self, name: &[u8], card: &Card) -> &mut AccountInterest {
+        if !self.accounts.contains_key(name) {
+            let mode = if is_optimistic(card) { InterestMode::Optimistic } else { InterestMode::InterestOnly };
+            self.accounts.insert(name.into(), AccountInterest { mode, ..AccountInterest::default() });
+        }
+        self.accounts.get_mut(name).expect("inserted above")
+    }
+
+    /// Whether a cluster in optimistic mode has said that nobody there wants a subject.
+    pub(super) fn refuses(&self, account: &[u8], subject: &[u8]) -> bool {
+        self.accounts.get(account).is_some_and(|interest| interest.refused.contains(subject))
+    }
+
+    pub(super) fn snapshots(&self, lists_subscriptions: bool) -> Vec<InterestSnapshot> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let snapshots =
+            self.accounts.iter().filter(|(_, interest)| interest.number.is_some()).map(|(name, interest)| {
+                let origins = interest.origins.values();
+                let listed = origins.clone().filter(|_| lists_subscriptions).flat_map(|origin| origin.weights.keys());
+                InterestSnapshot {
+                    account: text(name),
+                    mode: interest.mode,
+                    refused_count: interest.refused.len() as u64,
+                    subscription_count: origins.map(|origin| origin.weights.len() as u64).sum(),
+                    subscriptions: listed
+                        .map(|key| split_key(key))
+                        .map(|(key, queue)| (text(key), queue.map(text)))
+                        .collect(),
+                }
+            });
+        snapshots.collect()
+    }
+}
+
+/// Whether a cluster gets all messages of an account until it says otherwise.
+#[inline]
+pub(super) fn is_optimistic(card: &Card) -> bool {
+    matches!(card.terms.role, Role::OutboundGateway { is_interest_only: false, .. })
+}
+
+impl Shard {
+    /// A neighbour wants something, or no longer does.
+    pub(super) fn hear_interest<I: Io>(&mut self, io: &mut I, slot: ConnSlot, interest: &Interest<'_>) {
+        let Interest { origin, account, subject, queue, weight } = *interest;
+        let card = self.local.neighbour(slot).card.clone();
+        let leaf_account;
+        let (account, origin, keys_max) = match &card.terms.role {
+            _ if !subject::is_valid_subscription(subject) => return,
+            Role::InboundGateway { .. } => return,
+            Role::Leafnode(leaf) => {
+                if weight > 0 && subject.starts_with(LOOP_PREFIX) && subject == self.loop_subject(leaf.account) {
+                    return self.break_loop(io, slot, leaf.account);
+                }
+                leaf_account = self.accounts[leaf.account.index()].name.clone();
+                (leaf_account.as_bytes(), card.leaf_cluster(), leaf.max_subscriptions)
+            }
+            Role::Route(RouteTerms { accounts, has_origins_in_unsub, .. }) => {
+                let account = if let RouteAccounts::Dedicated(name) = accounts { name.as_bytes() } else { account };
+                // Interest has to be found again by what takes it back.
+                (account, if *has_origins_in_unsub { origin } else { b"" }, None)
+            }
+            Role::OutboundGateway { .. } => (account, origin, None),
+        };
+        let known = self.account_interest(slot, account);
+        if known.mode == InterestMode::Optimistic && queue.is_none() {
+            if weight > 0 {
+                known.refused.remove(subject);
+            } else if known.refused.len() < REFUSED_MAX {
+                known.refused.insert(subject.into());
+            }
+            return;
+        }
+        let of_origin = known.origins.entry(origin.into()).or_insert_with(|| OriginInterest {
+            holder: Holder::new(&card, Stake::Interest { origin: origin.into() }),
+            weights: HashMap::default(),
+        });
+        let (key, weights, holder) = (join_key(subject, queue), &mut of_origin.weights, of_origin.holder.clone());
+        if weight > 0 && keys_max.is_some_and(|max| weights.len() >= max) && !weights.contains_key(&key[..]) {
+            return self.violation(slot, &Violation::MaximumSubscriptions);
+        }
+        let old = if weight == 0 { weights.remove(&key[..]) } else { weights.insert(key[..].into(), weight) };
+        if weights.is_empty() && !origin.is_empty() {
+            known.origins.remove(origin);
+        }
+        if let Some(number) = known.number {
+            self.set_interest(number, &holder, &key, old.unwrap_or(0), weight);
+            self.feed_all(slot);
+        }
+    }
+
+    fn account_interest(&mut self, slot: ConnSlot, name: &[u8]) -> &mut AccountInterest {
+        let neighbour = self.local.neighbour(slot);
+        let is_new = !neighbour.heard.accounts.contains_key(name);
+        let interest = neighbour.heard.account(name, &neighbour.card);
+        if is_new {
+            interest.number = self.config.access.account_named(name);
+        }
+        interest
+    }
+
+    fn break_loop<I: Io>(&mut self, io: &mut I, slot: ConnSlot, account: AccountNo) {
+        let account = Quoted(self.accounts[account.index()].name.as_bytes());
+        let text = format!("Loop detected for leafnode account={account}. Delaying attempt to reconnect for 30s");
+        tracing::error!("{} - {text}", self.local.conns[slot].label());
+        self.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
+        self.close(io, slot, CloseReason::LoopDetected);
+    }
+
+    /// Another cluster wants nothing of an account, or something again. That matters in optimistic mode only.
+    pub(super) fn hear_of_account(&mut self, slot: ConnSlot, account: &[u8], is_wanted: bool) {
+        self.change_mode(slot, account, |interest| {
+            interest.is_refused = !is_wanted;
+            interest.refused.clear();
+        });
+    }
+
+    /// Another cluster begins to tell all of its interest in an account, or has done so.
+    pub(super) fn hear_switch(&mut self, slot: ConnSlot, switch: &ModeSwitch) {
+        self.change_mode(slot, &switch.account, |interest| {
+            if switch.is_complete {
+                (interest.mode, interest.refused) = (InterestMode::InterestOnly, HashSet::default());
+            } else if interest.mode == InterestMode::Optimistic {
+                interest.mode = InterestMode::Transitioning;
+            }
+        });
+    }
+
+    fn change_mode(&mut self, slot: ConnSlot, account: &[u8], change: impl FnOnce(&mut AccountInterest)) {
+        let card = self.local.neighbour(slot).card.clone();
+        if matches!(card.terms.role, Role::OutboundGateway { .. }) {
+            let mut interest = std::mem::take(self.account_interest(slot, account));
+            change(&mut interest);
+            self.assume(&card, &mut interest);
+            *self.account_interest(slot, account) = interest;
+        }
+    }
+
+    /// Begins or ceases to send a cluster everything, as its mode says.
+    fn assume(&mut self, card: &Arc<Card>, interest: &mut AccountInterest) {
+        let Some(number) = interest.number else { return };
+        if interest.mode == InterestMode::InterestOnly || interest.is_refused {
+            if let Some(holder) = interest.assumed.take() {
+                self.set_interest(number, &holder, REST, 1, 0);
+            }
+        } else if interest.assumed.is_none() {
+            self.set_interest(number, interest.assumed.insert(Holder::new(card, Stake::Assumed)), REST, 0, 1);
+        }
+    }
+
+    /// Attaches the interest of a neighbour in all accounts that are known, as far as it is not attached.
+    pub(super) fn attach_interest(&mut self, slot: ConnSlot) {
+        let neighbour = self.local.neighbour(slot);
+        let (card, mut heard) = (neighbour.card.clone(), std::mem::take(&mut neighbour.heard));
+        for facts in self.config.access.accounts().iter().filter(|_| is_optimistic(&card)) {
+            heard.account(facts.name.as_bytes(), &card);
+        }
+        for (name, interest) in heard.accounts.iter_mut().filter(|(_, interest)| interest.number.is_none()) {
+            interest.number = self.config.access.account_named(name);
+            let Some(number) = interest.number else { continue };
+            for (origin, of_origin) in &mut interest.origins {
+                of_origin.holder = Holder::new(&card, Stake::Interest { origin: origin.clone() });
+                self.set_all(number, of_origin, |weight| (0, weight));
+            }
+            self.assume(&card, interest);
+        }
+        self.local.neighbour(slot).heard = heard;
+    }
+
+    /// Takes all interest of a neighbour out of the indexes.
+    pub(super) fn detach_interest(&mut self, slot: ConnSlot) {
+        let mut heard = std::mem::take(&mut self.local.neighbour(slot).heard);
+        for interest in heard.accounts.values_mut() {
+            let Some(number) = interest.number.take() else { continue };
+            for of_origin in interest.origins.values() {
+                self.set_all(number, of_origin, |weight| (weight, 0));
+            }
+            if let Some(holder) = interest.assumed.take() {
+                self.set_interest(number, &holder, REST, 1, 0);
+            }
+        }
+        self.local.neighbour(slot).heard = heard;
+    }
+
+    fn set_all(&mut self, account: AccountNo, interest: &OriginInterest, old_and_new: fn(u32) -> (u32, u32)) {
+        let mut weights: Vec<_> = interest.weights.iter().collect();
+        sort_if_simulated(&mut weights, |(key, _)| key);
+        for (key, weight) in weights {
+            let (old, new) = old_and_new(*weight);
+            self.set_interest(account, &interest.holder, key, old, new);
+        }
+    }
+
+    /// Changes a weight in the indexes of all shards, unless nothing of the subject may go to its holder.
+    pub(super) fn set_interest(&mut self, account: AccountNo, holder: &Arc<Holder>, key: &[u8], old: u32, new: u32) {
+        let ((pattern, queue), card) = (split_key(key), &holder.card);
+        if old != new
+            && (card.exports.lets_interest(pattern, queue, card.side.is_leaf()) || is_between_servers(pattern))
+        {
+            self.accounts[account.index()].neighbour_interest(holder, key, old, new);
+            if !self.peers.is_empty() {
+                self.peers.push_interest(account, Some(holder), old, new, key);
+            }
+        }
+    }
+}

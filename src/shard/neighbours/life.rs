@@ -1,0 +1,201 @@
+//! A connection to another server, from its adoption to its end.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::card::{Address, Card};
+use super::filter::Filter;
+use super::terms::{Established, Event, Instruction, Role, Terms};
+use super::{Neighbour, dialect};
+use crate::monitor::{NeighbourSnapshot, Want};
+use crate::shard::connection::conn::{ClientOptions, Conn, Stage};
+use crate::shard::connection::timers::Timer;
+use crate::shard::io::Io;
+use crate::shard::slots::ConnSlot;
+use crate::shard::{Shard, nanos};
+use crate::wire::errors::CloseReason;
+
+/// First ping, nanoseconds; random up to a fifth more.
+const FIRST_PING: u64 = 1_000_000_000;
+/// How long a server that leaves waits for word that its last messages have arrived, nanoseconds.
+const FAREWELL_TIME: u64 = 2_000_000_000;
+
+impl Shard {
+    /// Takes over a connection to another server.
+    pub(crate) fn adopt_neighbour<I: Io>(&mut self, io: &mut I, established: Established) -> ConnSlot {
+        let Established { id, peer, tls, terms, unread, events } = established;
+        self.now = io.now();
+        self.look(io);
+        let mut conn = Conn { tls, ..Conn::new(id, peer, Stage::Open, self.now) };
+        conn.options = ClientOptions { verbose: false, pedantic: false, headers: terms.headers, ..conn.options };
+        if let Role::Leafnode(leaf) = &terms.role {
+            conn.account = leaf.account;
+        }
+        let is_known = conn.account.index() < self.config.access.accounts().len();
+        let first_ping = FIRST_PING.min(nanos(terms.ping_interval));
+        let card = Card::new(self.id(), Address::new(id, self.next_slot()), terms);
+        conn.neighbour = Some(Box::new(Neighbour::new(card, events)));
+        let slot = self.local.conns.insert(conn);
+        if !is_known {
+            // It was let in by a configuration that this shard is yet to get, and will come again.
+            self.local.conns[slot].account = crate::auth::AccountNo::DEFAULT;
+            self.close(io, slot, CloseReason::UserGone);
+            return slot;
+        }
+        self.neighbours.slots.insert(id, slot);
+        self.shared.directory.put(&self.local.neighbour(slot).card);
+        self.choose_journals();
+        self.join_audiences(slot, None);
+        self.attach_interest(slot);
+        let at = self.now + first_ping + self.rng.u64(..=first_ping / 5);
+        self.timers.set(at, (slot, id, Timer::Ping));
+        let used = self.run_neighbour(io, slot, &unread);
+        self.keep(slot, &unread, used);
+        self.make_ready(slot);
+        slot
+    }
+
+    /// Does something with the connection of this id, if it is still there.
+    pub(crate) fn instruct<I: Io>(&mut self, io: &mut I, id: u64, instruction: Instruction) {
+        let Some(&slot) = self.neighbours.slots.get(&id) else { return };
+        self.now = io.now();
+        match instruction {
+            Instruction::Say(text) => self.say(slot, &text),
+            Instruction::Renew(terms) => self.renew_terms(slot, *terms),
+            Instruction::Close(reason) => self.close(io, slot, reason),
+        }
+    }
+
+    fn renew_terms(&mut self, slot: ConnSlot, terms: Terms) {
+        self.tell_neighbours();
+        self.detach_interest(slot);
+        let neighbour = self.local.neighbour(slot);
+        let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&terms.imports));
+        neighbour.dialect = dialect(&terms.role);
+        let Card { shard, address, rtt, .. } = &*neighbour.card;
+        neighbour.card =
+            Arc::new(Card { rtt: rtt.load(Ordering::Relaxed).into(), ..Card::new(*shard, *address, terms) });
+        self.shared.directory.put(&neighbour.card);
+        self.attach_interest(slot);
+        self.join_audiences(slot, Some(&imports_before));
+    }
+
+    /// Another configuration is in force, with other accounts, imports and mappings perhaps.
+    pub(crate) fn reload_neighbours(&mut self) {
+        self.choose_journals();
+        self.recount_audiences();
+        for slot in self.neighbours.slots.clone().into_values() {
+            self.join_audiences(slot, None);
+            self.attach_interest(slot);
+        }
+    }
+
+    /// Tells whoever has made the connection.
+    pub(super) fn report<I: Io>(&mut self, io: &mut I, slot: ConnSlot, event: Event) {
+        let events = self.local.neighbour(slot).events.as_ref();
+        if let Some(Err(tokio::sync::mpsc::error::TrySendError::Full(_))) = events.map(|events| events.try_send(event))
+        {
+            tracing::error!("{} - Too many INFO and -ERR lines at once", self.local.conns[slot].label());
+            self.close(io, slot, CloseReason::ParseError);
+        }
+    }
+
+    /// Servers are pinged whether or not they speak: a connection may be lost in one direction only.
+    pub(crate) fn ping_neighbour<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        let terms = self.local.neighbour(slot).card.terms.clone();
+        let conn = &self.local.conns[slot];
+        if conn.pings.outstanding >= terms.ping_max.max(1) {
+            self.local.counters.stale_connections += 1;
+            return self.close(io, slot, CloseReason::StaleConnection);
+        }
+        self.timers.set_coarse(self.now, self.now + nanos(terms.ping_interval), (slot, conn.cid, Timer::Ping));
+        self.send_ping(slot);
+    }
+
+    pub(super) fn take_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        let pings = &mut self.local.conns[slot].pings;
+        let is_of_last = pings.outstanding == 1;
+        pings.outstanding = pings.outstanding.saturating_sub(1);
+        if is_of_last {
+            let rtt = (self.now - pings.sent_at).max(1);
+            pings.rtt = rtt;
+            self.local.neighbour(slot).card.rtt.store(rtt, Ordering::Relaxed);
+            io.measured(slot, std::time::Duration::from_nanos(rtt));
+        }
+    }
+
+    /// A write has passed its deadline. `true` if it gets another one, because a server at the other end takes
+    /// something.
+    pub(crate) fn retry_write(&mut self, slot: ConnSlot) -> bool {
+        let conn = &mut self.local.conns[slot];
+        let Some(neighbour) = conn.neighbour.as_deref_mut() else { return false };
+        let has_moved = std::mem::replace(&mut neighbour.written_at_deadline, conn.written) < conn.written;
+        let goes_on = has_moved && neighbour.card.terms.retries_writes;
+        if goes_on {
+            conn.write_due = self.now + nanos(neighbour.card.terms.write_deadline);
+            self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+        }
+        goes_on
+    }
+
+    /// Closes the connections to those servers that have confirmed all messages, by answering a ping behind them. Gives
+    /// the number of the others. To be repeated by a server that has no clients any more.
+    pub(crate) fn leave_neighbours<I: Io>(&mut self, io: &mut I) -> usize {
+        self.now = io.now();
+        self.look(io);
+        for slot in self.neighbours.slots.clone().into_values() {
+            let conn = &self.local.conns[slot];
+            let (sent, is_answered, is_written) =
+                (conn.traffic.out_msgs, conn.pings.outstanding == 0, conn.out.pending() == 0);
+            let farewell = &mut self.local.neighbour(slot).farewell;
+            let (asked, since) = *farewell.get_or_insert((0, self.now));
+            let is_late = is_written && self.now >= since + FAREWELL_TIME;
+            if sent == 0 || is_answered && asked == sent || is_late {
+                self.close(io, slot, CloseReason::ServerShutdown);
+            } else if is_answered {
+                *farewell = Some((sent, since));
+                self.send_ping(slot);
+            }
+        }
+        self.neighbours.slots.len()
+    }
+
+    /// A connection to another server ends: its interest goes, and another one may come in its place.
+    pub(crate) fn lose_neighbour(&mut self, slot: ConnSlot, reason: CloseReason) {
+        let conn = &self.local.conns[slot];
+        let (label, id, account) = (conn.label(), conn.cid, &self.config.access.account(conn.account).name);
+        let neighbour = self.local.neighbour(slot);
+        let (kind, text) = (neighbour.log_names().1, reason.monitor_text());
+        let remote = neighbour.card.terms.server_name.escape_debug();
+        let account = match neighbour.role() {
+            Role::Leafnode(_) => format!(" - Account: {account}"),
+            _ => String::new(),
+        };
+        tracing::info!("{label} - {kind} connection closed: {text}{account} - Remote: {remote}");
+        self.neighbours.slots.remove(&id);
+        self.shared.directory.remove(&neighbour.card);
+        self.leave_audiences(slot);
+        self.detach_interest(slot);
+        self.tell_neighbours();
+        self.choose_journals();
+        // Its successor may be a connection of another shard, which must not take this interest for a third server's.
+        self.peers.commit_interest();
+        if let Some(events) = self.local.neighbour(slot).events.take() {
+            // A channel that is full tells of the end by closing.
+            let _ = events.try_send(Event::Closed(reason));
+        }
+    }
+
+    /// What monitoring shows.
+    pub(crate) fn neighbour_snapshots(&self, want: &Want) -> Vec<NeighbourSnapshot> {
+        let snapshots = self.neighbours.slots.values().filter_map(|slot| {
+            let neighbour = self.local.conns[*slot].neighbour.as_deref()?;
+            Some(NeighbourSnapshot {
+                terms: neighbour.card.terms.clone(),
+                interest: neighbour.heard.snapshots(want.neighbour_subscriptions),
+                connection: self.conn_snapshot(*slot, &Want::default()),
+            })
+        });
+        snapshots.collect()
+    }
+}

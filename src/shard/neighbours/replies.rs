@@ -1,0 +1,295 @@
+//! Answers that cross a gateway ahead of the interest in them.
+//!
+//! A request goes to another cluster on one connection, and the interest in its answer on another one, perhaps by way of
+//! other servers. So while a subscription is young, reply subjects that it matches leave as
+//! `_GR_.<cluster>.<server>.<reply>`. Clients there see the reply subject without the prefix; for a while it stands in the
+//! indexes as interest of the gateway that leads back, and what is published to it goes there with the prefix, and
+//! nowhere else. The server that the prefix names publishes it as its own.
+
+use std::collections::VecDeque;
+use std::hash::Hash;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use foldhash::fast::RandomState;
+use hashbrown::HashMap;
+use sha2::{Digest as _, Sha256};
+
+use super::card::{Card, Holder, Passage, Side, Stake};
+use super::terms::{Role, RouteAccounts};
+use crate::auth::AccountNo;
+use crate::shard::Shard;
+use crate::shard::io::Io;
+use crate::shard::routing::crossing::digit;
+use crate::shard::routing::deliver::Publisher;
+use crate::shard::slots::ConnSlot;
+use crate::subject::{self, Index};
+use crate::wire::message::Message;
+
+pub(super) const PREFIX: &[u8] = b"_GR_.";
+const HASH_BYTES: usize = 6;
+/// With both hashes and their dots.
+const PREFIX_BYTES: usize = PREFIX.len() + 2 * (HASH_BYTES + 1);
+/// For so long a subscription is young, and a way back is remembered, nanoseconds.
+const YOUNG_TIME: u64 = 2_000_000_000;
+/// Most of either that a shard remembers; the oldest are forgotten early.
+const YOUNG_MAX: usize = 256 << 10;
+
+/// Names a cluster or a server in a prefix.
+pub(crate) type NameHash = [u8; HASH_BYTES];
+
+/// A name as `N` letters and digits, the same on all servers.
+pub(crate) fn name_hash<const N: usize>(name: &str) -> [u8; N] {
+    let digest = Sha256::digest(name.as_bytes());
+    std::array::from_fn(|at| digit(digest[at].into()))
+}
+
+/// The prefix, which is empty if there is none, and the rest.
+#[inline]
+pub(super) fn split_prefix(subject: &[u8]) -> (&[u8], &[u8]) {
+    subject.split_at(if subject.len() > PREFIX_BYTES && subject.starts_with(PREFIX) { PREFIX_BYTES } else { 0 })
+}
+
+pub(crate) fn without_prefix(subject: &[u8]) -> &[u8] {
+    split_prefix(subject).1
+}
+
+/// Those of the cluster and of the server in a prefix.
+fn hashes(prefix: &[u8]) -> (&[u8], &[u8]) {
+    let both = &prefix[PREFIX.len()..];
+    (&both[..HASH_BYTES], &both[HASH_BYTES + 1..][..HASH_BYTES])
+}
+
+/// The routes and outbound gateways of all shards. Each shard has a copy, so the lock is taken only after a change.
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    version: AtomicU64,
+    cards: Mutex<Vec<Arc<Card>>>,
+}
+
+impl Directory {
+    pub(super) fn put(&self, card: &Arc<Card>) {
+        self.replace(card, Some(card.clone()));
+    }
+
+    pub(super) fn remove(&self, card: &Card) {
+        self.replace(card, None);
+    }
+
+    fn replace(&self, old: &Card, new: Option<Arc<Card>>) {
+        if let Role::Route(_) | Role::OutboundGateway { .. } = old.terms.role {
+            let mut cards = self.cards.lock().unwrap_or_else(PoisonError::into_inner);
+            cards.retain(|card| card.address != old.address);
+            cards.extend(new);
+            self.version.fetch_add(1, Ordering::Release);
+        }
+    }
+}
+
+/// A subject in an account.
+type Place = (AccountNo, Arc<[u8]>);
+
+/// What one shard remembers for answers between clusters.
+#[derive(Debug, Default)]
+pub(super) struct Replies {
+    /// The prefix that names this server; made when it is first needed.
+    own_prefix: Option<[u8; PREFIX_BYTES]>,
+    subscriptions: Young<Place, ()>,
+    /// The same, to be found by subject.
+    index: Index<AccountNo>,
+    ways_back: Young<Place, Arc<Holder>>,
+    /// That of the last way back, which the next one is likely to share.
+    last_holder: Option<Arc<Holder>>,
+    directory: (u64, Vec<Arc<Card>>),
+}
+
+/// Values that are forgotten between one and two times [`YOUNG_TIME`] after they were last put in.
+#[derive(Debug)]
+struct Young<K, V> {
+    /// With whether it has been put in again since it took its place in `order`.
+    values: HashMap<K, (V, bool), RandomState>,
+    order: VecDeque<(u64, K)>,
+}
+
+impl<K, V> Default for Young<K, V> {
+    fn default() -> Self {
+        Self { values: HashMap::default(), order: VecDeque::new() }
+    }
+}
+
+impl<K: Clone + Eq + Hash, V> Young<K, V> {
+    /// Gives the value that is replaced.
+    fn put(&mut self, key: K, value: V, now: u64) -> Option<V> {
+        if let Some(known) = self.values.get_mut(&key) {
+            return Some(std::mem::replace(known, (value, true)).0);
+        }
+        self.values.insert(key.clone(), (value, false));
+        self.order.push_back((now + YOUNG_TIME, key));
+        None
+    }
+
+    fn due_at(&self) -> Option<u64> {
+        self.order.front().map(|(at, _)| *at)
+    }
+
+    fn take_old(&mut self, now: u64) -> Option<(K, V)> {
+        while self.due_at()? <= now || self.order.len() > YOUNG_MAX {
+            let (_, key) = self.order.pop_front()?;
+            match self.values.remove(&key)? {
+                (value, true) => drop(self.put(key, value, now)),
+                (value, false) => {
+                    if self.order.is_empty() {
+                        *self = Self::default();
+                    }
+                    return Some((key, value));
+                }
+            }
+        }
+        None
+    }
+}
+
+impl Replies {
+    /// Somebody in this cluster has subscribed.
+    pub(super) fn note_subscription(&mut self, account: AccountNo, pattern: &[u8], now: u64) {
+        if self.subscriptions.put((account, pattern.into()), (), now).is_none() {
+            self.index.insert(pattern, None, account);
+        }
+    }
+}
+
+impl Shard {
+    /// When something is to be forgotten.
+    pub(crate) fn replies_due_at(&self) -> Option<u64> {
+        let Replies { subscriptions, ways_back, .. } = &self.neighbours.replies;
+        subscriptions.due_at().into_iter().chain(ways_back.due_at()).min()
+    }
+
+    pub(crate) fn forget_old_replies(&mut self) {
+        while let Some(((account, pattern), ())) = self.neighbours.replies.subscriptions.take_old(self.now) {
+            self.neighbours.replies.index.remove(&pattern, None, account);
+        }
+        while let Some(((account, reply), holder)) = self.neighbours.replies.ways_back.take_old(self.now) {
+            self.set_interest(account, &holder, &reply, 1, 0);
+        }
+    }
+
+    /// `None` where there are no gateways.
+    fn own_prefix(&mut self) -> Option<[u8; PREFIX_BYTES]> {
+        let cluster = self.config.gateway.as_ref()?;
+        Some(*self.neighbours.replies.own_prefix.get_or_insert_with(|| {
+            let (cluster, server): (NameHash, NameHash) = (name_hash(cluster), name_hash(&self.config.info.server_id));
+            let prefix = [PREFIX, &cluster, b".", &server, b"."].concat();
+            std::array::from_fn(|at| prefix[at])
+        }))
+    }
+
+    /// The prefix that a reply subject needs on its way to another cluster, if it needs one.
+    pub(super) fn prefix_for(&mut self, account: AccountNo, reply: &[u8]) -> Option<[u8; PREFIX_BYTES]> {
+        let mut is_young = false;
+        self.neighbours.replies.index.visit(reply, |of| is_young |= of == account);
+        self.own_prefix().filter(|_| is_young)
+    }
+
+    fn find_card(&mut self, is_it: impl Fn(&Card) -> bool) -> Option<Arc<Card>> {
+        let (shared, own) = (&self.shared.directory, &mut self.neighbours.replies.directory);
+        let version = shared.version.load(Ordering::Acquire);
+        if own.0 != version {
+            *own = (version, shared.cards.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        }
+        own.1.iter().find(|card| is_it(card)).cloned()
+    }
+
+    fn gateway_to(&mut self, prefix: &[u8]) -> Option<Arc<Card>> {
+        self.find_card(|card| card.side == Side::Gateway && card.hash == hashes(prefix).0)
+    }
+
+    /// The route to the server that a prefix names: that of the account, or else any that can name it.
+    fn route_to(&mut self, prefix: &[u8], account: AccountNo) -> Option<Arc<Card>> {
+        let name = self.accounts[account.index()].name.clone();
+        let mut find = |fits: &dyn Fn(&RouteAccounts) -> bool| {
+            let is_fit = |card: &Card| matches!(&card.terms.role, Role::Route(route) if fits(&route.accounts));
+            self.find_card(|card| card.hash == hashes(prefix).1 && is_fit(card))
+        };
+        find(&|accounts| accounts.has(&name))
+            .or_else(|| find(&|accounts| !matches!(accounts, RouteAccounts::Dedicated(_))))
+    }
+
+    /// A request has come from a neighbour with `prefix` before its `reply`.
+    pub(super) fn note_way_back(&mut self, slot: ConnSlot, account: AccountNo, prefix: &[u8], reply: &[u8]) {
+        let sender = self.local.neighbour(slot).card.clone();
+        // A leafnode has no gateways: its hub knows the way.
+        let way = if sender.side == Side::Hub {
+            Some(sender)
+        } else {
+            self.gateway_to(prefix).filter(|_| sender.side != Side::Spoke)
+        };
+        let Some(card) = way.filter(|_| subject::is_valid_literal(reply)) else { return };
+        let replies = &mut self.neighbours.replies;
+        let last = replies.last_holder.take().filter(|last| {
+            Arc::ptr_eq(&last.card, &card)
+                && matches!(&last.stake, Stake::Answer { prefix: known } if **known == *prefix)
+        });
+        let holder = last.unwrap_or_else(|| Holder::new(&card, Stake::Answer { prefix: prefix.into() }));
+        replies.last_holder = Some(holder.clone());
+        if let Some(old) = replies.ways_back.put((account, reply.into()), holder.clone(), self.now) {
+            if old.number == holder.number {
+                return;
+            }
+            self.set_interest(account, &old, reply, 1, 0);
+        }
+        self.set_interest(account, &holder, reply, 0, 1);
+        self.feed_all(slot);
+    }
+
+    /// Brings an answer whose subject has a prefix one step nearer to the server that this names.
+    pub(super) fn forward_answer<I: Io>(
+        &mut self,
+        io: &mut I,
+        account: AccountNo,
+        publisher: &Publisher,
+        message: &Message<'_>,
+        passage: &Passage<'_>,
+    ) {
+        let (prefix, subject) = split_prefix(message.destination());
+        let is_for_cluster = self.own_prefix().is_some_and(|own| hashes(&own).0 == hashes(prefix).0);
+        let next = match passage.from {
+            Side::Gateway if is_for_cluster => self.route_to(prefix, account),
+            Side::Spoke => self.gateway_to(prefix),
+            _ => None,
+        };
+        if let Some(card) = next {
+            self.send_to_neighbours(account, publisher, message, passage, [(&*card, None)].into_iter());
+        } else if is_for_cluster {
+            let own = Passage { from: Side::Own, queues: None, ..*passage };
+            self.publish_from(io, account, publisher, &message.redirected(subject), &own);
+        } else if let Some(abroad) = &self.accounts[account.index()].route(message.destination()).abroad {
+            let hubs = abroad.plain.iter().filter(|holder| holder.card.side == Side::Hub && passage.may_reach(holder));
+            self.send_to_neighbours(account, publisher, message, passage, hubs.map(|holder| (&*holder.card, None)));
+        }
+        self.commit_large(io, self.peers.all());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_hash_as_on_the_reference() {
+        assert_eq!((&name_hash("C1"), &name_hash("C2"), &name_hash("S1")), (b"lAT7oY", b"Q9nuOZ", b"sQnRv29R"));
+        let (prefix, rest) = split_prefix(b"_GR_.Q9nuOZ.KSy72o._INBOX.abc");
+        assert_eq!((hashes(prefix), rest), ((&b"Q9nuOZ"[..], &b"KSy72o"[..]), &b"_INBOX.abc"[..]));
+        assert_eq!(without_prefix(b"_GR_.short"), b"_GR_.short");
+    }
+
+    #[test]
+    fn what_is_put_in_again_stays_young() {
+        let mut young = Young::default();
+        young.put("once", 1, 0);
+        young.put("twice", 2, 0);
+        assert_eq!((young.put("twice", 3, YOUNG_TIME - 1), young.take_old(YOUNG_TIME - 1)), (Some(2), None));
+        assert_eq!((young.take_old(YOUNG_TIME), young.take_old(YOUNG_TIME)), (Some(("once", 1)), None));
+        assert_eq!((young.take_old(2 * YOUNG_TIME), young.due_at()), (Some(("twice", 3)), None));
+    }
+}

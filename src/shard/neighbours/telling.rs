@@ -1,0 +1,330 @@
+//! What neighbours are told of the interest here, and behind this server.
+//!
+//! Each shard knows all interest, and tells its own neighbours. Those that are told the same of an account are an
+//! [`Audience`]: all routes, all gateways, each leafnode by itself. It is counted from the index when its first member
+//! comes, and follows the account's journal from then on. A shard without neighbours keeps no journal.
+
+use std::sync::Arc;
+
+use super::card::{Card, Holder, Side};
+use super::filter::Filter;
+use super::replies::{self, name_hash};
+use super::sort_if_simulated;
+use super::terms::{Role, RouteAccounts};
+use crate::auth::AccountNo;
+use crate::auth::accounts::crossings::StreamImport;
+use crate::auth::accounts::mapping::fnv1a;
+use crate::shard::Shard;
+use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
+use crate::shard::routing::crossing::ANSWER_PREFIX;
+use crate::shard::routing::tally::{Tally, join_key, split_key};
+use crate::shard::slots::ConnSlot;
+use crate::wire::cluster::{Interest, ModeSwitch};
+
+/// Begins the subject that a server wants from its leafnode connections in order to see whether that comes back.
+pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
+
+/// Neighbours that are told the same of one account, but for their permissions.
+#[derive(Debug)]
+pub(super) struct Audience {
+    view: View,
+    members: Vec<ConnSlot>,
+    /// Keys begin with the origin, which may be empty, and a blank.
+    tally: Tally,
+}
+
+/// Which interest an audience is told.
+#[derive(Debug, PartialEq, Eq)]
+enum View {
+    Routes { has_origins: bool },
+    Gateways,
+    Leaf { id: u64, side: Side, cluster: Box<[u8]>, is_isolated: bool },
+}
+
+impl View {
+    /// That of a neighbour; `None` if it is told nothing of the account.
+    fn of(card: &Card, account: AccountNo, name: &str) -> Option<Self> {
+        match &card.terms.role {
+            Role::Route(route) if route.accounts.has(name) => {
+                Some(Self::Routes { has_origins: route.has_origins && route.has_origins_in_unsub })
+            }
+            Role::InboundGateway { .. } => Some(Self::Gateways),
+            Role::Leafnode(leaf) if leaf.account == account => Some(Self::Leaf {
+                id: card.address.id(),
+                side: card.side,
+                cluster: card.leaf_cluster().into(),
+                is_isolated: leaf.is_isolated,
+            }),
+            _ => None,
+        }
+    }
+
+    fn shows(&self, holder: &Holder, key: &[u8]) -> bool {
+        let (from, origin) = (holder.card.side, holder.origin());
+        match self {
+            Self::Routes { .. } => from.is_told_to(Side::Route),
+            Self::Gateways => from.is_told_to(Side::Gateway),
+            Self::Leaf { id, side, cluster, is_isolated } => {
+                let is_its_own = *id == holder.card.address.id() || !origin.is_empty() && *origin == **cluster;
+                let is_hidden = *is_isolated && (from.is_leaf() || !origin.is_empty());
+                // A loop may lead from one hub to another one.
+                let finds_loops = from == Side::Hub && key.starts_with(LOOP_PREFIX);
+                !is_its_own && !is_hidden && (from.is_told_to(*side) || finds_loops)
+            }
+        }
+    }
+}
+
+impl RouteAccounts {
+    /// Whether an account is among them.
+    pub(super) fn has(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Pooled { index, size, dedicated } => {
+                fnv1a(name.as_bytes().iter()) % (*size).max(1) == *index && !dedicated.iter().any(|own| own == name)
+            }
+            Self::Dedicated(own) => own == name,
+        }
+    }
+}
+
+impl Audience {
+    /// Counts interest, of a neighbour or of this server, if the audience is told of it.
+    fn count(&mut self, holder: Option<&Holder>, key: &[u8], by: i64) {
+        if holder.is_some_and(|holder| !self.view.shows(holder, key)) {
+            return;
+        }
+        let origin = holder.filter(|_| self.view == View::Routes { has_origins: true }).map(Holder::origin);
+        let is_weighed = self.view != View::Gateways && split_key(key).1.is_some();
+        self.tally.add(&join_key(origin.unwrap_or_default(), Some(key)), is_weighed, by);
+    }
+}
+
+/// Whether a subscription serves the connection itself, so that no permission is about it.
+pub(super) fn is_between_servers(pattern: &[u8]) -> bool {
+    pattern.starts_with(LOOP_PREFIX) || pattern.starts_with(replies::PREFIX)
+}
+
+/// What interest in an account means in one from which it imports a stream. Other servers of the cluster and of other
+/// clusters know the import themselves; leafnodes and hubs have other accounts.
+fn upstream_key(import: &StreamImport, holder: Option<&Holder>, key: &[u8]) -> Option<Box<[u8]>> {
+    let (pattern, queue) = split_key(key);
+    if holder.is_some_and(|holder| !holder.card.side.is_leaf()) || is_between_servers(pattern) {
+        return None;
+    }
+    Some(join_key(&import.upstream(pattern)?, queue)[..].into())
+}
+
+/// The line that tells a key of an audience's tally.
+fn line_of<'a>(account: &'a str, key: &'a [u8], weight: u32) -> Interest<'a> {
+    let (origin, key) = split_key(key);
+    let (subject, queue) = split_key(key.unwrap_or_default());
+    Interest { origin, account: account.as_bytes(), subject, queue, weight }
+}
+
+fn may_tell(imports: &Filter, side: Side, line: &Interest<'_>) -> bool {
+    imports.lets_interest(line.subject, line.queue, side.is_leaf())
+        || side.is_leaf() && (is_between_servers(line.subject) || line.subject.starts_with(ANSWER_PREFIX))
+}
+
+impl Shard {
+    /// Lets the accounts keep the journals that the neighbours of this shard need.
+    pub(super) fn choose_journals(&mut self) {
+        let mut neighbours =
+            self.neighbours.slots.values().filter_map(|slot| self.local.conns[*slot].neighbour.as_ref());
+        let journalled = if self.neighbours.is_empty() {
+            Journalled::Nobody
+        } else if neighbours.all(|neighbour| neighbour.card.side == Side::Route) {
+            Journalled::Near
+        } else {
+            Journalled::All
+        };
+        let known = self.config.access.accounts().len();
+        self.neighbours.audiences.resize_with(known, Vec::new);
+        self.accounts[..known].iter_mut().for_each(|account| account.journalled = journalled);
+    }
+
+    /// Tells the neighbours what has changed.
+    pub(crate) fn tell_neighbours(&mut self) {
+        for number in 0..self.neighbours.audiences.len() {
+            self.tell_news(AccountNo::at(number));
+        }
+    }
+
+    /// The same for one account.
+    #[inline]
+    pub(super) fn tell_news(&mut self, account: AccountNo) {
+        if !self.accounts[account.index()].journal.is_empty() {
+            self.read_journal(account);
+        }
+    }
+
+    fn read_journal(&mut self, account: AccountNo) {
+        let journal = std::mem::take(&mut self.accounts[account.index()].journal);
+        let access = Arc::clone(&self.config.access);
+        let imports = access.account(account).crossings.iter().flat_map(|crossings| &crossings.stream_imports);
+        for JournalEntry { holder, key, by } in &journal {
+            let holder = holder.as_deref();
+            self.count_for_all(account, holder, key, *by);
+            for import in imports.clone() {
+                if let Some(key) = upstream_key(import, holder, key) {
+                    self.count_for_all(import.from, holder, &key, *by);
+                }
+            }
+        }
+        for account in imports.map(|import| import.from).chain([account]) {
+            self.tell_changes(account);
+        }
+    }
+
+    fn count_for_all(&mut self, account: AccountNo, holder: Option<&Holder>, key: &[u8], by: i64) {
+        for audience in &mut self.neighbours.audiences[account.index()] {
+            audience.count(holder, key, by);
+        }
+        if by > 0 && self.config.gateway.is_some() && holder.is_none_or(|holder| View::Gateways.shows(holder, key)) {
+            self.neighbours.replies.note_subscription(account, split_key(key).0, self.now);
+        }
+    }
+
+    fn tell_changes(&mut self, account: AccountNo) {
+        let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
+        let name = self.accounts[account.index()].name.clone();
+        let (mut changes, mut text) = (Vec::new(), Vec::new());
+        for audience in audiences.iter_mut().filter(|audience| audience.tally.has_changes()) {
+            changes.clear();
+            audience.tally.take_changes(|change| changes.push(change));
+            // Who replaces a subscription by a wider one misses nothing between the two.
+            changes.sort_by_key(|change| change.new == 0);
+            for slot in &audience.members {
+                let neighbour = self.local.neighbour(*slot);
+                let lines = changes.iter().map(|change| line_of(&name, &change.key, change.new));
+                for line in lines.filter(|line| may_tell(&neighbour.imports, neighbour.card.side, line)) {
+                    line.write(&mut text, neighbour.dialect);
+                }
+                self.say_lines(*slot, &mut text);
+            }
+        }
+        self.neighbours.audiences[account.index()] = audiences;
+    }
+
+    fn say_lines(&mut self, slot: ConnSlot, text: &mut Vec<u8>) {
+        if !text.is_empty() {
+            self.say(slot, text);
+            text.clear();
+        }
+    }
+
+    /// Makes a neighbour a member of the audiences that its terms name, and of no other, and tells it the difference.
+    /// `imports_before` are the permissions by which it has been told so far, if it has others now.
+    pub(super) fn join_audiences(&mut self, slot: ConnSlot, imports_before: Option<&Filter>) {
+        self.tell_neighbours();
+        let card = self.local.neighbour(slot).card.clone();
+        let mut text = Vec::new();
+        for account in (0..self.neighbours.audiences.len()).map(AccountNo::at) {
+            let name = self.accounts[account.index()].name.clone();
+            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
+            let old = audiences.iter().position(|audience| audience.members.contains(&slot));
+            let new = View::of(&card, account, &name).map(|view| self.audience_of(&mut audiences, account, view));
+            if old != new || imports_before.is_some() {
+                let switch = self.config.gateway.as_ref().filter(|_| card.side == Side::Gateway && old != new);
+                let write_switch = |text: &mut Vec<u8>, is_complete| {
+                    if let Some(gateway) = switch {
+                        ModeSwitch { account: name.as_bytes().to_vec(), is_complete }.write(text, gateway);
+                    }
+                };
+                let neighbour = &*self.local.neighbour(slot);
+                let told = |place: Option<usize>, imports: &Filter| {
+                    let all = place.into_iter().flat_map(|place| audiences[place].tally.told());
+                    all.filter(|(key, _)| may_tell(imports, card.side, &line_of(&name, key, 1))).collect::<Vec<_>>()
+                };
+                let (before, after) =
+                    (told(old, imports_before.unwrap_or(&neighbour.imports)), told(new, &neighbour.imports));
+                write_switch(&mut text, false);
+                for (key, weight) in difference(before, after) {
+                    line_of(&name, key, weight).write(&mut text, neighbour.dialect);
+                }
+                write_switch(&mut text, true);
+            }
+            if old != new {
+                old.inspect(|old| audiences[*old].members.retain(|member| *member != slot));
+                new.inspect(|new| audiences[*new].members.push(slot));
+                audiences.retain(|audience| !audience.members.is_empty());
+            }
+            self.neighbours.audiences[account.index()] = audiences;
+        }
+        self.say_lines(slot, &mut text);
+    }
+
+    /// The place of the audience with this view, which is made if there is none.
+    fn audience_of(&self, audiences: &mut Vec<Audience>, account: AccountNo, view: View) -> usize {
+        audiences.iter().position(|audience| audience.view == view).unwrap_or_else(|| {
+            let mut audience = Audience { view, members: Vec::new(), tally: Tally::default() };
+            self.count_all(&mut audience, account);
+            audience.tally.take_changes(drop);
+            audiences.push(audience);
+            audiences.len() - 1
+        })
+    }
+
+    pub(super) fn leave_audiences(&mut self, slot: ConnSlot) {
+        for audiences in &mut self.neighbours.audiences {
+            audiences.retain_mut(|audience| {
+                audience.members.retain(|member| *member != slot);
+                !audience.members.is_empty()
+            });
+        }
+    }
+
+    /// Counts anew by another configuration, and tells the difference. The journals have been read by the one before.
+    pub(super) fn recount_audiences(&mut self) {
+        for account in (0..self.neighbours.audiences.len()).map(AccountNo::at) {
+            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
+            for audience in &mut audiences {
+                audience.tally.reset();
+                self.count_all(audience, account);
+            }
+            self.neighbours.audiences[account.index()] = audiences;
+            self.tell_changes(account);
+        }
+    }
+
+    /// Counts all that is wanted in an account: by subscribers, by accounts that import from it, by the server itself.
+    fn count_all(&self, audience: &mut Audience, account: AccountNo) {
+        self.accounts[account.index()].each_interest(|holder, key, weight| audience.count(holder, key, weight));
+        let facts = self.config.access.account(account);
+        for stream in facts.crossings.iter().flat_map(|crossings| crossings.streams.values()) {
+            self.accounts[stream.to.index()].each_interest(|holder, key, weight| {
+                if let Some(key) = upstream_key(&stream.import, holder, key) {
+                    audience.count(holder, &key, weight);
+                }
+            });
+        }
+        if facts.awaits_answers() {
+            audience.count(None, &self.awaited.pattern(), 1);
+        }
+        if let View::Leaf { .. } = audience.view {
+            audience.count(None, &self.loop_subject(account), 1);
+            if self.config.gateway.is_some() {
+                audience.count(None, &[replies::PREFIX, b">"].concat(), 1);
+            }
+            for pattern in facts.crossings.iter().flat_map(|crossings| crossings.entrances()) {
+                audience.count(None, pattern, 1);
+            }
+        }
+    }
+
+    /// The subject by which this server finds a loop of leafnode connections in an account.
+    pub(super) fn loop_subject(&self, account: AccountNo) -> Vec<u8> {
+        let name = format!("{} {}", self.config.info.server_id, self.accounts[account.index()].name);
+        [LOOP_PREFIX, &name_hash::<22>(&name)].concat()
+    }
+}
+
+/// What has to be told to who knows the weights of `before`: new weights, then 0 for keys that have gone.
+fn difference<'a>(before: Vec<(&'a [u8], u32)>, mut after: Vec<(&'a [u8], u32)>) -> Vec<(&'a [u8], u32)> {
+    let mut before: std::collections::BTreeMap<_, _> = before.into_iter().collect();
+    sort_if_simulated(&mut after, |(key, _)| key);
+    after.retain(|(key, weight)| before.remove(key) != Some(*weight));
+    after.extend(before.into_keys().map(|key| (key, 0)));
+    after
+}
