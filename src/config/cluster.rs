@@ -1,262 +1,228 @@
 //! The `cluster` block: connections to the other servers of a cluster.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Secret;
-use super::access::{authorization, permissions};
+use super::access::accounts::Access;
+use super::access::permissions::{self, Permissions};
+use super::compression::{self, Compression, Mode};
 use super::keys::{Key, KeyDescription, read, rows};
-use super::listeners::tls::{self, TlsPeers};
-use super::unsupported;
-use crate::auth::verify::equal;
-use crate::config::{Options, PortSpec};
+use super::links::{self, LinkOptions, ServerUrl};
+use super::{Options, PortSpec};
 
 /// Port of other servers where an address has none.
 const DEFAULT_PORT: u16 = 6222;
-
 /// Longest time between pings of a route.
-const PING_INTERVAL_MAX: Duration = Duration::from_secs(30);
+pub(crate) const PING_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const DEFAULT_POOL_SIZE: u32 = 3;
+/// Largest pool, of this server or of another one.
+pub(crate) const POOL_SIZE_MAX: u32 = 1024;
 
 /// How this server takes part in a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct ClusterOptions {
     pub(crate) name: Option<String>,
-    /// Where other servers connect; nowhere without a port.
-    pub(crate) host: Option<String>,
-    pub(crate) port: Option<PortSpec>,
-    /// The address that others are told.
-    pub(crate) advertise: Option<String>,
-    /// Clients are not told of the other servers.
+    pub(crate) link: LinkOptions,
+    /// Clients are not told of the other servers, nor theirs of this one.
     pub(crate) no_advertise: bool,
-    pub(crate) routes: Vec<RouteUrl>,
-    pub(crate) credentials: Option<Credentials>,
-    /// Attempts to connect to a server that was learnt of, after the first one.
-    pub(crate) connect_retries: u32,
-    pub(crate) connect_backoff: bool,
-    /// Settings that would have to be honoured, and cannot be in this version.
-    pub(crate) unavailable: Option<&'static str>,
+    pub(crate) routes: Vec<ServerUrl>,
+    /// `publish` is what is imported, `subscribe` what is exported.
+    pub(crate) permissions: Permissions,
+    /// Connections that accounts are spread over; `None` for a single one that carries everything.
+    pub(crate) pool_size: Option<u32>,
+    /// Accounts with a connection of their own, beside the system account.
+    accounts: Vec<String>,
+    pub(crate) compression: Compression,
+    /// Those of clients if absent.
+    pub(crate) ping_interval: Option<Duration>,
+    pub(crate) ping_max: Option<u32>,
+}
+
+impl Default for ClusterOptions {
+    fn default() -> Self {
+        Self {
+            name: None,
+            link: LinkOptions::default(),
+            no_advertise: false,
+            routes: Vec::new(),
+            permissions: Permissions::default(),
+            pool_size: Some(DEFAULT_POOL_SIZE),
+            accounts: Vec::new(),
+            compression: Compression::new(Mode::Accept),
+            ping_interval: None,
+            ping_max: None,
+        }
+    }
+}
+
+impl AsMut<LinkOptions> for ClusterOptions {
+    fn as_mut(&mut self) -> &mut LinkOptions {
+        &mut self.link
+    }
 }
 
 impl ClusterOptions {
-    /// Whether these differ in nothing but the name.
-    pub(crate) fn connect_alike(old: Option<&Self>, new: Option<&Self>) -> bool {
-        let nameless = |options: Option<&Self>| Self { name: None, ..options.cloned().unwrap_or_default() };
-        nameless(old) == nameless(new)
-    }
-}
-
-/// Name and password that servers present to each other.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Credentials {
-    user: String,
-    password: Secret,
-}
-
-impl Credentials {
-    pub(crate) fn texts(&self) -> (String, String) {
-        (self.user.clone(), self.password.expose().to_owned())
+    /// All accounts with a connection of their own.
+    pub(crate) fn dedicated(&self, access: &Access) -> BTreeSet<String> {
+        let has_system = access.system_account().is_some() || !access.no_system_account;
+        let system = (has_system && self.pool_size.is_some()).then(|| access.system_account_name().to_owned());
+        self.accounts.iter().cloned().chain(system).collect()
     }
 
-    /// Whether these are the ones.
-    pub(crate) fn are(&self, user: &str, password: &str) -> bool {
-        // Both are looked at, so that the time tells nothing.
-        equal(&self.user, user) & equal(self.password.expose(), password)
-    }
-}
-
-/// Where another server is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RouteUrl {
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) credentials: Option<Credentials>,
-}
-
-impl RouteUrl {
-    /// `[scheme://][user:password@]host[:port][/]`
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        // The URL itself may hold a password.
-        let wrong = || "error parsing url, expected scheme://host:port, with the scheme nats-route".to_owned();
-        let rest = match text.split_once("://") {
-            Some(("nats-route" | "nats" | "tls", rest)) => rest,
-            Some(_) => return Err(wrong()),
-            None => text,
-        };
-        let rest = rest.trim_end_matches('/');
-        let (login, address) = rest.rsplit_once('@').map_or((None, rest), |(login, address)| (Some(login), address));
-        let decoded = |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let credentials = login.map(|login| {
-            let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            Credentials { user: decoded(user), password: Secret::new(decoded(password)) }
-        });
-        let (host, port) = super::listeners::address::advertised(address).ok_or_else(wrong)?;
-        if host.is_empty() {
-            return Err(wrong());
+    /// The rules that these options break.
+    pub(super) fn check(&self) -> Vec<String> {
+        let mut errors = self.link.check("cluster");
+        if self.pool_size.is_none() && !self.accounts.is_empty() {
+            errors.push("pool_size cannot be negative if pinned accounts are specified".to_owned());
         }
-        Ok(Self { host, port: port.unwrap_or(DEFAULT_PORT), credentials })
+        let mut seen = BTreeSet::new();
+        if let Some(name) = self.accounts.iter().find(|name| !seen.insert(*name)) {
+            errors.push(format!("found duplicate account name {name:?} in pinned accounts list"));
+        }
+        errors
     }
 }
 
-const NO_POOL: &str = "two servers have one connection";
-const NO_COMPRESSION: &str = "connections between servers are not compressed";
+/// The URL of another server of the cluster.
+pub(crate) fn route_url(text: &str) -> Result<ServerUrl, String> {
+    ServerUrl::parse(text, DEFAULT_PORT)
+}
 
 /// The keys of the block.
 pub(crate) const KEYS: &[Key<ClusterOptions>] = &[
     Key::<ClusterOptions>::text(&["name"], "\"\"", "Name of the cluster", |cluster, text| {
-        if text.contains(' ') {
-            return Err("name cannot contain spaces".to_owned());
-        }
-        cluster.name = (!text.is_empty()).then(|| text.to_owned());
+        cluster.name = Some(links::name(text)?).filter(|name| !name.is_empty());
         Ok(())
     })
+    .live()
     .flag_named(&["--cluster_name"], "name"),
-    Key::<ClusterOptions>::other(
-        &["listen"],
-        "port or \"host:port\"",
-        "\"0.0.0.0:6222\"",
-        "Address to listen on",
-        |cluster, item, _| {
-            let (host, port) = read::address(item.node)?;
-            (cluster.host, cluster.port) = (host, Some(port));
-            Ok(())
-        },
-    )
-    .example()
-    .flag_named(&["--cluster_listen"], "url")
-    .flag_set_by(listen),
-    Key::<ClusterOptions>::text(&["host", "net"], "\"0.0.0.0\"", "Host to listen on", |cluster, text| {
-        cluster.host = (!text.is_empty()).then(|| text.to_owned());
-        Ok(())
-    }),
-    Key::<ClusterOptions>::port(&["port"], "6222", "Port to listen on, -1 for a random one", |cluster, port| {
-        cluster.port = Some(port);
-    })
-    .example(),
+    links::listen("\"0.0.0.0:6222\"").flag_named(&["--cluster_listen"], "url").flag_set_by(listen),
+    links::host(),
+    links::port("6222"),
     Key::<ClusterOptions>::other(
         &["routes"],
         "array of URLs",
         "[ \"nats-route://other:6222\" ]",
         "Servers to connect to",
         |cluster, item, reader| {
-            cluster.routes = unsupported::urls(item.node, reader, RouteUrl::parse)?;
+            cluster.routes = links::urls(item.node, reader, route_url)?;
             Ok(())
         },
     )
+    .live()
     .example()
     .flag(&[], "url, ...")
     .flag_set_by(|cluster, text| {
         let texts = text.split(',').map(str::trim).filter(|text| !text.is_empty());
-        cluster.routes = texts.map(RouteUrl::parse).collect::<Result<_, _>>()?;
+        cluster.routes = texts.map(route_url).collect::<Result<_, _>>()?;
         Ok(())
     }),
     Key::<ClusterOptions>::block(
         &["authorization"],
         "Credentials of other servers: user, password, timeout",
         |cluster, item, map, reader| {
-            let user = authorization::single_user(item, map, "Cluster", reader);
-            cluster.credentials = user.map(|(user, password)| Credentials { user, password });
+            let deprecated = cluster.link.authorize(item, map, "Cluster", reader).default_permissions;
+            if cluster.permissions == Permissions::default() {
+                cluster.permissions = deprecated.unwrap_or_default();
+            }
         },
         Vec::new,
-    ),
+    )
+    .live(),
     Key::<ClusterOptions>::other(
         &["permissions"],
         "{ import, export }",
         "{ import: \">\", export: \">\" }",
-        "What goes to other servers; this version connects to none with it",
+        "Subjects whose messages come from other servers, and go there",
         |cluster, item, reader| {
-            permissions::permissions(item, reader)?;
-            cluster.unavailable = Some("permissions between servers");
-            Ok(())
+            cluster.permissions = permissions::permissions(item, reader)?;
+            match cluster.permissions.responses {
+                Some(_) => Err("Cluster permissions do not support dynamic responses".to_owned()),
+                None => Ok(()),
+            }
         },
     )
+    .live()
     .example(),
-    Key::<ClusterOptions>::block(
-        &["tls"],
-        "TLS, as the top level tls; this version connects to no server with it",
-        |cluster, item, map, reader| {
-            drop(tls::options(item, map, TlsPeers::Servers, reader));
-            cluster.unavailable = Some("TLS between servers");
-        },
-        Vec::new,
-    ),
-    Key::<ClusterOptions>::text(
-        &["cluster_advertise", "advertise"],
-        "\"host:6222\"",
-        "Address to state to other servers",
-        |cluster, text| {
-            cluster.advertise = (!text.is_empty()).then(|| text.to_owned());
-            Ok(())
-        },
-    )
-    .example()
-    .flag(&[], "address"),
+    links::tls(),
+    links::advertise(&["cluster_advertise", "advertise"], "\"host:6222\"").live().flag(&[], "address"),
     Key::<ClusterOptions>::boolean(
         &["no_advertise"],
         "false",
         "Do not tell clients of the other servers",
         |cluster, on| cluster.no_advertise = on,
     )
+    .live()
     .switch(&[]),
+    links::connect_retries().live().flag(&[], "number"),
+    links::connect_backoff().live(),
     Key::<ClusterOptions>::integer(
-        &["connect_retries"],
-        "0",
-        "Attempts to connect to a server that was learnt of",
+        &["pool_size"],
+        "3",
+        "Connections to each server that accounts are spread over; -1 for a single one",
         |cluster, number| {
-            cluster.connect_retries = u32::try_from(number).map_err(|_| format!("{number} is out of range"))?;
+            cluster.pool_size = match u32::try_from(number) {
+                _ if number < 0 => None,
+                Ok(0) => Some(DEFAULT_POOL_SIZE),
+                Ok(size @ ..=POOL_SIZE_MAX) => Some(size),
+                _ => return Err(format!("{number} is more than {POOL_SIZE_MAX}")),
+            };
             Ok(())
         },
     )
-    .flag(&[], "number"),
-    Key::<ClusterOptions>::boolean(&["connect_backoff"], "false", "Pause longer after each attempt", |cluster, on| {
-        cluster.connect_backoff = on;
-    }),
-    Key::<ClusterOptions>::integer(&["pool_size"], "3", "Connections to each server", |_, _| Ok(()))
-        .without_effect_because(NO_POOL),
+    .live(),
     Key::<ClusterOptions>::other(
         &["accounts"],
         "array of strings",
         "[ BUSY ]",
         "Accounts with a connection of their own",
-        |_, item, _| read::array_of_texts(item.node).map(drop),
+        |cluster, item, _| {
+            cluster.accounts = read::texts(item.node)?;
+            Ok(())
+        },
     )
-    .example()
-    .without_effect_because(NO_POOL),
+    .live()
+    .example(),
     Key::<ClusterOptions>::other(
         &["compression"],
-        "string, boolean, or { mode, rtt_thresholds }",
+        compression::FORMS,
         "accept",
-        "Compression",
-        |_, item, reader| unsupported::compression_value(item, reader),
+        "off, accept (if the other server asks for it), s2_fast, s2_better, s2_best or s2_auto",
+        |cluster, item, reader| {
+            cluster.compression = compression::read(item, reader, Mode::FAST)?;
+            Ok(())
+        },
     )
-    .without_effect_because(NO_COMPRESSION),
+    .live(),
     Key::<ClusterOptions>::other(
         &["ping_interval"],
         "duration",
         "\"30s\"",
-        "Time between pings, 30s at most",
-        |_, item, reader| {
-            if read::seconds(item.node)? > PING_INTERVAL_MAX {
+        "Time between pings, 30s at most; as for clients if absent",
+        |cluster, item, reader| {
+            let time = read::seconds(item.node)?;
+            if time > PING_INTERVAL_MAX {
                 reader.warn(item.at, "Cluster 'ping_interval' will reset to 30s which is the max for routes");
             }
+            cluster.ping_interval = Some(time).filter(|time| !time.is_zero());
             Ok(())
         },
     )
-    .without_effect_because("pings are those of clients"),
+    .live()
+    .example(),
     Key::<ClusterOptions>::integer(
         &["ping_max"],
         "2",
-        "Unanswered pings before a server counts as lost",
-        |_, _| Ok(()),
+        "Unanswered pings before a server counts as lost; as for clients if absent",
+        |cluster, number| {
+            cluster.ping_max = (number > 0).then(|| u32::try_from(number).unwrap_or(u32::MAX));
+            Ok(())
+        },
     )
-    .without_effect_because("pings are those of clients"),
-    Key::<ClusterOptions>::duration(&["write_deadline"], "\"10s\"", "How long a write may take", |_, _| ())
-        .without_effect_because("that of clients holds"),
-    Key::<ClusterOptions>::text(
-        &["write_timeout"],
-        "default",
-        "What follows a write that took too long: default, close or retry",
-        |_, text| unsupported::policy(text),
-    )
-    .without_effect_because("the connection is closed, and made again"),
+    .live()
+    .example(),
+    links::write_deadline().live(),
+    links::write_timeout().live(),
 ];
 
 /// Applies a flag that stands for a key of the block. One that says what is so anyway makes no cluster.
@@ -272,21 +238,13 @@ pub(crate) fn set_by_flag(
 
 /// `nats://host:port`, as a flag gives it.
 pub(crate) fn listen(cluster: &mut ClusterOptions, text: &str) -> Result<(), String> {
-    let url = match text.rsplit_once(':') {
-        // -1 is no port of a URL.
-        Some((rest, "-1")) => {
-            cluster.port = Some(PortSpec::Any);
-            RouteUrl::parse(rest)?
-        }
-        _ => {
-            let url = RouteUrl::parse(text)?;
-            cluster.port = Some(PortSpec::Fixed(url.port));
-            url
-        }
-    };
-    cluster.host = Some(url.host);
+    // -1 is no port of a URL.
+    let without_port = text.strip_suffix(":-1");
+    let url = route_url(without_port.unwrap_or(text))?;
+    cluster.link.set_port(if without_port.is_some() { PortSpec::Any } else { PortSpec::Fixed(url.port) });
+    cluster.link.host = Some(url.host);
     if url.credentials.is_some() {
-        cluster.credentials = url.credentials;
+        cluster.link.credentials = url.credentials;
     }
     Ok(())
 }
@@ -294,33 +252,4 @@ pub(crate) fn listen(cluster: &mut ClusterOptions, text: &str) -> Result<(), Str
 /// The keys of the block.
 pub(crate) fn cluster_rows() -> Vec<KeyDescription> {
     rows(KEYS)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn urls_of_servers() {
-        let parsed = |text| RouteUrl::parse(text).map(|url| (url.host, url.port, url.credentials.map(|c| c.texts())));
-        let login = |user: &str, password: &str| Some((user.to_owned(), password.to_owned()));
-        for (text, host, port, credentials) in [
-            ("nats-route://a:1", "a", 1, None),
-            ("nats://127.0.0.1:7/", "127.0.0.1", 7, None),
-            ("b", "b", 6222, None),
-            ("tls://u:p%40q@[::1]:5", "::1", 5, login("u", "p@q")),
-        ] {
-            assert_eq!(parsed(text), Ok((host.to_owned(), port, credentials)), "{text}");
-        }
-        for wrong in ["http://a:1", "nats://", "nats://:1"] {
-            assert!(parsed(wrong).is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn only_the_same_credentials_are_those() {
-        let own = Credentials { user: "u".to_owned(), password: Secret::new("pass") };
-        assert!(own.are("u", "pass"));
-        assert!(!own.are("u", "pasS") && !own.are("u", "passs") && !own.are("v", "pass") && !own.are("", ""));
-    }
 }

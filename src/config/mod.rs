@@ -11,9 +11,11 @@
 pub(crate) mod access;
 pub(crate) mod cluster;
 pub(crate) mod compression;
+pub(crate) mod gateway;
 pub(crate) mod grammar;
 mod jetstream;
 pub(crate) mod keys;
+pub(crate) mod links;
 pub(crate) mod listeners;
 mod load;
 pub(crate) mod options;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::config::access::accounts::Access;
 use crate::config::cluster::ClusterOptions;
+use crate::config::gateway::GatewayOptions;
 use crate::config::listeners::address::{ListenAddress, advertised};
 use crate::config::listeners::tls::TlsOptions;
 use crate::config::listeners::websocket::WebsocketOptions;
@@ -115,6 +116,8 @@ pub struct Options {
     pub access: Access,
     /// How the server takes part in a cluster.
     pub cluster: Option<ClusterOptions>,
+    /// How that is connected to other clusters.
+    pub gateway: Option<GatewayOptions>,
     /// TLS for clients.
     pub tls: Option<TlsOptions>,
     /// Take connections without TLS beside those with TLS.
@@ -283,6 +286,7 @@ impl Default for Options {
             no_sublist_cache: false,
             access: Access::default(),
             cluster: None,
+            gateway: None,
             tls: None,
             allow_non_tls: false,
             websocket: None,
@@ -326,8 +330,7 @@ impl Options {
     /// or else 2 s.
     #[must_use]
     pub(crate) fn auth_timeout(&self) -> Duration {
-        let after_handshake = || self.tls.as_ref().map(|tls| tls.timeout() + AUTH_TIME_AFTER_HANDSHAKE);
-        self.auth_timeout.or_else(after_handshake).unwrap_or(AUTH_TIME)
+        auth_timeout(self.auth_timeout, self.tls.as_ref())
     }
 
     /// Host and port to state in INFO, as far as `client_advertise` gives them.
@@ -347,7 +350,13 @@ impl Options {
 
     /// Name of the cluster, which subject mappings may depend on.
     pub(crate) fn cluster_name(&self) -> Option<&str> {
-        self.cluster.as_ref()?.name.as_deref()
+        let own = self.cluster.as_ref().and_then(|cluster| cluster.name.as_deref());
+        own.or_else(|| self.gateway.as_ref().map(|gateway| gateway.name.as_str()))
+    }
+
+    /// The options of the cluster, if the server accepts or dials routes.
+    pub(crate) fn routing(&self) -> Option<&ClusterOptions> {
+        self.cluster.as_ref().filter(|cluster| cluster.link.port.is_some() || !cluster.routes.is_empty())
     }
 
     /// True if clients must begin a TLS handshake.
@@ -451,6 +460,8 @@ impl Options {
             .extend(self.tls.iter().chain(of_listener).filter_map(TlsOptions::missing_certificate).map(str::to_owned));
         errors.extend(listener.iter().flat_map(|websocket| websocket.check(&self.access)));
         errors.extend(self.advertised().err());
+        errors.extend(self.cluster.iter().flat_map(ClusterOptions::check));
+        errors.extend(self.gateway.iter().flat_map(|gateway| gateway.check(self.cluster_name())));
         if self.also_listen.len() > ADDRESSES_MAX {
             errors.push(format!("also_listen names more than {ADDRESSES_MAX} addresses"));
         }
@@ -521,6 +532,11 @@ impl Options {
         }
         lines
     }
+}
+
+/// The login timeout of a listener: the one that is given, or else one that fits its TLS.
+pub(super) fn auth_timeout(given: Option<Duration>, tls: Option<&TlsOptions>) -> Duration {
+    given.or_else(|| tls.map(|tls| tls.timeout() + AUTH_TIME_AFTER_HANDSHAKE)).unwrap_or(AUTH_TIME)
 }
 
 /// Source of a password.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::config::access::authorization::{Identity, User};
+use crate::config::gateway::GatewayOptions;
 use crate::config::keys::{KeyChange, Reload};
 use crate::config::listeners::tls::{HandshakeFirst, TlsOptions};
 use crate::config::listeners::websocket::WebsocketOptions;
@@ -45,7 +46,7 @@ impl std::error::Error for NotReloadable {}
 /// # Errors
 /// The first change that needs a restart; then nothing is to be applied.
 pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloadable> {
-    let refusals = [switched_tls, switched_map, changed_streaming];
+    let refusals = [switched_tls, switched_map, changed_streaming, moved_cluster, changed_gateway];
     if let Some(refusal) = refusals.iter().find_map(|refusal| refusal(old, new)) {
         return Err(refusal);
     }
@@ -80,6 +81,32 @@ fn changed_streaming(old: &Options, new: &Options) -> Option<NotReloadable> {
     };
     let KeyChange { field, old, new, .. } = streaming::changes(before, after).next()?;
     Some(NotReloadable { field: format!("streaming.{field}"), old, new })
+}
+
+/// The listener for routes stays where it is.
+fn moved_cluster(old: &Options, new: &Options) -> Option<NotReloadable> {
+    let [old, new] = [old, new].map(|options| options.cluster.clone().unwrap_or_default().link);
+    let (field, old, new) = if old.port == new.port {
+        ("cluster host", old.host().to_owned(), new.host().to_owned())
+    } else {
+        ("cluster port", old.port.log_value(), new.port.log_value())
+    };
+    (old != new).then(|| NotReloadable { field: field.to_owned(), old, new })
+}
+
+/// Of gateways only TLS can change.
+fn changed_gateway(old: &Options, new: &Options) -> Option<NotReloadable> {
+    let both = [old, new].map(|options| options.gateway.as_ref().map(GatewayOptions::without_tls));
+    let [old, new] =
+        both.each_ref().map(|gateway| gateway.as_ref().map_or("disabled".to_owned(), |it| format!("{it:?}")));
+    (both[0] != both[1]).then(|| NotReloadable { field: "Gateway".to_owned(), old, new })
+}
+
+/// The lines about another `cluster` block.
+fn cluster(old: &Options, new: &Options) -> Vec<String> {
+    let [mut old, mut new] = [old, new].map(|options| options.cluster.clone().unwrap_or_default());
+    let routes = (std::mem::take(&mut old.routes) != std::mem::take(&mut new.routes)).then_some("cluster routes");
+    (old != new).then_some("cluster").into_iter().chain(routes).map(|what| format!("Reloaded: {what}")).collect()
 }
 
 fn on_or_off<T>(feature: Option<&T>) -> String {
@@ -120,7 +147,9 @@ fn applied(key: &str, value: &str, old: &Options, new: &Options) -> Vec<String> 
     let line = match key {
         "authorization" => return authorization(old, new).iter().map(|what| reloaded(what)).collect(),
         "tls" => return tls(old, new),
-        "accounts" | "mappings" | "cluster" | "default_sentinel" => reloaded(key),
+        "cluster" => return cluster(old, new),
+        "gateway" => reloaded("gateway tls"),
+        "accounts" | "mappings" | "default_sentinel" => reloaded(key),
         "resolver_preload" | "resolver_pinned_accounts" => reloaded("accounts"),
         "server_tags" => reloaded("tags"),
         "server_metadata" => reloaded("metadata"),

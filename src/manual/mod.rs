@@ -11,7 +11,7 @@ macro_rules! pages {
         $(
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::manual::cluster\n[compatibility]: crate::manual::compatibility\n[configuration]: crate::manual::configuration\n\
-                     [jetstream]: crate::manual::jetstream\n[moving]: crate::manual::moving\n\
+                     [gateways]: crate::manual::gateways\n[jetstream]: crate::manual::jetstream\n[moving]: crate::manual::moving\n\
                      [operating]: crate::manual::operating\n[store]: crate::manual::store\n[streaming]: crate::manual::streaming\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
@@ -46,6 +46,8 @@ pages! {
     moving
     /// several servers that serve the same clients
     cluster
+    /// several clusters, connected to a super-cluster
+    gateways
     /// looking into a stopped store
     store
 }

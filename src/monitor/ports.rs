@@ -53,7 +53,7 @@ pub(crate) fn urls(scheme: &str, address: SocketAddr) -> Vec<String> {
     if !address.ip().is_unspecified() {
         return vec![url(address.ip())];
     }
-    let ips = interface_addresses().unwrap_or_else(|_| routed_addresses(Path::new("/proc/self/net")));
+    let ips = machine_addresses();
     let urls: Vec<String> = ips.into_iter().filter(|ip| ip.is_ipv4() || address.is_ipv6()).map(url).collect();
     if urls.is_empty() {
         tracing::warn!("The ports file names 127.0.0.1 only: the addresses of this machine cannot be read");
@@ -61,6 +61,11 @@ pub(crate) fn urls(scheme: &str, address: SocketAddr) -> Vec<String> {
         return vec![url(Ipv4Addr::LOCALHOST.into())];
     }
     urls
+}
+
+/// This machine's addresses, as far as they can be read.
+pub(crate) fn machine_addresses() -> Vec<IpAddr> {
+    interface_addresses().unwrap_or_else(|_| routed_addresses(Path::new("/proc/self/net")))
 }
 
 /// This machine's addresses, by network interface. The kernel is asked through a netlink socket, which hardened units

@@ -13,6 +13,7 @@ pub(crate) use start::store_directory;
 pub use start::{StartError, store_options};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use tokio::sync::watch;
 
 use crate::auth::AccessTable;
 use crate::clock::Moment;
@@ -25,6 +26,7 @@ use crate::io::net::upgrades::Upgrades;
 use crate::monitor::{ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
 use crate::tls::{Context, Current, LoadError};
+use crate::topology::{Certificates, Overview, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
 
 /// Longest wait for a shard's answer to the control thread.
@@ -53,6 +55,9 @@ pub struct Server {
     /// What INFO says of it to clients of the WebSocket listener.
     websocket_info: Option<Arc<ServerInfo>>,
     access: Arc<AccessTable>,
+    /// Connects it to other servers, with these certificates.
+    topology: Topology,
+    certificates: Arc<Certificates>,
 }
 
 impl Server {
@@ -107,6 +112,13 @@ impl Server {
         if left.len() < self.orders.len() {
             tracing::warn!("some shards are busy and will work by the new configuration a little later");
         }
+        self.topology.reload(Settings {
+            options: options.clone(),
+            access: self.access.clone(),
+            info: self.info.clone(),
+            websocket_port: self.websocket_addresses.first().map(SocketAddr::port),
+            certificates: self.certificates.clone(),
+        });
         let count: usize = left.iter().map(|(_, count)| count).sum();
         let excess = count.saturating_sub(options.max_connections);
         let mut quotas = vec![0; self.orders.len()];
@@ -133,6 +145,12 @@ impl Server {
         MonitorHandle { orders: self.orders.clone(), bells: self.bells.clone(), has_services: self.has_services }
     }
 
+    /// What is known of other servers, to be read from any thread.
+    #[must_use]
+    pub(crate) fn overview(&self) -> watch::Receiver<Overview> {
+        self.topology.overview()
+    }
+
     /// The TLS of clients, if they have any by these options.
     #[must_use]
     pub(crate) fn tls(&self, options: &Options) -> Option<Current> {
@@ -149,6 +167,7 @@ impl Server {
         let load = |tls: Option<&TlsOptions>| tls.map(load_tls).transpose().map_err(StartError::Tls);
         let clients = load(options.tls.as_ref())?;
         let websocket = load(options.websocket.as_ref().and_then(|websocket| websocket.tls.as_ref()))?;
+        let of_servers = Certificates::load(options).map_err(StartError::Tls)?;
         if let Some(context) = clients {
             match self.handshakes.as_ref().and_then(Handshakes::context) {
                 Some(current) => current.replace(context),
@@ -161,6 +180,7 @@ impl Server {
         if let Some((current, context)) = self.upgrades.as_ref().and_then(Upgrades::context).zip(websocket) {
             current.replace(context);
         }
+        self.certificates = Arc::new(of_servers);
         Ok(())
     }
 
@@ -174,6 +194,7 @@ impl Server {
 
     /// Tells clients that the server is about to go (lame duck).
     pub(crate) fn announce_lame_duck(&self) {
+        self.topology.announce_lame_duck();
         self.shared.lame_duck.store(true, std::sync::atomic::Ordering::Relaxed);
         self.order_all(|| Order::AnnounceLameDuck);
     }
@@ -220,6 +241,7 @@ impl Server {
     /// Ends all shards; clients' connections are closed as they are. Other servers get what is queued for them, and
     /// services are stopped first, which may take some seconds.
     pub fn stop(&mut self) {
+        self.topology.stop();
         self.repeat_order(Order::LeaveNeighbours, Instant::now() + LEAVE_TIME, || true);
         self.order_all(|| Order::Stop);
         for thread in self.threads.drain(..) {

@@ -30,6 +30,7 @@ use crate::shard::links::peers;
 use crate::shard::{ServerState, Shard};
 use crate::store;
 use crate::tls::LoadError;
+use crate::topology::{Certificates, Listeners, Settings, Shards, Topology};
 use crate::websocket::{self, Rules};
 use crate::wire::info::{ServerInfo, TlsNotice};
 
@@ -114,8 +115,10 @@ impl Server {
         let websocket = websocket.map(|options| listen_for_websocket(options, shards)).transpose()?;
         let tls = options.tls.as_ref().map(load_tls).transpose().map_err(StartError::Tls)?;
         let (addresses, listeners) = listen_for_clients(options, shards)?;
+        let certificates = Arc::new(Certificates::load(options).map_err(StartError::Tls)?);
+        let for_servers = Listeners::bind(options).map_err(|(address, error)| StartError::Listen(address, error))?;
         let shared = Arc::new(ServerState::new(shards));
-        let info = server_info(options, addresses[0][0]);
+        let info = Arc::new(server_info(options, addresses[0][0]));
         let websocket_info = websocket.as_ref().map(|found| Arc::new(found.info(&info)));
         let websocket_addresses = websocket.as_ref().map(|found| found.addresses.clone()).unwrap_or_default();
         let bells = (0..shards).map(|_| Doorbell::new()).collect::<Result<Arc<[_]>, _>>();
@@ -133,6 +136,15 @@ impl Server {
             .transpose()
             .map_err(StartError::Handshakes)?
             .unzip();
+        let access = Arc::new(AccessTable::new(options));
+        let settings = Settings {
+            options: options.clone(),
+            access: access.clone(),
+            info: info.clone(),
+            websocket_port: websocket_addresses.first().map(SocketAddr::port),
+            certificates: certificates.clone(),
+        };
+        let all_shards = Shards { state: shared.clone(), orders: orders.clone(), bells: bells.clone() };
         let mut server = Self {
             shared,
             orders,
@@ -144,9 +156,11 @@ impl Server {
             threads: Vec::with_capacity(shards),
             addresses,
             started: Moment::now(),
-            info: Arc::new(info),
+            info,
             websocket_info,
-            access: Arc::new(AccessTable::new(options)),
+            access,
+            topology: Topology::new(settings, for_servers, all_shards),
+            certificates,
         };
         let (mut services, mut websocket) = (services.into_iter(), websocket_listeners.unwrap_or_default().into_iter());
         let parts = receivers.into_iter().zip(listeners).map(|(orders, listeners)| {
@@ -154,6 +168,7 @@ impl Server {
             ShardParts { orders, listeners, websocket, service }
         });
         server.start_shards(options, parts.collect())?;
+        server.topology.start().map_err(StartError::Thread)?;
         Ok(server)
     }
 

@@ -126,7 +126,7 @@ impl Config {
             websocket_info: None,
             websocket_ping_interval: nanos(websocket_ping_interval.unwrap_or(options.ping_interval)),
             websocket_auth_timeout: nanos(websocket_auth_timeout.unwrap_or_else(|| options.auth_timeout())),
-            gateway: None,
+            gateway: options.gateway.as_ref().map(|gateway| gateway.name.as_str().into()),
         }
     }
 

@@ -406,6 +406,7 @@ pub(crate) fn close_code(reason: CloseReason) -> u16 {
         | CloseReason::StaleConnection
         | CloseReason::ServerShutdown
         | CloseReason::DuplicateRoute
+        | CloseReason::RouteRemoved
         | CloseReason::LoopDetected => 1001,
         CloseReason::TlsHandshakeFailure => 1015,
         CloseReason::ClientError | CloseReason::NoRespondersRequiresHeaders => 1011,

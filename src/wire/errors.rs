@@ -49,6 +49,8 @@ pub enum CloseReason {
     ServerShutdown,
     /// There is another connection to the same server, or the server is this one.
     DuplicateRoute,
+    /// A reload has taken a route away, or wants it made anew.
+    RouteRemoved,
     /// Leafnode connections lead in a circle.
     LoopDetected,
     /// Its user has left the configuration, or belongs to another account.
@@ -120,6 +122,7 @@ impl CloseReason {
             Self::TlsHandshakeFailure => "TLS Handshake Failure",
             Self::ServerShutdown => "Server Shutdown",
             Self::DuplicateRoute => "Duplicate Route",
+            Self::RouteRemoved => "Route Removed",
         }
     }
 

@@ -210,10 +210,9 @@ fn features_to_come_are_named() {
     if skip_on_peer("features_to_come_are_named") {
         return;
     }
-    let config = Config::new("gateway { name: c, port: 7222 }\nmqtt { port: 1883 }\n");
+    let config = Config::new("mqtt { port: 1883 }\n");
     let server = config.server().start();
-    server.await_stderr(":1:1: connecting clusters by gateways is not available in this version");
-    server.await_stderr(":2:1: MQTT is not available in this version");
+    server.await_stderr(":1:1: MQTT is not available in this version");
     server.client().fence();
 }
 

@@ -394,7 +394,7 @@ pub(crate) fn block(item: &Item<'_>, map: &Map, reader: &mut KeyReader) -> Autho
 }
 
 /// Reads the `authorization` block of a listener for servers: one user with a password.
-pub(crate) fn single_user(item: &Item<'_>, map: &Map, owner: &str, reader: &mut KeyReader) -> Option<(String, Secret)> {
+pub(crate) fn single_user(item: &Item<'_>, map: &Map, owner: &str, reader: &mut KeyReader) -> AuthorizationBlock {
     let block = block(item, map, reader);
     if block.has_users {
         reader.error(item.at, format!("{owner} authorization does not allow multiple users"));
@@ -410,7 +410,7 @@ pub(crate) fn single_user(item: &Item<'_>, map: &Map, owner: &str, reader: &mut 
                     is deprecated";
         reader.warn(item.at, what);
     }
-    block.user.map(|user| (user, block.pass.unwrap_or_else(|| Secret::new(""))))
+    block
 }
 
 /// Keys of a user as the sample shows them.

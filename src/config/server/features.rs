@@ -2,8 +2,8 @@
 
 use crate::config::keys::{Comparison, Key, compare, flag, read};
 use crate::config::reload::LogValue as _;
-use crate::config::unsupported::{gateway, leafnodes, mqtt};
-use crate::config::{Options, cluster, jetstream, streaming};
+use crate::config::unsupported::{leafnodes, mqtt};
+use crate::config::{Options, cluster, gateway, jetstream, streaming};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::other(
@@ -49,10 +49,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::block(
         &["gateway"],
         "Connections to other clusters",
-        |_, _, map, reader| gateway::check(map, reader),
+        |options, item, map, reader| options.gateway = gateway::options(item, map, reader),
         gateway::gateway_rows,
     )
-    .of(gateway::FEATURE),
+    .compared(Comparison { differ: |old, new| old.gateway != new.gateway, show: |_| String::new() })
+    .live(),
     Key::<Options>::block(
         &["leafnodes", "leaf"],
         "Servers that join accounts of this one, or that this one joins",

@@ -5,7 +5,7 @@ use crate::config::grammar::Value;
 use crate::config::keys::{Comparison, Key, compare, read, switch};
 use crate::config::reload::LogValue as _;
 use crate::config::values::duration;
-use crate::config::{Options, unsupported};
+use crate::config::{Options, links};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
     number!(&["max_payload"], "1MB", "Largest message, headers included", max_payload, protocol_size)
@@ -59,7 +59,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         .live()
         .flag(&[], "duration"),
     Key::<Options>::text(&["write_timeout"], "default", "What follows a write that took too long", |_, text| {
-        unsupported::policy(text)
+        links::retries_writes(text).map(drop)
     })
     .without_effect(),
     switch!(

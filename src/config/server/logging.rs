@@ -62,8 +62,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         connect_error_reports,
         u32_value
     )
-    .live()
-    .without_effect(),
+    .live(),
     number!(
         &["reconnect_error_reports"],
         "1",
@@ -71,8 +70,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         reconnect_error_reports,
         u32_value
     )
-    .live()
-    .without_effect(),
+    .live(),
 ];
 
 const NO_SYSLOG: &str = "there is no output to syslog; logging as without it";

@@ -3,16 +3,13 @@
 //! They are checked like all others, so that a file that is wrong is refused by its author's test and not by a later
 //! version; nothing of them is kept.
 
-pub(super) mod gateway;
 pub(super) mod leafnodes;
 pub(super) mod mqtt;
 
-use std::collections::HashSet;
-
-use crate::config::access::authorization;
-use crate::config::grammar::{Node, Value};
+use crate::config::grammar::Value;
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyReader};
+use crate::config::links::{retries_writes, urls};
 use crate::config::listeners::tls::{self, TlsPeers};
 
 /// Target of keys that are checked and not kept.
@@ -72,16 +69,8 @@ const fn write_timeout() -> Key<Discarded> {
         &["write_timeout"],
         "default",
         "What follows a write that took too long: default, close or retry",
-        |_, text| policy(text),
+        |_, text| retries_writes(text).map(drop),
     )
-}
-
-/// The policies of `write_timeout`.
-pub(super) fn policy(text: &str) -> Result<(), String> {
-    match text {
-        "default" | "close" | "retry" => Ok(()),
-        _ => Err("write_timeout must be 'default', 'close' or 'retry'".to_owned()),
-    }
 }
 
 const fn compression(default: &'static str) -> Key<Discarded> {
@@ -137,25 +126,6 @@ fn url(text: &str) -> Result<(), String> {
 fn is_scheme(scheme: &str) -> bool {
     scheme.starts_with(|c: char| c.is_ascii_alphabetic())
         && scheme.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'))
-}
-
-/// An array of URLs, each as `parse` has it; one that occurs twice is worth a warning.
-pub(super) fn urls<T>(
-    node: &Node,
-    reader: &mut KeyReader,
-    parse: impl Fn(&str) -> Result<T, String>,
-) -> Result<Vec<T>, String> {
-    let mut seen = HashSet::new();
-    let mut urls = Vec::new();
-    for (i, text) in read::array_of_texts(node)?.into_iter().enumerate() {
-        let url = parse(&text)?;
-        if seen.insert(text) {
-            urls.push(url);
-        } else {
-            reader.warn(&node.at, format!("duplicate entry detected: number {} has come before", i + 1));
-        }
-    }
-    Ok(urls)
 }
 
 /// Reads an array of maps.

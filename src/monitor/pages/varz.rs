@@ -300,13 +300,13 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
 
 fn cluster(options: &Options) -> Cluster<'_> {
     let Some(cluster) = &options.cluster else { return Cluster::default() };
-    let port = match cluster.port {
+    let port = match cluster.link.port {
         Some(PortSpec::Fixed(port)) => port,
         Some(PortSpec::Any) | None => 0,
     };
     Cluster {
         name: cluster.name.as_deref(),
-        addr: cluster.port.map(|_| cluster.host.as_deref().unwrap_or("0.0.0.0")),
+        addr: cluster.link.port.map(|_| cluster.link.host.as_deref().unwrap_or("0.0.0.0")),
         cluster_port: port,
         urls: cluster.routes.iter().map(|url| host_and_port(&url.host, url.port)).collect(),
     }

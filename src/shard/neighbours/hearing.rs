@@ -62,6 +62,18 @@ impl Heard {
         self.accounts.get_mut(name).expect("inserted above")
     }
 
+    /// Forgets the accounts that leave the pool for a route of their own. nats-server tells their interest there anew,
+    /// and takes nothing back here. Nothing may be attached.
+    pub(super) fn forget_moved(&mut self, old: &Role, new: &Role) {
+        let [old, new] = [old, new].map(|role| match role {
+            Role::Route(RouteTerms { accounts: RouteAccounts::Pooled { dedicated, .. }, .. }) => &dedicated[..],
+            _ => &[],
+        });
+        for name in new.iter().filter(|name| !old.contains(name)) {
+            self.accounts.remove(name.as_bytes());
+        }
+    }
+
     /// Whether a cluster in optimistic mode has said that nobody there wants a subject.
     pub(super) fn refuses(&self, account: &[u8], subject: &[u8]) -> bool {
         self.accounts.get(account).is_some_and(|interest| interest.refused.contains(subject))

@@ -70,6 +70,7 @@ impl Shard {
         self.tell_neighbours();
         self.detach_interest(slot);
         let neighbour = self.local.neighbour(slot);
+        neighbour.heard.forget_moved(&neighbour.card.terms.role, &terms.role);
         let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&terms.imports));
         neighbour.dialect = dialect(&terms.role);
         let Card { shard, address, rtt, .. } = &*neighbour.card;

@@ -10,10 +10,9 @@ use super::card::{Card, Holder, Side};
 use super::filter::Filter;
 use super::replies::{self, name_hash};
 use super::sort_if_simulated;
-use super::terms::{Role, RouteAccounts};
+use super::terms::{Role, RouteAccounts, pool_index};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::StreamImport;
-use crate::auth::accounts::mapping::fnv1a;
 use crate::shard::Shard;
 use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
@@ -81,7 +80,7 @@ impl RouteAccounts {
         match self {
             Self::All => true,
             Self::Pooled { index, size, dedicated } => {
-                fnv1a(name.as_bytes().iter()) % (*size).max(1) == *index && !dedicated.iter().any(|own| own == name)
+                pool_index(name, *size) == *index && !dedicated.iter().any(|own| own == name)
             }
             Self::Dedicated(own) => own == name,
         }

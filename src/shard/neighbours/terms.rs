@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::auth::AccountNo;
+use crate::auth::accounts::mapping::fnv1a;
 use crate::config::access::permissions::SubjectRules;
 use crate::tls::TlsFacts;
 use crate::wire::errors::CloseReason;
@@ -29,7 +30,7 @@ pub(crate) struct Established {
 }
 
 /// What two servers have agreed on.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Terms {
     /// Id of the other server.
     pub(crate) server_id: String,
@@ -90,6 +91,11 @@ pub(crate) enum RouteAccounts {
     Pooled { index: u32, size: u32, dedicated: Arc<[String]> },
     /// This one, whose name is left out of all lines.
     Dedicated(String),
+}
+
+/// The member of a pool of `size` routes over which a server tells the interest of an account.
+pub(crate) fn pool_index(account: &str, size: u32) -> u32 {
+    fnv1a(account.as_bytes().iter()) % size.max(1)
 }
 
 /// Of a connection between a leafnode and its hub.

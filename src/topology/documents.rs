@@ -1,0 +1,194 @@
+//! What servers say of themselves to each other: the documents of INFO and CONNECT.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::settings::Settings;
+use crate::config::access::permissions::{self, Direction, SubjectRule, SubjectRules};
+use crate::version::COMPATIBLE_WITH;
+
+/// The protocol with accounts. The next one would announce message tracing.
+const PROTOCOL: i32 = 2;
+/// The `gateway_cmd` of an INFO that tells of another cluster.
+pub(super) const GATEWAY_GOSSIP: u8 = 1;
+
+/// The document of INFO, for all kinds of connections. Members that are empty, zero or false are not sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Info {
+    pub(super) server_id: String,
+    pub(super) server_name: String,
+    pub(super) version: String,
+    pub(super) proto: i32,
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) headers: bool,
+    pub(super) auth_required: bool,
+    pub(super) tls_required: bool,
+    pub(super) tls_verify: bool,
+    pub(super) tls_available: bool,
+    pub(super) max_payload: i64,
+    /// It takes part in the replicated JetStream of nats-server.
+    pub(super) jetstream: bool,
+    /// It has streams of its own. Only Leat says so.
+    pub(super) has_streams: bool,
+    /// The cluster id of its NATS Streaming. Only Leat says so.
+    pub(super) streaming_id: String,
+    /// The domain of its streams.
+    pub(super) domain: String,
+    /// Where it is reached: `nats-route://host:port/` for routes, `host:port` for leafnodes.
+    pub(super) ip: String,
+    /// Only ports for clients and for leafnodes give one.
+    pub(super) client_id: u64,
+    pub(super) nonce: String,
+    pub(super) cluster: String,
+    pub(super) cluster_dynamic: bool,
+    pub(super) connect_urls: Vec<String>,
+    pub(super) ws_connect_urls: Vec<String>,
+    /// It is in lame duck mode.
+    pub(super) ldm: bool,
+    pub(super) compression: String,
+    pub(super) import: Option<Rules>,
+    pub(super) export: Option<Rules>,
+
+    /// It understands the cluster of a leafnode in `LS+` and `LMSG`.
+    pub(super) lnoc: bool,
+    /// And in `LS-`.
+    pub(super) lnocu: bool,
+    pub(super) route_pool_size: i64,
+    pub(super) route_pool_idx: i64,
+    pub(super) route_account: String,
+    /// A reload gives `route_account` a route of its own. The answer repeats this without the account.
+    pub(super) route_acc_add_reqid: String,
+    pub(super) gossip_mode: u8,
+
+    pub(super) gateway: String,
+    pub(super) gateway_urls: Vec<String>,
+    pub(super) gateway_url: String,
+    pub(super) gateway_cmd: u8,
+    /// It understands replies that begin with `_GR_.`.
+    pub(super) gateway_nrp: bool,
+    /// It tells all of its interest unasked.
+    pub(super) gateway_iom: bool,
+
+    pub(super) leafnode_urls: Vec<String>,
+    /// CONNECT will be answered by an INFO with `connect_info`.
+    pub(super) info_on_connect: bool,
+    pub(super) connect_info: bool,
+    pub(super) remote_account: String,
+    pub(super) acc_is_sys: bool,
+}
+
+/// Permissions of one direction, as INFO has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rules {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allow: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deny: Option<Vec<String>>,
+}
+
+/// The document of CONNECT on routes and gateways. It holds a password, so it has no `Debug`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Connect {
+    pub(super) echo: bool,
+    pub(super) verbose: bool,
+    pub(super) pedantic: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) user: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) pass: String,
+    pub(super) tls_required: bool,
+    pub(super) headers: bool,
+    /// The server's id.
+    pub(super) name: String,
+    pub(super) cluster: String,
+    pub(super) cluster_dynamic: bool,
+    pub(super) lnoc: bool,
+    pub(super) lnocu: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) gateway: String,
+    /// Only clients name one.
+    #[serde(skip_serializing)]
+    pub(super) lang: String,
+}
+
+impl Info {
+    /// What this server says on every kind of connection.
+    pub(super) fn of(settings: &Settings) -> Self {
+        let Settings { info, options, .. } = settings;
+        // Partitions share their id on purpose.
+        let streaming = options.streaming.as_ref().filter(|streaming| !streaming.partitioning);
+        Self {
+            server_id: info.server_id.clone(),
+            server_name: info.server_name.clone(),
+            version: COMPATIBLE_WITH.to_owned(),
+            proto: PROTOCOL,
+            headers: info.headers,
+            max_payload: i64::try_from(options.max_payload).unwrap_or(i64::MAX),
+            has_streams: info.jetstream,
+            streaming_id: streaming.map(|streaming| streaming.cluster_id.clone()).unwrap_or_default(),
+            domain: info.domain.clone().unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    /// Gossip of a cluster.
+    pub(super) fn of_gateway(server_id: String, name: &str, gateway_urls: Vec<String>) -> Self {
+        Self { server_id, gateway: name.to_owned(), gateway_urls, gateway_cmd: GATEWAY_GOSSIP, ..Self::default() }
+    }
+
+    /// A later INFO, as a shard reports it. One that cannot be read is logged.
+    pub(super) fn reported(document: &[u8], server: &str) -> Option<Self> {
+        let info = serde_json::from_slice(document);
+        info.inspect_err(|error| tracing::error!("Error parsing INFO of server {server:?}: {error}")).ok()
+    }
+
+    pub(super) fn line(&self) -> Vec<u8> {
+        line("INFO", self)
+    }
+}
+
+impl Connect {
+    pub(super) fn line(&self) -> Vec<u8> {
+        format!("CONNECT {}\r\n", serde_json::json!(self)).into_bytes()
+    }
+}
+
+impl Rules {
+    /// `None` for rules that allow everything.
+    pub(super) fn of(rules: &SubjectRules) -> Option<Self> {
+        let text = |rule: &SubjectRule| match &rule.queue {
+            Some(queue) => format!("{} {queue}", rule.subject),
+            None => rule.subject.clone(),
+        };
+        let texts = |list: &[SubjectRule]| list.iter().map(text).collect();
+        let deny = (!rules.deny.is_empty()).then(|| texts(&rules.deny));
+        Some(Self { allow: rules.allow.as_deref().map(texts), deny }).filter(|rules| *rules != Self::default())
+    }
+
+    /// A text that is no subject matches nothing, and is left out.
+    pub(super) fn parsed(&self) -> SubjectRules {
+        let rules = |texts: &[String]| -> Vec<_> {
+            texts.iter().filter_map(|text| permissions::rule(text, Direction::Subscribe).ok()).collect()
+        };
+        SubjectRules { allow: self.allow.as_deref().map(rules), deny: rules(self.deny.as_deref().unwrap_or_default()) }
+    }
+}
+
+/// A whole protocol line with a document, without the members that are empty, zero or false.
+pub(super) fn line(verb: &str, document: &impl Serialize) -> Vec<u8> {
+    let mut document = serde_json::to_value(document).expect("documents are structures of texts and numbers");
+    if let Value::Object(members) = &mut document {
+        members.retain(|_, value| match value {
+            Value::Null => false,
+            Value::Bool(is_so) => *is_so,
+            Value::Number(number) => number.as_u64() != Some(0),
+            Value::String(text) => !text.is_empty(),
+            Value::Array(items) => !items.is_empty(),
+            Value::Object(_) => true,
+        });
+    }
+    format!("{verb} {document}\r\n").into_bytes()
+}

@@ -1,0 +1,151 @@
+//! What all kinds of connections share on the thread, and their way to the shards.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use crossbeam_channel::Sender;
+use tokio::sync::{Semaphore, mpsc, watch};
+
+use super::overview::Overview;
+use super::settings::Settings;
+use super::transport::Finished;
+use crate::io::doorbell::Doorbell;
+use crate::io::driver::Order;
+use crate::shard::ServerState;
+use crate::shard::neighbours::terms::{ClusterNotice, Established, Event, Instruction, Terms};
+
+/// Events of one connection that wait for this thread. The shard closes a connection that has more.
+const EVENTS_QUEUED: usize = 4096;
+/// Logins that are computed at a time. Others wait, as long as their handshakes may take.
+const COMPUTATIONS_MAX: usize = 2;
+
+/// The shards, as far as this thread needs them.
+#[derive(Clone, Debug)]
+pub(crate) struct Shards {
+    pub(crate) state: Arc<ServerState>,
+    pub(crate) orders: Arc<[Sender<Order>]>,
+    pub(crate) bells: Arc<[Doorbell]>,
+}
+
+/// This server, as the tasks of the thread see it.
+#[derive(Debug)]
+pub(super) struct Node {
+    shards: Shards,
+    settings: watch::Receiver<Arc<Settings>>,
+    overview: watch::Sender<Overview>,
+    next_shard: Cell<usize>,
+    computations: Arc<Semaphore>,
+}
+
+/// A connection that a shard has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Adopted {
+    pub(super) id: u64,
+    shard: usize,
+}
+
+impl Node {
+    pub(super) fn new(
+        shards: Shards,
+        settings: watch::Receiver<Arc<Settings>>,
+        overview: watch::Sender<Overview>,
+    ) -> Self {
+        let computations = Arc::new(Semaphore::new(COMPUTATIONS_MAX));
+        Self { shards, settings, overview, next_shard: Cell::new(0), computations }
+    }
+
+    /// The settings in force.
+    pub(super) fn settings(&self) -> Arc<Settings> {
+        self.settings.borrow().clone()
+    }
+
+    /// Tells of each reload from now on.
+    pub(super) fn reloads(&self) -> watch::Receiver<Arc<Settings>> {
+        let mut reloads = self.settings.clone();
+        reloads.mark_unchanged();
+        reloads
+    }
+
+    /// What is known now.
+    pub(super) fn overview(&self) -> Overview {
+        self.overview.borrow().clone()
+    }
+
+    /// Tells of each change of the overview from now on.
+    pub(super) fn changes(&self) -> watch::Receiver<Overview> {
+        self.overview.subscribe()
+    }
+
+    /// Changes the overview. If that makes a difference, those who follow it hear of it, and so do clients.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Overview)) {
+        update(&self.overview, &self.shards, change);
+    }
+
+    /// The id of a new connection.
+    pub(super) fn next_id(&self) -> u64 {
+        self.shards.state.next_id()
+    }
+
+    /// Shards take turns.
+    pub(super) fn next_shard(&self) -> usize {
+        self.next_shard.replace((self.next_shard.get() + 1) % self.shards.orders.len())
+    }
+
+    /// Hands a connection to `shard`, modulo their number. The events end when the connection has.
+    pub(super) fn adopt(
+        &self,
+        id: u64,
+        connection: Finished,
+        terms: Terms,
+        shard: usize,
+    ) -> (Adopted, mpsc::Receiver<Event>) {
+        let shard = shard % self.shards.orders.len();
+        let (events, heard) = mpsc::channel(EVENTS_QUEUED);
+        let Finished { link, unread, tls, peer } = connection;
+        let established = Established { id, peer, tls, terms, unread, events };
+        self.shards.order(shard, Order::AdoptNeighbour(link, Box::new(established)));
+        (Adopted { id, shard }, heard)
+    }
+
+    /// Has no effect on a connection that has ended.
+    pub(super) fn instruct(&self, connection: Adopted, instruction: Instruction) {
+        self.shards.order(connection.shard, Order::Instruct(connection.id, instruction));
+    }
+
+    /// Decides a login that takes long, such as one with a password hash, on another thread. `None` if that is ending.
+    pub(super) async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let turn = self.computations.clone().acquire_owned().await.ok()?;
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        tokio::task::spawn_blocking(work).await.ok()
+    }
+}
+
+impl Shards {
+    pub(super) fn tell_clients(&self, notice: ClusterNotice) {
+        let notice = Arc::new(notice);
+        (0..self.orders.len()).for_each(|shard| self.order(shard, Order::SetCluster(notice.clone())));
+    }
+
+    fn order(&self, shard: usize, order: Order) {
+        // A shard that has ended needs no orders.
+        if self.orders[shard].send(order).is_ok() {
+            self.bells[shard].ring();
+        }
+    }
+}
+
+/// Shards are told under the overview's lock, so that they hear of changes by two threads in the right order.
+pub(super) fn update(overview: &watch::Sender<Overview>, shards: &Shards, change: impl FnOnce(&mut Overview)) {
+    overview.send_if_modified(|overview| {
+        let before = overview.clone();
+        change(overview);
+        let notice = overview.notice();
+        if notice != before.notice() {
+            shards.tell_clients(notice);
+        }
+        *overview != before
+    });
+}

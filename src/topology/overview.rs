@@ -1,0 +1,108 @@
+//! What this server knows of the others, as a plain value.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::listen::{Listener, Listeners, reachable};
+use super::settings::Settings;
+use crate::shard::neighbours::terms::ClusterNotice;
+
+/// This server's place among the others. URLs are `host:port`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Overview {
+    /// Name of the cluster, if the server is in one.
+    pub(crate) cluster_name: Option<String>,
+    /// The name is a generated one, and gives way to that of another server.
+    pub(crate) is_name_dynamic: bool,
+    /// The ports that listeners have got.
+    pub(crate) route_port: Option<u16>,
+    pub(crate) gateway_port: Option<u16>,
+    pub(crate) leafnode_port: Option<u16>,
+    /// Where this server is reached, as far as it advertises that.
+    pub(crate) own: Urls,
+    /// The same of the other servers of the cluster, by their ids.
+    pub(crate) members: BTreeMap<String, Urls>,
+    pub(super) member_names: BTreeSet<String>,
+    /// Subjects of the services that they have, or have had: requests for those stay in this cluster.
+    pub(super) served: BTreeSet<String>,
+    /// The other clusters by name, configured or learnt of.
+    pub(crate) gateways: BTreeMap<String, RemoteGateway>,
+    pub(crate) is_lame_duck: bool,
+}
+
+/// Where one server is reached.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Urls {
+    pub(crate) clients: Vec<String>,
+    pub(crate) websocket: Vec<String>,
+    pub(crate) gateway: Option<String>,
+    pub(crate) leafnode: Option<String>,
+}
+
+/// Another cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RemoteGateway {
+    /// Its servers: the configured ones, and those that were learnt of.
+    pub(crate) urls: Vec<String>,
+    /// This server has its outbound connection there.
+    pub(crate) is_connected: bool,
+}
+
+impl Overview {
+    pub(super) fn at_start(settings: &Settings, listeners: &Listeners) -> Self {
+        let options = &settings.options;
+        let mut overview = Self {
+            route_port: listeners.routes.as_ref().map(Listener::port),
+            gateway_port: listeners.gateways.as_ref().map(Listener::port),
+            ..Self::default()
+        };
+        if let Some((gateway, port)) = options.gateway.as_ref().zip(overview.gateway_port) {
+            let link = &gateway.link;
+            overview.own.gateway = reachable(link.advertise.as_deref(), link.host(), port).into_iter().next();
+        }
+        overview.follow(settings);
+        overview
+    }
+
+    /// Takes over what the settings say of the cluster.
+    pub(super) fn follow(&mut self, settings: &Settings) {
+        let Settings { options, info, .. } = settings;
+        if let Some(name) = options.cluster_name() {
+            (self.cluster_name, self.is_name_dynamic) = (Some(name.to_owned()), false);
+        } else if self.cluster_name.is_none() && options.routing().is_some() {
+            let name = std::iter::repeat_with(fastrand::alphanumeric).take(GENERATED_NAME_LENGTH).collect();
+            (self.cluster_name, self.is_name_dynamic) = (Some(name), true);
+        }
+        (self.own.clients, self.own.websocket) = Default::default();
+        if options.routing().is_some_and(|cluster| !cluster.no_advertise) {
+            self.own.clients = reachable(None, &info.host, info.port);
+            if let Some((websocket, port)) = options.websocket.as_ref().zip(settings.websocket_port) {
+                self.own.websocket = reachable(websocket.advertise.as_deref(), websocket.host(), port);
+            }
+        }
+    }
+
+    /// What clients are told. A server that is alone names no addresses, and one that is leaving those of the others.
+    pub(crate) fn notice(&self) -> ClusterNotice {
+        let urls = |of: fn(&Urls) -> &[String]| {
+            let others = distinct(self.members.values().flat_map(of));
+            if others.is_empty() || self.is_lame_duck { others } else { self.of_all(of) }
+        };
+        ClusterNotice {
+            name: self.cluster_name.clone(),
+            connect_urls: urls(|urls| &urls.clients),
+            ws_connect_urls: urls(|urls| &urls.websocket),
+        }
+    }
+
+    /// One kind of URL of the whole cluster, this server's first.
+    pub(crate) fn of_all(&self, of: fn(&Urls) -> &[String]) -> Vec<String> {
+        distinct(std::iter::once(&self.own).chain(self.members.values()).flat_map(of))
+    }
+}
+
+/// Each URL once, in the order of their first occurrence.
+pub(super) fn distinct<'a>(urls: impl Iterator<Item = &'a String>) -> Vec<String> {
+    urls.collect::<indexmap::IndexSet<_>>().into_iter().cloned().collect()
+}
+
+const GENERATED_NAME_LENGTH: usize = 22;

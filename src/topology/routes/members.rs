@@ -1,0 +1,310 @@
+//! The servers that this one has routes to, and the terms of each route.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
+
+use super::dialler::Dialler;
+use super::handshake::Agreed;
+use super::{InForce, Routes, Slot, url};
+use crate::config::access::permissions::SubjectRules;
+use crate::config::cluster::PING_INTERVAL_MAX;
+use crate::config::compression::{Agreement, Compression, Mode};
+use crate::shard::neighbours::terms::{Event, Instruction, Role, RouteAccounts, RouteTerms, Terms};
+use crate::topology::documents::{Info, Rules};
+use crate::topology::greeting::Greeting;
+use crate::topology::login::Login;
+use crate::topology::node::{Adopted, Node};
+use crate::topology::overview::Urls;
+use crate::topology::services;
+use crate::wire::errors::CloseReason;
+
+/// Another server of the cluster, as long as there is a route to it.
+pub(super) struct Member {
+    /// What it has last said of itself.
+    pub(super) info: Info,
+    pub(super) routes: BTreeMap<Slot, Route>,
+    /// Accounts that it has been asked to give a route of their own. They stay in the pool until it answers.
+    pub(super) asked: BTreeSet<String>,
+    /// The other clusters that it has been told of, with their URLs.
+    pub(super) told_gateways: BTreeMap<String, Vec<String>>,
+    pub(super) is_leaving: bool,
+    ip: IpAddr,
+    /// The shard of its first route. The others follow.
+    first_shard: usize,
+}
+
+/// A connection in its slot. It keeps that until its shard has withdrawn its interest.
+pub(super) struct Route {
+    pub(super) connection: Adopted,
+    pub(super) basis: Basis,
+    /// What the shard works by, and what the other server was last told.
+    terms: Terms,
+    told: Info,
+    is_closing: bool,
+}
+
+/// What the terms of a route are made of, beside the settings.
+pub(super) struct Basis {
+    /// What the other server has said on this connection.
+    pub(super) theirs: Info,
+    has_dialled: bool,
+    compression: Agreement,
+    /// The settings that only a handshake can apply, as they were then.
+    pool_size: Option<u32>,
+    wanted_compression: Compression,
+}
+
+impl Routes {
+    /// Whether a route to this server can take the slot.
+    pub(super) fn is_free(&self, id: &str, slot: &Slot) -> bool {
+        let excludes = |taken: &Slot| taken == slot || *taken == Slot::Single || *slot == Slot::Single;
+        self.members.borrow().get(id).is_none_or(|member| !member.routes.keys().any(excludes))
+    }
+
+    /// The slots of a server that has said this for which there is neither a route nor a claim.
+    pub(super) fn empty_slots(&self, in_force: &InForce, theirs: &Info) -> Vec<Slot> {
+        let id = &theirs.server_id;
+        let mut slots = match in_force.pool_with(theirs) {
+            None => vec![Slot::Single],
+            Some(size) => {
+                let asked = self.members.borrow().get(id).map(|member| member.asked.clone()).unwrap_or_default();
+                let accounts = &*self.dedicated.borrow() - &asked;
+                (0..size).map(Slot::Pool).chain(accounts.into_iter().map(Slot::Account)).collect()
+            }
+        };
+        slots.retain(|slot| self.is_free(id, slot) && !self.claims.borrow().contains(&(id.clone(), slot.clone())));
+        slots
+    }
+
+    /// The empty slots of a member; `None` if the server is none.
+    pub(super) fn lacking(&self, id: &str) -> Option<Vec<Slot>> {
+        self.members.borrow().get(id).map(|member| self.empty_slots(&self.in_force(), &member.info))
+    }
+
+    pub(super) fn address_of(&self, id: &str) -> Option<IpAddr> {
+        self.members.borrow().get(id).map(|member| member.ip)
+    }
+
+    /// Gives a connection its slot, which must be free, and hands it to a shard. `made_by` are the settings of its
+    /// handshake.
+    pub(super) fn admit(
+        self: &Rc<Self>,
+        greeting: Greeting,
+        agreed: Agreed,
+        made_by: Rc<InForce>,
+        dialler: Option<&Dialler>,
+    ) {
+        let Agreed { slot, own, mut theirs, compression, login } = agreed;
+        let (id, ip) = (theirs.server_id.clone(), greeting.connection.peer().ip());
+        if theirs.ip.is_empty() {
+            theirs.ip = url(&ip.to_string(), theirs.port);
+        }
+        self.spread_word(&theirs, &slot, dialler);
+        let mut members = self.members.borrow_mut();
+        if !members.contains_key(&id) {
+            services::announce_member(&own, &theirs, members.values().map(|member| &member.info));
+        }
+        let member = members.entry(id.clone()).or_insert_with(|| Member {
+            info: Info::default(),
+            routes: BTreeMap::new(),
+            asked: BTreeSet::new(),
+            told_gateways: BTreeMap::new(),
+            is_leaving: false,
+            ip,
+            first_shard: self.node.next_shard(),
+        });
+        member.info = theirs.clone();
+        let place = match &slot {
+            Slot::Single => 0,
+            Slot::Pool(index) => *index as usize,
+            Slot::Account(name) => {
+                member.asked.remove(name);
+                let before = self.dedicated.borrow().iter().take_while(|other| *other < name).count();
+                made_by.pool_with(&theirs).unwrap_or(0) as usize + before
+            }
+        };
+        let (pool_size, wanted_compression) = (made_by.cluster.pool_size, made_by.cluster.compression.clone());
+        let basis = Basis { theirs, has_dialled: dialler.is_some(), compression, pool_size, wanted_compression };
+        let terms = self.terms(&slot, &basis, &member.asked);
+        let shard = member.first_shard + place;
+        let (connection, events) = self.node.adopt(greeting.id, greeting.finish(), terms.clone(), shard);
+        member.routes.insert(slot.clone(), Route { connection, basis, terms, told: own, is_closing: false });
+        drop(members);
+        spawn_local(self.clone().attend((id, slot), connection, events, login, made_by));
+        self.reconcile();
+    }
+
+    /// Follows a route until it has ended.
+    async fn attend(
+        self: Rc<Self>,
+        (id, slot): (String, Slot),
+        connection: Adopted,
+        mut events: mpsc::Receiver<Event>,
+        login: Login,
+        mut judged_by: Rc<InForce>,
+    ) {
+        loop {
+            tokio::select! {
+                event = events.recv() => match event {
+                    Some(Event::Info(document)) => match Info::reported(&document, &id) {
+                        Some(info) => self.hear(&id, &slot, connection, info),
+                        None => self.node.instruct(connection, Instruction::Close(CloseReason::ParseError)),
+                    },
+                    Some(Event::Error(_) | Event::Closed(_)) => {}
+                    None => break,
+                },
+                () = self.until(|| !Rc::ptr_eq(&judged_by, &self.in_force())) => {
+                    let before = std::mem::replace(&mut judged_by, self.in_force());
+                    let cluster = &judged_by.cluster;
+                    let pinned = cluster.link.tls.as_ref().map_or(&[][..], |tls| &tls.pinned_certs);
+                    if *cluster != before.cluster
+                        && let Some(reason) = login.review(&self.node, &cluster.link, &cluster.routes, pinned).await
+                    {
+                        self.node.instruct(connection, Instruction::Close(reason));
+                    }
+                }
+            }
+        }
+        self.members.borrow_mut().retain(|other, member| {
+            if *other == id {
+                member.routes.remove(&slot);
+                if matches!(slot, Slot::Pool(_)) {
+                    // The answer may have been lost with it.
+                    member.asked.clear();
+                }
+            }
+            !member.routes.is_empty()
+        });
+        self.reconcile();
+    }
+
+    pub(super) fn close_all(&self, id: &str, reason: CloseReason) {
+        if let Some(member) = self.members.borrow_mut().get_mut(id) {
+            member.routes.values_mut().for_each(|route| route.close(&self.node, reason));
+        }
+    }
+
+    /// Brings shards, other servers, the overview and diallers up to date.
+    pub(super) fn reconcile(&self) {
+        let (in_force, overview) = (self.in_force(), self.node.overview());
+        let own = self.info(&in_force);
+        let mut members = self.members.borrow_mut();
+        for member in members.values_mut() {
+            for (place, (slot, route)) in member.routes.iter_mut().enumerate() {
+                if self.is_outdated(slot, &route.basis) {
+                    route.close(&self.node, CloseReason::RouteRemoved);
+                }
+                if !route.is_closing {
+                    route.renew(&self.node, self.terms(slot, &route.basis, &member.asked));
+                    let info = Info { ldm: overview.is_lame_duck && place == 0, ..own.clone() };
+                    route.tell(&self.node, info, &in_force);
+                }
+            }
+            self.tell_of_gateways(member, &overview);
+        }
+        self.node.update(|overview| {
+            let urls = |member: &Member| member.urls(in_force.cluster.no_advertise);
+            overview.members = members.iter().map(|(id, member)| (id.clone(), urls(member))).collect();
+            overview.member_names = members.values().map(|member| member.info.server_name.clone()).collect();
+            overview.served.extend(members.values().flat_map(|member| services::subjects(&member.info)));
+        });
+        self.changed.notify_waiters();
+    }
+
+    /// Whether a handshake by the settings in force would give another kind of route, or none.
+    fn is_outdated(&self, slot: &Slot, basis: &Basis) -> bool {
+        let in_force = self.in_force();
+        let cluster = &in_force.cluster;
+        let has_lost_slot = match slot {
+            Slot::Single => in_force.pool_with(&basis.theirs).is_some(),
+            Slot::Pool(_) => cluster.pool_size != basis.pool_size,
+            Slot::Account(name) => cluster.pool_size.is_none() || !self.dedicated.borrow().contains(name),
+        };
+        let stays_plain = !basis.compression.compresses()
+            && (cluster.compression.mode == Mode::Off || basis.theirs.compression.is_empty());
+        has_lost_slot || cluster.compression != basis.wanted_compression && !stays_plain
+    }
+
+    fn terms(&self, slot: &Slot, basis: &Basis, asked: &BTreeSet<String>) -> Terms {
+        let InForce { settings, cluster } = &*self.in_force();
+        let (options, theirs) = (&settings.options, &basis.theirs);
+        let accounts = match slot {
+            Slot::Single => RouteAccounts::All,
+            Slot::Pool(index) => {
+                let dedicated = self.dedicated.borrow().difference(asked).cloned().collect();
+                RouteAccounts::Pooled { index: *index, size: basis.pool_size.unwrap_or(1), dedicated }
+            }
+            Slot::Account(name) => RouteAccounts::Dedicated(name.clone()),
+        };
+        let apart = services::kept_apart(&Info::of(settings), theirs);
+        let rules = |own: &SubjectRules, announced: &Option<Rules>| {
+            let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
+            all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()
+        };
+        Terms {
+            server_id: theirs.server_id.clone(),
+            server_name: theirs.server_name.clone(),
+            role: Role::Route(RouteTerms { accounts, has_origins: theirs.lnoc, has_origins_in_unsub: theirs.lnocu }),
+            has_dialled: basis.has_dialled,
+            is_configured: self.is_configured(&theirs.server_id),
+            headers: theirs.headers && settings.info.headers,
+            imports: rules(&cluster.permissions.publish, &theirs.export),
+            exports: rules(&cluster.permissions.subscribe, &theirs.import),
+            compression: basis.compression.name(),
+            ping_interval: cluster.ping_interval.unwrap_or(options.ping_interval).min(PING_INTERVAL_MAX),
+            ping_max: cluster.ping_max.unwrap_or(options.ping_max),
+            write_deadline: cluster.link.write_deadline.unwrap_or(options.write_deadline),
+            retries_writes: cluster.link.retries_writes.unwrap_or(true),
+        }
+    }
+}
+
+impl Member {
+    /// Says something that concerns the server and no account.
+    pub(super) fn say(&self, node: &Node, info: &Info) {
+        if let Some(route) = self.routes.values().find(|route| !route.is_closing) {
+            node.instruct(route.connection, Instruction::Say(info.line()));
+        }
+    }
+
+    fn urls(&self, no_advertise: bool) -> Urls {
+        let for_clients = |urls: &[String]| if no_advertise || self.is_leaving { Vec::new() } else { urls.to_vec() };
+        Urls {
+            clients: for_clients(&self.info.connect_urls),
+            websocket: for_clients(&self.info.ws_connect_urls),
+            gateway: Some(self.info.gateway_url.clone()).filter(|url| !url.is_empty()),
+            leafnode: self.info.leafnode_urls.first().cloned(),
+        }
+    }
+}
+
+impl Route {
+    fn close(&mut self, node: &Node, reason: CloseReason) {
+        if !std::mem::replace(&mut self.is_closing, true) {
+            node.instruct(self.connection, Instruction::Close(reason));
+        }
+    }
+
+    fn renew(&mut self, node: &Node, terms: Terms) {
+        if terms != self.terms {
+            node.instruct(self.connection, Instruction::Renew(Box::new(terms.clone())));
+            self.terms = terms;
+        }
+    }
+
+    fn tell(&mut self, node: &Node, mut info: Info, in_force: &InForce) {
+        if info == self.told {
+            return;
+        }
+        self.told = info.clone();
+        // Reloads rename a cluster one server after the other. Those that still have the old name must not hang up.
+        if in_force.settings.options.cluster_name().is_some() {
+            info.cluster.clear();
+        }
+        node.instruct(self.connection, Instruction::Say(info.line()));
+    }
+}

@@ -1,0 +1,91 @@
+//! JetStream and NATS Streaming among several servers. Neither is replicated, so a request must reach only one of each.
+
+use super::documents::Info;
+use super::greeting::Failure;
+use super::settings::Settings;
+use crate::config::access::permissions::{SubjectRule, SubjectRules};
+
+/// Requests to JetStream that name no domain.
+const JETSTREAM_API: &str = "$JS.API.>";
+
+/// Says at the start what this server serves to the clients of others.
+pub(super) fn announce(settings: &Settings) {
+    let Settings { options, info, .. } = settings;
+    if options.routing().is_none() && options.gateway.is_none() {
+        return;
+    }
+    if info.jetstream {
+        let domain = info.domain.as_ref().map(|domain| format!(" (domain {domain:?})")).unwrap_or_default();
+        tracing::info!("JetStream{domain} serves the clients of all servers from this one; streams are not replicated");
+    }
+    if let Some(streaming) = &options.streaming {
+        let id = &streaming.cluster_id;
+        tracing::info!("STREAM: {id:?} serves the clients of all servers from this one; channels are not replicated");
+    }
+}
+
+/// Says what a server that has joined the cluster serves. `others` are those that were there.
+pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl Iterator<Item = &'a Info>) {
+    let name = &joined.server_name;
+    if !joined.streaming_id.is_empty() {
+        tracing::info!("NATS Streaming {:?} is served by {name:?}", joined.streaming_id);
+    }
+    if !stores(joined) {
+        return;
+    }
+    match joined.domain.as_str() {
+        "" => tracing::info!("JetStream is served by {name:?}"),
+        domain => tracing::info!("JetStream of domain {domain:?} is served by {name:?}"),
+    }
+    // nats-servers agree among themselves on who answers.
+    if let Some(other) = others.find(|other| stores(other) && (other.has_streams || joined.has_streams))
+        && !stores(own)
+    {
+        tracing::warn!(
+            "Both {:?} and {name:?} answer requests to JetStream that name no domain: each needs its own domain, and \
+             clients of this server have to name one",
+            other.server_name
+        );
+    }
+}
+
+/// Refuses a server whose services could not be told from this one's.
+pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
+    let both = format!("Servers {:?} and {:?} both have", own.server_name, theirs.server_name);
+    let text = if stores(own) && stores(theirs) && own.domain == theirs.domain {
+        format!(
+            "{both} JetStream, and streams are not replicated: switch it off on one, or give each its own domain with \
+             jetstream {{ domain: ... }}"
+        )
+    } else if !own.streaming_id.is_empty() && own.streaming_id == theirs.streaming_id {
+        format!("{both} NATS Streaming {:?}: switch it off on one, or give each its own cluster id", own.streaming_id)
+    } else {
+        return Ok(());
+    };
+    Err(Failure::violation(text))
+}
+
+/// What does not pass between these two: each answers the requests of its own clients that name no domain.
+pub(super) fn kept_apart(own: &Info, theirs: &Info) -> Option<SubjectRules> {
+    denied((stores(own) && stores(theirs)).then(|| JETSTREAM_API.to_owned()))
+}
+
+/// The subjects on which the services of this server take requests, where no other server's should.
+pub(super) fn subjects(server: &Info) -> Vec<String> {
+    let mut subjects = Vec::from_iter(server.has_streams.then(|| JETSTREAM_API.to_owned()));
+    let id = &server.streaming_id;
+    if !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')) {
+        subjects.extend([format!("_STAN.*.{id}"), format!("_STAN.*.{id}.>")]);
+    }
+    subjects
+}
+
+/// Rules that deny these subjects, if there are any.
+pub(super) fn denied(subjects: impl IntoIterator<Item = String>) -> Option<SubjectRules> {
+    let deny: Vec<_> = subjects.into_iter().map(|subject| SubjectRule { subject, queue: None }).collect();
+    (!deny.is_empty()).then_some(SubjectRules { allow: None, deny })
+}
+
+fn stores(server: &Info) -> bool {
+    server.jetstream || server.has_streams
+}

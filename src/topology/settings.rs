@@ -1,0 +1,94 @@
+//! What connections to other servers are made by, from one reload to the next.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::auth::AccessTable;
+use crate::config::Options;
+use crate::config::links::LinkOptions;
+use crate::config::listeners::tls::TlsOptions;
+use crate::tls::{ClientContext, Context, LoadError};
+use crate::wire::info::ServerInfo;
+
+/// The options in force, and what has been made of them.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) options: Options,
+    pub(crate) access: Arc<AccessTable>,
+    /// What clients are told of this server.
+    pub(crate) info: Arc<ServerInfo>,
+    /// The port that the listener for WebSocket has got.
+    pub(crate) websocket_port: Option<u16>,
+    pub(crate) certificates: Arc<Certificates>,
+}
+
+/// The certificates of connections to other servers.
+#[derive(Debug, Default)]
+pub(crate) struct Certificates {
+    pub(super) routes: Contexts,
+    pub(super) gateways: Contexts,
+    /// Of the clusters that have a `tls` block of their own.
+    pub(super) remote_gateways: HashMap<String, ClientContext>,
+}
+
+/// TLS of one kind of connection, if it has any.
+#[derive(Debug, Default)]
+pub(super) struct Contexts {
+    pub(super) accepting: Option<Context>,
+    pub(super) dialling: Option<ClientContext>,
+}
+
+impl Settings {
+    /// Whether there is anybody to accept or to dial.
+    pub(super) fn has_links(&self) -> bool {
+        self.options.routing().is_some() || self.options.gateway.is_some()
+    }
+}
+
+impl Certificates {
+    /// Reads the files that the options name, and logs what is unwise about them.
+    ///
+    /// # Errors
+    /// When one cannot be used.
+    pub(crate) fn load(options: &Options) -> Result<Self, LoadError> {
+        let mut certificates = Self::default();
+        if let Some(cluster) = options.routing() {
+            certificates.routes = Contexts::load(&cluster.link, "routes")?;
+        }
+        if let Some(gateway) = &options.gateway {
+            certificates.gateways = Contexts::load(&gateway.link, "gateways")?;
+            for remote in &gateway.remotes {
+                let Some(mut tls) = remote.tls.clone() else { continue };
+                if let Some(common) = &gateway.link.tls {
+                    tls.timeout = tls.timeout.or(common.timeout);
+                    if tls.pinned_certs.is_empty() {
+                        tls.pinned_certs.clone_from(&common.pinned_certs);
+                    }
+                }
+                certificates.remote_gateways.insert(remote.name.clone(), dialling(&tls, "gateways")?);
+            }
+        }
+        Ok(certificates)
+    }
+}
+
+impl Contexts {
+    fn load(link: &LinkOptions, kind: &str) -> Result<Self, LoadError> {
+        let Some(tls) = &link.tls else { return Ok(Self::default()) };
+        Ok(Self { accepting: link.port.map(|_| Context::load(tls)).transpose()?, dialling: Some(dialling(tls, kind)?) })
+    }
+}
+
+/// TLS for dialling `kind`, which is in the plural.
+pub(super) fn dialling(tls: &TlsOptions, kind: &str) -> Result<ClientContext, LoadError> {
+    let context = ClientContext::load(tls)?;
+    for warning in &context.warnings {
+        tracing::warn!("{warning}");
+    }
+    if tls.insecure {
+        tracing::warn!(
+            "TLS certificate chain and hostname of solicited {kind} will not be verified. DO NOT USE IN PRODUCTION!"
+        );
+    }
+    Ok(context)
+}
