@@ -18,8 +18,8 @@ use crate::wire::info::{ServerInfo, TlsNotice};
 pub(super) const EPOCH: Time = 1_700_000_000_000_000_000;
 
 /// The sockets of one shard by slot, its clocks, its files, and what it wants to have decided.
-pub(super) struct World {
-    pub(super) time: u64,
+pub(crate) struct World {
+    pub(crate) time: u64,
     /// What the calendar is ahead of `time`.
     pub(super) ahead: Time,
     pub(super) sockets: Vec<Socket>,
@@ -31,9 +31,11 @@ pub(super) struct World {
 }
 
 #[derive(Default)]
-pub(super) struct Socket {
-    input: Vec<u8>,
-    output: Vec<u8>,
+pub(crate) struct Socket {
+    pub(crate) input: Vec<u8>,
+    pub(crate) output: Vec<u8>,
+    /// Nothing comes behind the input.
+    pub(crate) has_ended: bool,
     pub(super) is_closed: bool,
 }
 
@@ -50,7 +52,19 @@ impl World {
         }
     }
 
-    pub(super) fn socket(&mut self, slot: ConnSlot) -> &mut Socket {
+    /// Puts a new socket into a slot.
+    pub(crate) fn open(&mut self, slot: ConnSlot) {
+        self.sockets.resize_with(self.sockets.len().max(slot.0 as usize + 1), Socket::default);
+        *self.socket(slot) = Socket::default();
+    }
+
+    /// The sockets that a poller would name.
+    pub(crate) fn readable(&self) -> Vec<ConnSlot> {
+        let open = (0..).map(ConnSlot).zip(&self.sockets).filter(|(_, socket)| !socket.is_closed);
+        open.filter(|(_, socket)| socket.has_ended || !socket.input.is_empty()).map(|(slot, _)| slot).collect()
+    }
+
+    pub(crate) fn socket(&mut self, slot: ConnSlot) -> &mut Socket {
         &mut self.sockets[slot.0 as usize]
     }
 }
@@ -66,9 +80,9 @@ impl Io for World {
     }
 
     fn recv(&mut self, conn: ConnSlot, buf: &mut [u8]) -> Recv {
-        let input = &mut self.socket(conn).input;
+        let Socket { input, has_ended, .. } = self.socket(conn);
         if input.is_empty() {
-            return Recv::Nothing;
+            return if *has_ended { Recv::End } else { Recv::Nothing };
         }
         let bytes = input.len().min(buf.len());
         buf[..bytes].copy_from_slice(&input[..bytes]);
@@ -106,16 +120,21 @@ impl Io for World {
 /// A connection: shard and slot.
 pub(super) type Place = (usize, ConnSlot);
 
-pub(super) struct Rig {
-    pub(super) shards: Vec<(Shard, World)>,
-    pub(super) config: Config,
+pub(crate) struct Rig {
+    pub(crate) shards: Vec<(Shard, World)>,
+    pub(crate) config: Config,
+    pub(crate) shared: Arc<ServerState>,
 }
 
 impl Rig {
     pub(super) fn new(options: &Options, shards: usize, ring_slots: usize) -> Self {
+        Self::named("N", options, shards, ring_slots)
+    }
+
+    pub(crate) fn named(name: &str, options: &Options, shards: usize, ring_slots: usize) -> Self {
         let info = ServerInfo {
-            server_id: "N".into(),
-            server_name: "N".into(),
+            server_id: name.into(),
+            server_name: name.into(),
             host: "127.0.0.1".into(),
             port: 4222,
             tls: TlsNotice::default(),
@@ -133,13 +152,13 @@ impl Rig {
         let shared = Arc::new(ServerState::new(shards));
         let links = peers::mesh(shards, ring_slots, 1 << 20).into_iter();
         let shard = |links| (Shard::new(config.clone(), shared.clone(), links, 0, 7), World::new());
-        Self { shards: links.map(shard).collect(), config }
+        Self { shards: links.map(shard).collect(), config, shared }
     }
 
     /// Connects a client that sends `hello` first.
     pub(super) fn connect(&mut self, shard: usize, hello: &str) -> Place {
         let (core, world) = &mut self.shards[shard];
-        world.sockets.push(Socket::default());
+        world.open(core.next_slot());
         let slot = core.accept(world, SocketAddr::from(([127, 0, 0, 1], 1)));
         core.turn(world, &mut Vec::new());
         world.socket(slot).output.clear();

@@ -12,7 +12,7 @@
 mod audit;
 pub(crate) mod connection;
 #[cfg(test)]
-mod fake;
+pub(crate) mod fake;
 pub mod io;
 pub mod links;
 pub mod neighbours;

@@ -61,6 +61,14 @@ pub(crate) enum Rule {
     InputForgotten,
     /// A stream import brings messages of all subjects.
     WideImport,
+    /// A message goes back to the cluster of leafnodes that it is from.
+    OriginIgnored,
+    /// Reply subjects go to other clusters as they are.
+    NoReplyPrefix,
+    /// A request leaves for another server ahead of the interest in its answer.
+    RequestBeforeInterest,
+    /// What another server has wanted stays when the connection is lost.
+    InterestOutlivesLink,
 }
 
 /// Rules are never broken.

@@ -23,7 +23,8 @@
 //!
 //! Logins are judged at once or later, one overtaking the other, and reloads reach each shard in its own time.
 //!
-//! Not simulated: slow consumers, stall gates, timers other than short ones, imported services.
+//! Not simulated: slow consumers, stall gates, timers other than short ones, imported services. Several servers are
+//! simulated in `network`.
 //!
 //! *Seeds.* A seed decides everything. Each test looks at a few that are always the same and at others in what is left
 //! of its time (`seeds`). A failure prints the seed and the test to run with it:
@@ -38,6 +39,7 @@ mod check;
 mod client;
 mod history;
 mod jetstream;
+mod network;
 mod persistence;
 mod scenarios;
 mod schedule;

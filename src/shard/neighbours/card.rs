@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use super::filter::Filter;
 use super::replies::{NameHash, name_hash};
 use super::terms::{Role, Terms};
+use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 
 /// Where a message or a subscription is from, or where it goes.
@@ -192,7 +193,7 @@ impl Passage<'_> {
         let card = &holder.card;
         self.from.forwards_to(card.side)
             && (self.id != card.address.id() || !card.side.is_leaf())
-            && (self.origin.is_empty() || self.origin != holder.origin())
+            && (self.origin.is_empty() || self.origin != holder.origin() || broken(Rule::OriginIgnored))
             && (!self.is_imported || card.side.is_leaf())
     }
 }

@@ -14,6 +14,7 @@ use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::PeerPos;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
+use crate::shard::rules::{Rule, broken};
 use crate::wire::cluster::Envelope;
 use crate::wire::message::Message;
 
@@ -140,7 +141,9 @@ impl Shard {
         message: &Message<'_>,
     ) {
         // An answer must find the subscription that waits for it.
-        self.tell_news(account);
+        if !broken(Rule::RequestBeforeInterest) {
+            self.tell_news(account);
+        }
         let may_need_prefix = self.config.gateway.is_some() && message.reply_bytes != 0 && message.to.is_empty();
         let prefix = if may_need_prefix { self.prefix_for(account, message.reply()) } else { None };
         let (slot, local, name) = (address.slot(), &mut self.local, self.accounts[account.index()].name.as_bytes());

@@ -11,6 +11,7 @@ use crate::monitor::{NeighbourSnapshot, Want};
 use crate::shard::connection::conn::{ClientOptions, Conn, Stage};
 use crate::shard::connection::timers::Timer;
 use crate::shard::io::Io;
+use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Shard, nanos};
 use crate::wire::errors::CloseReason;
@@ -176,7 +177,9 @@ impl Shard {
         self.neighbours.slots.remove(&id);
         self.shared.directory.remove(&neighbour.card);
         self.leave_audiences(slot);
-        self.detach_interest(slot);
+        if !broken(Rule::InterestOutlivesLink) {
+            self.detach_interest(slot);
+        }
         self.tell_neighbours();
         self.choose_journals();
         // Its successor may be a connection of another shard, which must not take this interest for a third server's.

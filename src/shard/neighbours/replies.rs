@@ -22,6 +22,7 @@ use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::crossing::digit;
 use crate::shard::routing::deliver::Publisher;
+use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 use crate::subject::{self, Index};
 use crate::wire::message::Message;
@@ -188,7 +189,7 @@ impl Shard {
     pub(super) fn prefix_for(&mut self, account: AccountNo, reply: &[u8]) -> Option<[u8; PREFIX_BYTES]> {
         let mut is_young = false;
         self.neighbours.replies.index.visit(reply, |of| is_young |= of == account);
-        self.own_prefix().filter(|_| is_young)
+        self.own_prefix().filter(|_| is_young && !broken(Rule::NoReplyPrefix))
     }
 
     fn find_card(&mut self, is_it: impl Fn(&Card) -> bool) -> Option<Arc<Card>> {

@@ -328,7 +328,7 @@ fn a_reload_leaves_the_service_alone() {
     let mut options = Options::default();
     options.access.accounts = vec![account];
     rig.config.access = Arc::new(rig.config.access.successor(&options));
-    let fake::Rig { shards, config } = &mut *rig;
+    let fake::Rig { shards, config, .. } = &mut *rig;
     for (shard, world) in shards {
         shard.reload(world, config);
     }

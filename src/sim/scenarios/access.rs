@@ -95,10 +95,7 @@ impl Age {
             let _ = writeln!(text, "    users: [{}]\n  }}", users.map(User::text).collect::<Vec<_>>().join(", "));
         }
         text.push_str("}\n");
-        match load(Path::new("sim.conf"), &Text(text.clone())) {
-            Ok(loaded) => loaded.options,
-            Err(error) => panic!("{text}: {error}"),
-        }
+        options(&text)
     }
 
     /// Whether the user is denied some of what it may subscribe to.
@@ -108,6 +105,14 @@ impl Age {
 
     fn user(&self, name: &str) -> Option<&User> {
         self.users.iter().find(|user| user.name == name)
+    }
+}
+
+/// What a configuration file says.
+pub(crate) fn options(text: &str) -> Options {
+    match load(Path::new("sim.conf"), &Text(text.to_owned())) {
+        Ok(loaded) => loaded.options,
+        Err(error) => panic!("{text}: {error}"),
     }
 }
 
