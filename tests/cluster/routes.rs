@@ -1,5 +1,10 @@
 //! What clients of different servers see of each other.
 
+mod mesh;
+mod reload;
+mod security;
+mod services;
+
 use serde_json::json;
 
 use crate::nodes::{Kind, Node, await_mesh, cluster};
@@ -115,10 +120,7 @@ fn talk(kinds: &[Kind]) {
     for node in nodes.iter().filter(|node| node.server.is_leat()) {
         let told = node.server.connect().info()["connect_urls"].clone();
         let told: Vec<String> = serde_json::from_value(told).unwrap_or_default();
-        assert!(
-            urls.iter().filter(|url| **url != node.server.addr().to_string()).all(|url| told.contains(url)),
-            "{told:?}"
-        );
+        assert!(urls.iter().all(|url| told.contains(url)), "{told:?}");
     }
 }
 
