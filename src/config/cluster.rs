@@ -83,6 +83,16 @@ impl ClusterOptions {
     }
 }
 
+/// Refuses a reload that gives a connection of its own to an account that is not there.
+pub(crate) fn check_added_accounts(old: &Options, new: &Options) -> Result<(), String> {
+    let [before, after] = [old, new].map(|options| options.cluster.as_ref().map_or(&[][..], |it| &it.accounts));
+    let is_there = |name: &str| new.access.may_have_account(name) || name == new.access.system_account_name();
+    match after.iter().find(|name| !before.contains(name) && !is_there(name)) {
+        Some(name) => Err(format!("unable to add account {name:?} to the list of dedicated routes: account missing")),
+        None => Ok(()),
+    }
+}
+
 /// The URL of another server of the cluster.
 pub(crate) fn route_url(text: &str) -> Result<ServerUrl, String> {
     ServerUrl::parse(text, DEFAULT_PORT)

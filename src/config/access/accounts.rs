@@ -330,12 +330,18 @@ impl Access {
         }
     }
 
+    /// Whether an account is configured, or operators may vouch for it.
+    pub(crate) fn may_have_account(&self, name: &str) -> bool {
+        self.operators.are_asked()
+            || name == DEFAULT_ACCOUNT
+            || self.accounts.iter().any(|account| account.name == name)
+    }
+
     /// Checks that the system account that is named is one of those that are configured. Where operators vouch for
     /// accounts, they do for this one too.
     pub(crate) fn check_system_account(&self) -> Result<(), String> {
-        let is_there = |name: &str| name == DEFAULT_ACCOUNT || self.accounts.iter().any(|account| account.name == name);
         match self.system_account.as_deref() {
-            Some(name) if !self.operators.are_asked() && !is_there(name) => {
+            Some(name) if !self.may_have_account(name) => {
                 Err("error resolving system account: account missing".to_owned())
             }
             _ => Ok(()),

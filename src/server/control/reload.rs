@@ -25,6 +25,7 @@ impl Running {
             options.io = self.options.io;
         }
         let changes = config::diff(&self.options, &options).map_err(|error| error.to_string())?;
+        config::cluster::check_added_accounts(&self.options, &options)?;
         let log = logging.prepare(&LogConfig::from(&*self.options), &LogConfig::from(&options));
         let log = log.map_err(|error| error.to_string())?;
 

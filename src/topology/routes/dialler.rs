@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
@@ -121,7 +121,12 @@ impl Routes {
 
     async fn keep_dialling(self: Rc<Self>, dialler: Rc<Dialler>) {
         let mut attempts = Attempts::default();
-        while let Some(pause) = self.round(&dialler, &mut attempts).await {
+        let mut hurried: Option<Instant> = None;
+        while let Some(mut pause) = self.round(&dialler, &mut attempts).await {
+            // A server that takes routes only to close them is not dialled without a pause again and again.
+            if pause.is_zero() && hurried.replace(Instant::now()).is_some_and(|last| last.elapsed() < PAUSE) {
+                pause = PAUSE;
+            }
             tokio::select! {
                 () = dial::rest(pause) => {}
                 () = dialler.wake.notified() => dial::rest(Duration::ZERO).await,
@@ -189,7 +194,10 @@ impl Routes {
                 dialler.own_addresses.borrow_mut().push(greeting.address);
                 (duplicate(), Attempt::Itself)
             }
-            Ok(theirs) if sought.as_ref().is_some_and(|id| *id != theirs.server_id) => (duplicate(), Attempt::Replaced),
+            Ok(theirs) if sought.as_ref().is_some_and(|id| *id != theirs.server_id) => {
+                let is_announced_meanwhile = *dialler.server.borrow() == theirs.server_id;
+                (duplicate(), if is_announced_meanwhile { Attempt::Met } else { Attempt::Replaced })
+            }
             Ok(theirs) => {
                 dialler.server.replace(theirs.server_id.clone());
                 match self.solicit(&mut greeting, &in_force, (dialler, theirs), tried).await {

@@ -22,6 +22,9 @@ use crate::topology::overview::Urls;
 use crate::topology::services;
 use crate::wire::errors::CloseReason;
 
+/// Subjects of services that are remembered. Beyond it those of servers that have gone are forgotten.
+const SERVED_MAX: usize = 1024;
+
 /// Another server of the cluster, as long as there is a route to it.
 pub(super) struct Member {
     /// What it has last said of itself.
@@ -210,6 +213,9 @@ impl Routes {
             let urls = |member: &Member| member.urls(in_force.cluster.no_advertise);
             overview.members = members.iter().map(|(id, member)| (id.clone(), urls(member))).collect();
             overview.member_names = members.values().map(|member| member.info.server_name.clone()).collect();
+            if overview.served.len() > SERVED_MAX {
+                overview.served.clear();
+            }
             overview.served.extend(members.values().flat_map(|member| services::subjects(&member.info)));
         });
         self.changed.notify_waiters();

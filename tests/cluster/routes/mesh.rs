@@ -1,5 +1,8 @@
 //! Servers find each other, with exactly the connections that their settings ask for, and tell their clients.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
 use serde_json::json;
 
 use crate::nodes::Kind::{Leat, Reference};
@@ -139,6 +142,31 @@ fn clients_are_told_of_servers_until_those_leave() {
         assert_eq!(last.expect("the search has no other end")["connect_urls"], json!([own]));
         while client.next_info()["connect_urls"].to_string().contains("localhost:7") {}
         first.await_routes(2 * USUAL);
+    });
+}
+
+#[test]
+fn clients_of_websocket_are_told_its_listeners() {
+    const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+                           Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n";
+    const LISTENER: &str = "websocket { listen: \"127.0.0.1:-1\", no_tls: true }";
+    in_each_role(|asked, other| {
+        let first = Site::start(asked, &(cluster("", &[]) + LISTENER));
+        let second = Site::start(other, &(cluster("", &[first.route]) + LISTENER));
+        first.await_routes(USUAL);
+        let mut socket = TcpStream::connect(first.server.websocket_addr()).expect("the listener is there");
+        socket
+            .set_read_timeout(Some(PATIENCE))
+            .and_then(|()| socket.write_all(UPGRADE.as_bytes()))
+            .expect("it is open");
+        let mut up_to_info = Vec::new();
+        let mut reader = BufReader::new(socket);
+        while !up_to_info.ends_with(b"\"]") {
+            assert_ne!(reader.read_until(b']', &mut up_to_info).expect("INFO has a list"), 0);
+        }
+        let urls = json!([&first, &second].map(|site| site.server.websocket_addr().to_string()));
+        let said = String::from_utf8_lossy(&up_to_info);
+        assert!(said.ends_with(&format!("\"connect_urls\":{urls}")), "{said}");
     });
 }
 

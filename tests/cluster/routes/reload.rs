@@ -25,13 +25,15 @@ fn routes_are_added_and_removed() {
 }
 
 #[test]
-fn the_listener_cannot_move() {
+fn what_cannot_be_applied_is_refused() {
     let site = Site::start(Leat(1), &cluster("", &[]));
     let port = free_port();
     let said = site.try_reload(&cluster(&format!("port: {port}"), &[]));
     assert!(said.contains(&format!("not supported for cluster port: old={}, new={port}", site.route)), "{said}");
     let said = site.try_reload(&cluster("host: localhost", &[]));
     assert!(said.contains("not supported for cluster host: old=127.0.0.1, new=localhost"), "{said}");
+    let said = site.try_reload(&cluster("accounts: [NONE]", &[]));
+    assert!(said.contains("unable to add account \"NONE\" to the list of dedicated routes"), "{said}");
 }
 
 #[test]
