@@ -109,7 +109,7 @@ impl ServerUrl {
             Credentials { user: decoded(user), password: Secret::new(decoded(password)) }
         });
         let (host, port) = address::advertised(address).ok_or_else(wrong)?;
-        if host.is_empty() || host.contains(|c: char| c.is_whitespace() || c.is_control()) {
+        if host.is_empty() || host.contains(char::is_control) {
             return Err(wrong());
         }
         Ok(Self { host, port: port.unwrap_or(default_port), credentials })
