@@ -98,16 +98,17 @@ fn refusals() {
 /// Flags of what this server does by itself, or has not, are answered with a warning each.
 #[test]
 fn flags_without_effect() {
-    let (options, warnings) = run(&["-io_batch_size", "5", "-secure", "--file_crc=false", "--sql_driver=x"]).unwrap();
+    let (options, warnings) = run(&["-io_batch_size", "5", "--file_crc=false", "--sql_driver=x"]).unwrap();
     assert_eq!(options.streaming, None);
     assert_eq!(
         warnings,
         [
-            "flag -secure has no effect: NATS Streaming is a part of this server and does not connect to it",
             "flag -io_batch_size has no effect: batches are as large as what has arrived",
             "flag --sql_driver has no effect: there is no store in a database",
         ]
     );
+    let (_, warnings) = run(&["-secure"]).unwrap();
+    assert_eq!(warnings, ["streaming: credentials and TLS of the service have no effect without nats_server"]);
 }
 
 /// A file of the service is read beside the configuration file or for both, tested, and overridden by flags.

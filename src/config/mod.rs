@@ -22,7 +22,7 @@ pub(crate) mod options;
 mod reload;
 mod sample;
 mod server;
-mod streaming;
+pub(crate) mod streaming;
 #[cfg(test)]
 mod tests;
 mod unsupported;

@@ -321,6 +321,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Whether there are other servers to accept or to dial.
+    pub(crate) fn has_links(&self) -> bool {
+        self.routing().is_some() || self.gateway.is_some()
+    }
+
     /// The monitoring address: its own or the clients'.
     pub(crate) fn http_host(&self) -> &str {
         self.http_host.as_deref().unwrap_or(&self.host)
@@ -474,6 +479,7 @@ impl Options {
         } else if self.https_port.is_some() && self.tls.is_none() {
             errors.push("TLS cert and key required for HTTPS".to_owned());
         }
+        errors.extend(self.check_streaming_elsewhere());
         errors.extend(self.streaming.iter().flat_map(streaming::Options::check));
         errors.extend(self.unenforced());
         errors.extend(self.access.check_system_account().err());
@@ -521,6 +527,7 @@ impl Options {
         if self.websocket.as_ref().is_some_and(|websocket| websocket.is_on() && websocket.tls.is_none()) {
             lines.push("Websocket not configured with TLS. DO NOT USE IN PRODUCTION!".to_owned());
         }
+        lines.extend(self.advise_on_streaming_elsewhere());
         lines.extend(self.access.operators.advice(&self.access));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());
         if plain(&self.pass) || plain(&self.auth_token) {

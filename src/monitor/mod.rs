@@ -87,4 +87,6 @@ pub(crate) enum Readiness {
     Accepting,
     /// Lame duck mode: clients are being sent away.
     LameDuck,
+    /// NATS Streaming has no connection to the server whose clients it serves.
+    Disconnected,
 }

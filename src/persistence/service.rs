@@ -30,6 +30,9 @@ impl Service for Persistence {
     }
 
     fn configured(&mut self, now: &Clock, config: &Config, out: &mut Outbox) {
+        if let Some(streaming) = &mut self.streaming {
+            streaming.configured(config, out);
+        }
         if let Some(jetstream) = &mut self.jetstream {
             jetstream.configured(now, &mut self.logs, config, out);
         }
@@ -64,6 +67,8 @@ impl Service for Persistence {
     fn stalled(&mut self, now: &Clock, flow: u64) {
         if let Some(jetstream) = self.jetstream.as_mut().filter(|_| flow >= jetstream::TAGS) {
             jetstream.stalled(now, flow);
+        } else if let Some(streaming) = &mut self.streaming {
+            streaming.stalled(now);
         }
     }
 
@@ -81,7 +86,10 @@ impl Service for Persistence {
 
     fn turn(&mut self, now: &Clock, around: &mut Surroundings<'_>, out: &mut Outbox) -> Due {
         let (logs, stops) = (&mut self.logs, self.stops);
-        let streaming = self.streaming.as_mut().and_then(|streaming| streaming.turn(now, logs, stops, out));
+        let streaming =
+            self.streaming.as_mut().and_then(|streaming| streaming.turn(now, logs, around.interest, stops, out));
+        let paused_until = self.streaming.as_ref().and_then(Streaming::paused_until);
+        around.may_deliver &= paused_until.is_none();
         if let (Some(streaming), Some(jetstream)) = (&mut self.streaming, &mut self.jetstream) {
             for (place, log) in logs.iter_mut().enumerate() {
                 let changes = streaming.take_changes(place);
@@ -98,6 +106,10 @@ impl Service for Persistence {
             let next = log.turn(now, around, streaming, jetstream, out);
             due.again |= next.again;
             due.deadline = [due.deadline, next.deadline].into_iter().flatten().min();
+        }
+        if let Some(until) = paused_until {
+            // What is overdue is a delivery.
+            due.deadline = due.deadline.filter(|at| *at > now.tick() && *at < until).or(paused_until);
         }
         self.jetstream.as_ref().map_or(due, |jetstream| jetstream.goes_on(&mut self.logs, due))
     }

@@ -26,7 +26,7 @@ use crate::io::net::upgrades::Upgrades;
 use crate::monitor::{ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
 use crate::tls::{Context, Current, LoadError};
-use crate::topology::{Certificates, Overview, Settings, Topology};
+use crate::topology::{Certificates, Outer, Overview, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
 
 /// Longest wait for a shard's answer to the control thread.
@@ -58,13 +58,15 @@ pub struct Server {
     /// Connects it to other servers, with these certificates.
     topology: Topology,
     certificates: Arc<Certificates>,
+    /// The server whose clients NATS Streaming serves. This one has no addresses then.
+    outer: Option<Outer>,
 }
 
 impl Server {
     /// Where clients connect.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
-        self.addresses[0][0]
+        first_address(&self.addresses)
     }
 
     /// Where clients connect: for each host of the options the addresses that it means, at least one.
@@ -111,6 +113,9 @@ impl Server {
         let mut left = gather(&answers, self.orders.len(), answer_deadline());
         if left.len() < self.orders.len() {
             tracing::warn!("some shards are busy and will work by the new configuration a little later");
+        }
+        if let Some(outer) = &self.outer {
+            outer.reload(options);
         }
         self.topology.reload(Settings {
             options: options.clone(),
@@ -242,6 +247,9 @@ impl Server {
     /// services are stopped first, which may take some seconds.
     pub fn stop(&mut self) {
         self.topology.stop();
+        if let Some(outer) = &mut self.outer {
+            outer.stop();
+        }
         self.repeat_order(Order::LeaveNeighbours, Instant::now() + LEAVE_TIME, || true);
         self.order_all(|| Order::Stop);
         for thread in self.threads.drain(..) {
@@ -270,6 +278,11 @@ fn order_all(orders: &[Sender<Order>], bells: &[Doorbell], order: &mut dyn FnMut
             bell.ring();
         }
     }
+}
+
+/// Port 0 if there is none.
+fn first_address(addresses: &[Vec<SocketAddr>]) -> SocketAddr {
+    addresses.first().map_or(([0; 4], 0).into(), |of_host| of_host[0])
 }
 
 fn answer_deadline() -> Instant {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use glommio::{LocalExecutorBuilder, Placement};
 
-use super::{Server, advertised, load_tls, notice, opening};
+use super::{Server, advertised, first_address, load_tls, notice, opening};
 use crate::auth::AccessTable;
 use crate::clock::{self, Moment};
 use crate::config::listeners::websocket::WebsocketOptions;
@@ -30,7 +30,7 @@ use crate::shard::links::peers;
 use crate::shard::{ServerState, Shard};
 use crate::store;
 use crate::tls::LoadError;
-use crate::topology::{Certificates, Listeners, Settings, Shards, Topology};
+use crate::topology::{Certificates, Listeners, Outer, Settings, Shards, Topology};
 use crate::websocket::{self, Rules};
 use crate::wire::info::{ServerInfo, TlsNotice};
 
@@ -118,7 +118,7 @@ impl Server {
         let certificates = Arc::new(Certificates::load(options).map_err(StartError::Tls)?);
         let for_servers = Listeners::bind(options).map_err(|(address, error)| StartError::Listen(address, error))?;
         let shared = Arc::new(ServerState::new(shards));
-        let info = Arc::new(server_info(options, addresses[0][0]));
+        let info = Arc::new(server_info(options, first_address(&addresses)));
         let websocket_info = websocket.as_ref().map(|found| Arc::new(found.info(&info)));
         let websocket_addresses = websocket.as_ref().map(|found| found.addresses.clone()).unwrap_or_default();
         let bells = (0..shards).map(|_| Doorbell::new()).collect::<Result<Arc<[_]>, _>>();
@@ -159,7 +159,8 @@ impl Server {
             info,
             websocket_info,
             access,
-            topology: Topology::new(settings, for_servers, all_shards),
+            topology: Topology::new(settings, for_servers, all_shards.clone()),
+            outer: None,
             certificates,
         };
         let (mut services, mut websocket) = (services.into_iter(), websocket_listeners.unwrap_or_default().into_iter());
@@ -169,6 +170,8 @@ impl Server {
         });
         server.start_shards(options, parts.collect())?;
         server.topology.start().map_err(StartError::Thread)?;
+        let unserved = |error| StartError::Persistence("STREAM", CannotStart::Io(error));
+        server.outer = Outer::start(options, all_shards).map_err(unserved)?;
         Ok(server)
     }
 
@@ -271,6 +274,9 @@ fn listen_for_clients(options: &Options, shards: usize) -> Result<ClientListener
     let more = options.also_listen.iter();
     let more = more.map(|ListenAddress { host, port }| (host.as_deref().unwrap_or(&options.host), *port));
     let mut listeners: Vec<Vec<Vec<TcpListener>>> = (0..shards).map(|_| Vec::new()).collect();
+    if options.streaming_elsewhere().is_some() {
+        return Ok((Vec::new(), listeners));
+    }
     let mut addresses = Vec::with_capacity(1 + options.also_listen.len());
     for (host, port) in std::iter::once((options.host.as_str(), options.port)).chain(more) {
         let (found, of_shards) = bind(host, port, shards)?;

@@ -98,6 +98,8 @@ pub struct Config {
     pub websocket_auth_timeout: u64,
     /// Name of the server's cluster, if it has gateways.
     pub gateway: Option<Arc<str>>,
+    /// Clients of other servers may use the services of this one.
+    pub has_other_servers: bool,
 }
 
 impl Config {
@@ -124,6 +126,7 @@ impl Config {
             access,
             info,
             websocket_info: None,
+            has_other_servers: options.has_links() || options.streaming_elsewhere().is_some(),
             websocket_ping_interval: nanos(websocket_ping_interval.unwrap_or(options.ping_interval)),
             websocket_auth_timeout: nanos(websocket_auth_timeout.unwrap_or_else(|| options.auth_timeout())),
             gateway: options.gateway.as_ref().map(|gateway| gateway.name.as_str().into()),

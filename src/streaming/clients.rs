@@ -70,8 +70,6 @@ pub(super) struct ClientManager {
     timers: BTreeSet<(Tick, Timer)>,
     /// Instances that have come to the end of a client, by shard and number.
     closing: HashMap<(u16, u64), u16>,
-    /// Where answers to heartbeats go: `_INBOX.<tag>h`, and the number behind it.
-    beat_prefix: String,
     next: u64,
 }
 
@@ -103,14 +101,8 @@ fn refuse(out: &mut Outbox, reply: &[u8], error: &str) {
 }
 
 impl ClientManager {
-    /// The clients of before. `beat_prefix` is what the subject for answers to heartbeats begins with.
-    pub(super) fn new(
-        now: &Clock,
-        options: &Options,
-        shards: u16,
-        beat_prefix: String,
-        records: Vec<ClientRecord>,
-    ) -> Self {
+    /// The clients of before.
+    pub(super) fn new(now: &Clock, options: &Options, shards: u16, records: Vec<ClientRecord>) -> Self {
         let mut clients = Self {
             shards,
             clients: HashMap::new(),
@@ -119,7 +111,6 @@ impl ClientManager {
             checked: BTreeSet::new(),
             timers: BTreeSet::new(),
             closing: HashMap::new(),
-            beat_prefix,
             next: now.time().unsigned_abs() >> 10,
         };
         for record in records {
@@ -179,11 +170,11 @@ impl ClientManager {
         self.checked.insert(request.client_id.clone());
         self.asked.insert(number, Asked::Check { client, request, reply: reply.into() });
         self.timers.insert((context.now.tick() + CHECK_NS, Timer::Check(number)));
-        self.ask(context.out, &inbox, number);
+        Self::ask(context.out, home, &inbox, number);
     }
 
-    fn ask(&self, out: &mut Outbox, inbox: &str, number: u64) {
-        let reply = format!("{}{number:x}", self.beat_prefix);
+    fn ask(out: &mut Outbox, home: &Home, inbox: &str, number: u64) {
+        let reply = format!("{}{number:x}", home.beat_prefix());
         out.ask(inbox.as_bytes(), reply.as_bytes(), number);
     }
 
@@ -326,6 +317,6 @@ impl ClientManager {
         let inbox = client.record.hb_inbox.clone();
         self.asked.insert(beat, Asked::Heartbeat { client: number });
         self.next_beat(context.now.tick(), nanos(context.options.hb_timeout), number);
-        self.ask(context.out, &inbox, beat);
+        Self::ask(context.out, home, &inbox, beat);
     }
 }

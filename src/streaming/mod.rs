@@ -30,9 +30,12 @@
 //!   count.
 //! - The subject for acknowledgements of a subscription, `_INBOX.<tag><number>`, belongs to its home. The tag is the
 //!   log's and stays the same; the number is a new one whenever somebody subscribes. For shards it is two tokens, see
-//!   [`Joined`](crate::shard::service::Joined).
+//!   [`Joined`](crate::shard::service::Joined). Other servers know no such thing: where there are any, clients are told
+//!   `_INBOX.<tag>.<number>`.
 //! - What an answer says is flushed before. A subscription's first message comes behind the answer to its request,
 //!   because it joins its consumer only then (`home`).
+//! - Where the clients are those of another server, deliveries and heartbeats wait while there is no connection to it
+//!   (`reach`).
 //!
 //! # What is kept
 //!
@@ -46,6 +49,7 @@ mod home;
 pub(crate) mod limits;
 pub(crate) mod options;
 pub(crate) mod protocol;
+mod reach;
 mod records;
 mod registry;
 mod relay;

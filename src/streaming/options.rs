@@ -1,8 +1,7 @@
 //! The settings of the service as plain data, with the reference's defaults.
 //!
 //! Settings of the reference that would change nothing here are read and checked, and not kept: those of its files
-//! (the log checks, cleans, recovers and bounds its files by itself), of its SQL stores, and of its connection to
-//! another server.
+//! (the log checks, cleans, recovers and bounds its files by itself) and of its SQL stores.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,6 +9,7 @@ use std::time::Duration;
 
 use super::{ChannelLimits, StoreLimits};
 use crate::config::Secret;
+use crate::config::streaming::outer::OuterOptions;
 use crate::subject;
 
 /// Settings of NATS Streaming.
@@ -49,8 +49,8 @@ pub struct Options {
     pub(crate) encryption_key: Option<Secret>,
     /// Other servers that replicate the service.
     pub(crate) clustering: Option<Clustering>,
-    /// URL of the server whose clients are to be served, instead of those of this one.
-    pub(crate) nats_server: Option<String>,
+    /// The server whose clients are to be served, instead of those of this one.
+    pub(crate) outer: OuterOptions,
     /// Group of servers of which one serves, and the others wait for it to fail.
     pub(crate) ft_group: Option<String>,
 }
@@ -118,7 +118,7 @@ impl Default for Options {
             encryption_cipher: None,
             encryption_key: None,
             clustering: None,
-            nats_server: None,
+            outer: OuterOptions::default(),
             ft_group: None,
         }
     }
@@ -178,11 +178,9 @@ impl Options {
         let keeps = self.store == StoreType::File;
         rule(keeps || !is_clustered, "stan: clustering mode not supported with MEMORY store type");
         rule(!self.hb_interval.is_zero() && !self.hb_timeout.is_zero(), "streaming: heartbeats need some time");
-        for (what, is_asked) in [
-            ("clustering", is_clustered),
-            ("connecting to another server (nats_server)", self.nats_server.is_some()),
-            ("a group for fault tolerance (ft_group)", self.ft_group.is_some()),
-        ] {
+        for (what, is_asked) in
+            [("clustering", is_clustered), ("a group for fault tolerance (ft_group)", self.ft_group.is_some())]
+        {
             rule(!is_asked, &format!("streaming: {what} is not available in this version"));
         }
         for (what, text) in [("cluster ID", &self.cluster_id), ("discover prefix", &self.discover_prefix)] {
@@ -270,11 +268,8 @@ mod tests {
             (|o| o.hb_fail_count = 0, &[]),
             (|o| o.encrypt = true, &[]),
             (
-                |o| (o.nats_server, o.ft_group) = (Some("nats://h:1".into()), Some("g".into())),
-                &[
-                    "streaming: connecting to another server (nats_server) is not available in this version",
-                    "streaming: a group for fault tolerance (ft_group) is not available in this version",
-                ],
+                |o| o.ft_group = Some("g".into()),
+                &["streaming: a group for fault tolerance (ft_group) is not available in this version"],
             ),
             (|o| o.cluster_id = "a b".into(), &["streaming: cluster ID \"a b\" cannot be part of a subject"]),
             (|o| o.cluster_id = "a.b".into(), &[]),

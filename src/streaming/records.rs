@@ -85,6 +85,9 @@ pub(super) struct MemberRecord {
     /// Where its client sends acknowledgements, if nats-streaming-server has told it: else the number says it.
     #[prost(string, tag = "7")]
     pub(super) ack_inbox: String,
+    /// The number is a token of its own in the subject that its client was told.
+    #[prost(bool, tag = "8")]
+    pub(super) is_number_apart: bool,
 }
 
 impl GroupRecord {

@@ -15,18 +15,21 @@ use super::protocol::pb::{
     CloseRequest, CloseResponse, Ping, PingResponse, SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest,
 };
 use super::protocol::wire::PubMsg;
+use super::reach::Reach;
 use super::records::ClientRecord;
 use super::registry::Registry;
 use super::relay::{Closing, RelayMessage};
 use super::{Options, home};
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
+use crate::consumer::Presence;
 use crate::jetstream::ChannelChange;
 use crate::log::LogId;
 use crate::monitor::{StreamingClient, StreamingSnapshot};
 use crate::persistence::SharedLog;
 use crate::persistence::places::Places;
-use crate::shard::service::{Joined, Outbox, ServiceMessage, Source, Subscription};
+use crate::shard::Config;
+use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, Source, Subscription};
 
 /// The shard of the client manager.
 const CLIENT_MANAGER: u16 = 0;
@@ -56,6 +59,8 @@ pub(crate) struct Streaming {
     traffic: Traffic,
     /// Wishes of clients to be closed that have come here.
     closings: u64,
+    /// If the clients are those of another server.
+    reach: Option<Reach>,
 }
 
 /// Borrows what the homes need, and leaves `homes` and `clients` free.
@@ -92,6 +97,7 @@ impl Streaming {
         homes: Vec<Home>,
     ) -> Self {
         Self {
+            reach: (!options.outer.urls.is_empty()).then(Reach::default),
             options,
             shared,
             places,
@@ -108,8 +114,7 @@ impl Streaming {
     pub(super) fn resume(&mut self, now: &Clock, known: &[ClientRecord], logs: &mut [SharedLog]) {
         known.iter().for_each(|record| self.registry.up(record));
         if self.shard == CLIENT_MANAGER {
-            let prefix = self.homes[0].beat_prefix();
-            self.clients = Some(ClientManager::new(now, &self.options, self.places.shards(), prefix, known.to_vec()));
+            self.clients = Some(ClientManager::new(now, &self.options, self.places.shards(), known.to_vec()));
         }
         let mut nothing = Outbox::default();
         for (home, log) in self.homes.iter_mut().zip(logs) {
@@ -188,8 +193,21 @@ impl Streaming {
             RelayMessage::Silent { id, is_silent } => {
                 self.registry.set_silent(id, is_silent);
                 let homes = self.homes.iter().zip(logs);
-                homes.for_each(|(home, log)| home.client_silent(&mut log.store, id, is_silent));
+                homes.for_each(|(home, log)| home.set_presence(&mut log.store, id, self.presence(id)));
             }
+        }
+    }
+
+    fn reaches_clients(&self) -> bool {
+        self.reach.as_ref().is_none_or(Reach::is_connected)
+    }
+
+    /// A client that leaves heartbeats without an answer gets nothing again, and groups go by.
+    fn presence(&self, client: &str) -> Presence {
+        match (self.reaches_clients(), self.registry.is_silent(client)) {
+            (false, _) => Presence::Held,
+            (true, true) => Presence::Suspended,
+            (true, false) => Presence::Ready,
         }
     }
 
@@ -304,7 +322,7 @@ impl Streaming {
         respond(out, mail.reply, b"");
     }
 
-    /// An acknowledgement of a message, or an answer to a heartbeat.
+    /// An acknowledgement of a message, an answer to a heartbeat, or a marker.
     fn take_ack(
         &mut self,
         now: &Clock,
@@ -317,6 +335,11 @@ impl Streaming {
         if token.first() == Some(&b'h') {
             if let Some(clients) = &mut self.clients {
                 clients.answered(context!(self, now, logs[0], out), token);
+            }
+        } else if token == b"m" {
+            // The instance also hears itself send it.
+            if let Some(reach) = self.reach.as_mut().filter(|_| mail.source.conn != FROM_SERVICE.conn) {
+                reach.take_marker(mail.payload);
             }
         } else if let Some(of) = self.homes.get(home) {
             of.acknowledged(&mut logs[home].store, now, mail.subject, mail.payload);
@@ -363,6 +386,26 @@ impl Streaming {
         home::ACKS
     }
 
+    pub(crate) fn configured(&mut self, config: &Config, out: &mut Outbox) {
+        for (home, tag) in self.homes.iter_mut().zip(ACKS..).filter(|_| config.has_other_servers) {
+            for pattern in home.meet_other_servers().into_iter().map(String::into_bytes) {
+                out.subscribe(&Subscription { account: AccountNo::DEFAULT, pattern, tag, of_own_shard: false });
+            }
+        }
+    }
+
+    /// A client of this server is slow at its own cost; the connection to another server is that of all clients.
+    pub(crate) fn stalled(&mut self, now: &Clock) {
+        if let Some(reach) = self.reach.as_mut().filter(|_| !self.homes.is_empty()) {
+            reach.pause(now.tick());
+        }
+    }
+
+    /// If deliveries are to wait: when to look again.
+    pub(crate) fn paused_until(&self) -> Option<Tick> {
+        self.reach.as_ref()?.paused_until()
+    }
+
     pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
         match mail.tag {
             PUBLISH => self.take_publish(now, logs, mail, out),
@@ -398,9 +441,27 @@ impl Streaming {
     }
 
     /// Everything that is due but for deliveries. Returns when there is more.
-    pub(crate) fn turn(&mut self, now: &Clock, logs: &mut [SharedLog], stops: bool, out: &mut Outbox) -> Option<Tick> {
+    pub(crate) fn turn(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        interest: &mut dyn Interest,
+        stops: bool,
+        out: &mut Outbox,
+    ) -> Option<Tick> {
+        if self.reach.as_mut().is_some_and(|reach| reach.has_changed(interest, out)) {
+            for (home, log) in self.homes.iter().zip(&mut *logs) {
+                home.subscribers().for_each(|id| home.set_presence(&mut log.store, id, self.presence(id)));
+            }
+        }
+        if let Some((reach, home)) = self.reach.as_mut().zip(self.homes.first()) {
+            reach.send_marker(now.tick(), || home.marker_subject(), out);
+        }
         let mut deadline = None;
-        if !stops && let (Some(clients), Some(home)) = (&mut self.clients, self.homes.first_mut()) {
+        if !stops
+            && self.reaches_clients()
+            && let (Some(clients), Some(home)) = (&mut self.clients, self.homes.first_mut())
+        {
             clients.turn(context!(self, now, logs[0], out), home);
             deadline = clients.deadline();
         }

@@ -17,6 +17,7 @@ mod greeting;
 mod listen;
 mod login;
 mod node;
+mod outer;
 mod overview;
 mod routes;
 mod services;
@@ -33,6 +34,7 @@ use tokio::task::{LocalSet, spawn_local};
 
 pub(crate) use listen::Listeners;
 pub(crate) use node::Shards;
+pub(crate) use outer::Outer;
 pub(crate) use overview::Overview;
 pub(crate) use settings::{Certificates, Settings};
 
@@ -72,7 +74,7 @@ impl Topology {
     /// # Errors
     /// When the thread cannot be started.
     pub(crate) fn start(&mut self) -> io::Result<()> {
-        if self.running.is_some() || !self.settings.borrow().has_links() {
+        if self.running.is_some() || !self.settings.borrow().options.has_links() {
             return Ok(());
         }
         let runtime = tokio::runtime::Builder::new_current_thread()

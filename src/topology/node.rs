@@ -129,7 +129,7 @@ impl Shards {
         (0..self.orders.len()).for_each(|shard| self.order(shard, Order::SetCluster(notice.clone())));
     }
 
-    fn order(&self, shard: usize, order: Order) {
+    pub(super) fn order(&self, shard: usize, order: Order) {
         // A shard that has ended needs no orders.
         if self.orders[shard].send(order).is_ok() {
             self.bells[shard].ring();

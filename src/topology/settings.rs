@@ -38,13 +38,6 @@ pub(super) struct Contexts {
     pub(super) dialling: Option<ClientContext>,
 }
 
-impl Settings {
-    /// Whether there is anybody to accept or to dial.
-    pub(super) fn has_links(&self) -> bool {
-        self.options.routing().is_some() || self.options.gateway.is_some()
-    }
-}
-
 impl Certificates {
     /// Reads the files that the options name, and logs what is unwise about them.
     ///

@@ -20,11 +20,11 @@ use super::message::Message;
 use super::parser::{CanonicalPub, Limits, More, ParseError, parse_canonical_arguments};
 
 /// Longest INFO: it names all addresses of all servers.
-const INFO_BYTES_MAX: usize = 256 << 10;
+pub(crate) const INFO_BYTES_MAX: usize = 256 << 10;
 /// Longest other line. Ring items give the length of a name 16 bits, and a subject may get a prefix.
 const LINE_BYTES_MAX: usize = 63 << 10;
 /// Largest payload that any server can be told to take, and room for the header fields that servers add.
-const PAYLOAD_BYTES_MAX: usize = 65 << 20;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 65 << 20;
 /// Begins the reply subjects of messages that a consumer has sent.
 const ACKS: &[u8] = b"$JS.ACK.";
 /// Least number of dots in such a subject.

@@ -1,11 +1,18 @@
 //! Servers that form a cluster: those of this program, and those of the reference among them.
 
+#[path = "../support/c_programs.rs"]
+mod c_programs;
 mod gateways;
-#[path = "../support/installs.rs"]
-mod installs;
 mod load;
+#[path = "../support/node_scripts.rs"]
+mod node_scripts;
 mod nodes;
 mod routes;
+#[path = "../support/scripts.rs"]
+mod scripts;
 mod sites;
+mod streaming;
 #[path = "../support/mod.rs"]
 mod support;
+
+use scripts::installs;

@@ -10,7 +10,7 @@ import { once } from "node:events";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 
-import { ascending, ask, numbers, pass, within } from "./common.mjs";
+import { PATIENCE, ascending, ask, numbers, pass, within } from "./common.mjs";
 
 const requireClient = createRequire(join(process.env.CLIENT_DIR, "package.json"));
 const stan = requireClient("node-nats-streaming");
@@ -288,6 +288,53 @@ const cases = {
     assert.deepEqual(lost, []);
   },
 
+  // Publishes go on through whatever the test does. Those that are acknowledged arrive, and are acknowledged in turn.
+  async outage() {
+    const client = await connected("c1", { ackTimeout: 1000, stanMaxPingOut: 100 });
+    const [acknowledged, subscriptions] = [channels.map(() => []), []];
+    for (const channel of channels) {
+      subscriptions.push(await subscribed(client, channel, options().setAckWait(1000)));
+    }
+    let [next, isOver] = [0, false];
+    const publishers = channels.map(async (channel, at) => {
+      while (!isOver) {
+        const text = `m${(next += 1)}`;
+        await publish(client, channel, text).then(() => acknowledged[at].push(text), () => {});
+      }
+    });
+    const progress = () => {
+      const before = acknowledged.map((texts) => texts.length);
+      return until("more acknowledgements", () => acknowledged.every((texts, at) => texts.length > before[at] + 20));
+    };
+    await progress();
+    await ask("outage");
+    await progress();
+    isOver = true;
+    await Promise.all(publishers);
+    for (const [at, channel] of channels.entries()) {
+      const missing = new Set(acknowledged[at]);
+      const stored = await state(`channelsz?channel=${channel}`);
+      while (missing.size > 0) {
+        missing.delete((await subscriptions[at].take(1))[0].getData());
+      }
+      await until("nothing is pending", async () => (await only(channel)).pending_count === 0);
+      const replay = await (await subscribed(client, channel, options().setDeliverAllAvailable())).take(stored.msgs);
+      const texts = replay.map((message) => message.getData());
+      assert.deepEqual(texts.filter((text) => acknowledged[at].includes(text)), acknowledged[at]);
+    }
+  },
+
+  async large_replay() {
+    const client = await connected("c1");
+    await Promise.all(numbers(100).map(() => publish(client, channels[0], Buffer.alloc(64 << 10))));
+    await Promise.all(numbers(8).map(async () => {
+      const subscription = await subscribed(client, channels[0], options().setDeliverAllAvailable());
+      for (const index of numbers(100)) {
+        assert.deepEqual(sequences(await subscription.take(1)), [index + 1]);
+      }
+    }));
+  },
+
   async both_protocols() {
     const client = await connected("c1");
     const connection = await transport.connect({ servers: url });
@@ -352,7 +399,8 @@ const victims = {
 };
 
 function open(id, more = {}) {
-  const client = stan.connect(CLUSTER, id, { url, reconnectTimeWait: 50, maxReconnectAttempts: -1, ...more });
+  const patient = { connectTimeout: PATIENCE, reconnectTimeWait: 50, maxReconnectAttempts: -1 };
+  const client = stan.connect(CLUSTER, id, { url, ...patient, ...more });
   client.on("error", () => {});
   clients.push(client);
   return client;

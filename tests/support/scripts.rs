@@ -2,7 +2,7 @@
 //! ask to have stopped and started.
 
 #[path = "installs.rs"]
-mod installs;
+pub(crate) mod installs;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -21,6 +21,11 @@ const CASE_LIMIT: Duration = Duration::from_secs(60);
 /// Runs one case of a script. Its lines `{"ask": …}` are obeyed and answered by `done`; the line `{"passed": true}`
 /// and a successful exit make the test pass. Whatever else it writes is shown when it fails.
 pub(crate) fn run_case(command: &mut Command, server: &mut Server) {
+    run_case_with(command, |request| obey(request, server));
+}
+
+/// The same, where the test knows what to do when it is asked.
+pub(crate) fn run_case_with(command: &mut Command, mut obey: impl FnMut(&str)) {
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = KillOnDrop(child.expect("the client runtime should start"));
     let mut answers = child.0.stdin.take().expect("standard input is piped");
@@ -45,7 +50,7 @@ pub(crate) fn run_case(command: &mut Command, server: &mut Server) {
             Ok(line) => {
                 let value = serde_json::from_str(&line).unwrap_or(Value::Null);
                 if let Some(request) = value["ask"].as_str() {
-                    obey(request, server);
+                    obey(request);
                     // A script that has failed meanwhile takes no answer; its exit code tells.
                     let _ = writeln!(answers, "done");
                 } else if value["passed"] == true {
@@ -81,7 +86,7 @@ fn obey(request: &str, server: &mut Server) {
 }
 
 /// A child that does not outlive a failing test.
-struct KillOnDrop(Child);
+pub(crate) struct KillOnDrop(pub(crate) Child);
 
 impl KillOnDrop {
     fn kill(&mut self) {

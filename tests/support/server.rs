@@ -518,7 +518,8 @@ impl Server {
             if self.settings.announces_in_log() { ports_in_log(&self.stderr()) } else { read_ports(&ports_file) }
         });
         assert!(ended.is_none(), "the server ended at start ({ended:?}):\n{}", self.stderr());
-        self.addr = addr_in(&ports["nats"]).expect("the ports file should name the client port");
+        // A streaming service for the clients of another server has no such port.
+        self.addr = addr_in(&ports["nats"]).unwrap_or_else(unknown_addr);
         self.monitor_addr = addr_in(&ports["monitoring"]);
         self.websocket_addr = addr_in(&ports["websocket"]);
         if let Some(cluster_id) = self.settings.streaming.clone() {

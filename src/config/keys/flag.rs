@@ -55,7 +55,7 @@ pub(crate) fn sections() -> Vec<(&'static str, Vec<Flag>)> {
     access.extend(flags(tls::KEYS, "", tls::set_by_flag));
     let mut service = of_streaming(streaming::GENERAL, "");
     service.extend(of_streaming(streaming::limits::KEYS, ""));
-    service.extend(flags(streaming::TLS, "tls_", |_, set| set(&mut ())));
+    service.extend(of_streaming(streaming::TLS, "tls_"));
     let mut store = of_streaming(streaming::file::KEYS, "file_");
     store.extend(flags(streaming::SQL, "sql_", |_, set| set(&mut ())));
     let mut features = of_server(server::features::KEYS);

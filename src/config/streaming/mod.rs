@@ -3,6 +3,7 @@
 pub(super) mod cluster;
 pub(super) mod file;
 pub(super) mod limits;
+pub(crate) mod outer;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,16 @@ macro_rules! text {
             Ok(())
         })
         .compared(compare!($field))
+    };
+}
+
+/// Sets a text of the connection to another server. A reload compares them all with `nats_server`.
+macro_rules! outer {
+    ($names:expr, $help:expr, $field:ident, $read:expr) => {
+        Key::<Options>::text($names, "\"\"", $help, |options, text| {
+            options.outer.$field = $read(text)?;
+            Ok(())
+        })
     };
 }
 
@@ -169,13 +180,13 @@ pub(super) const GENERAL: &[Key<Options>] = &[
     })
     .switch_named(&["--clustered"])
     .flag_set_by(|options, text| flag::switch(&mut options.clustering, text)),
-    text!(
+    outer!(
         &["nats_server", "ns", "nats_server_url"],
-        "\"\"",
-        "URL of the server whose clients are served, instead of this one's; in this version it must be empty",
-        nats_server,
-        some
+        "URLs, with commas between them, of the servers whose clients are served; this one then takes no clients",
+        urls,
+        outer::urls
     )
+    .compared(Comparison { differ: |old, new| old.outer != new.outer, show: |_| String::new() })
     .flag(&["-ns"], "url"),
     text!(
         &["ft_group", "ft_group_name"],
@@ -185,21 +196,19 @@ pub(super) const GENERAL: &[Key<Options>] = &[
         some
     )
     .flag(&[], "name"),
-    idle!(text, &["credentials"], "\"\"", "Credentials file for nats_server", NO_CONNECTION),
-    idle!(text, &["username", "user"], "\"\"", "User name for nats_server", NO_CONNECTION),
-    idle!(text, &["password", "pass"], "\"\"", "Password for nats_server", NO_CONNECTION),
-    idle!(text, &["token"], "\"\"", "Token for nats_server", NO_CONNECTION),
-    idle!(text, &["nkey_seed_file"], "\"\"", "File with the nkey for nats_server", NO_CONNECTION),
-    Key::<Options>::boolean(&["secure"], "false", "TLS for nats_server", |_, _| ())
-        .without_effect_because(NO_CONNECTION)
+    outer!(&["credentials"], "Credentials file for nats_server", credentials, path),
+    outer!(&["username", "user"], "User name for nats_server", user, some),
+    outer!(&["password", "pass"], "Password for nats_server", password, secret),
+    outer!(&["token"], "Token for nats_server", token, secret),
+    outer!(&["nkey_seed_file"], "File with the nkey for nats_server", nkey_seed_file, path),
+    Key::<Options>::boolean(&["secure"], "false", "TLS for nats_server", |options, on| options.outer.secure = on)
         .switch(&[]),
     Key::<Options>::block(
         &["tls"],
         "TLS for nats_server",
-        |_, _, map, reader| reader.keys(map, TLS, &mut ()),
+        |options, _, map, reader| reader.keys(map, TLS, options),
         || rows(TLS),
-    )
-    .without_effect(),
+    ),
     idle!(text, &["syslog_name"], "\"\"", "Name in the event log of Windows", "it is for Windows").flag(&[], "name"),
 ];
 
@@ -215,17 +224,17 @@ pub(super) const SQL: &[Key<()>] = &[
         .flag(&[], "number"),
 ];
 
-pub(super) const TLS: &[Key<()>] = &[
-    idle!(text, &["client_cert"], "\"\"", "Certificate file", NO_CONNECTION).flag(&[], "file"),
-    idle!(text, &["client_key"], "\"\"", "Key file", NO_CONNECTION).flag(&[], "file"),
-    idle!(text, &["client_ca", "client_cacert"], "\"\"", "File with authorities", NO_CONNECTION)
+pub(super) const TLS: &[Key<Options>] = &[
+    outer!(&["client_cert"], "Certificate file", cert_file, path).flag(&[], "file"),
+    outer!(&["client_key"], "Key file", key_file, path).flag(&[], "file"),
+    outer!(&["client_ca", "client_cacert"], "File with authorities", ca_file, path)
         .flag_named(&["--tls_client_cacert"], "file"),
-    idle!(text, &["server_name", "server_hostname"], "\"\"", "Name in the server's certificate", NO_CONNECTION),
-    Key::boolean(&["skip_verify", "insecure"], "false", "Take any certificate", |(), _| ())
-        .without_effect_because(NO_CONNECTION),
+    outer!(&["server_name", "server_hostname"], "Name in the server's certificate", server_name, some),
+    Key::boolean(&["skip_verify", "insecure"], "false", "Take any certificate", |options, on| {
+        options.outer.insecure = on
+    }),
 ];
 
-const NO_CONNECTION: &str = "NATS Streaming is a part of this server and does not connect to it";
 const NO_DATABASE: &str = "there is no store in a database";
 const NO_REPLICATION: &str = "clustering of NATS Streaming is not available in this version";
 const OWN_FILES: &str = "the log of this server cleans, checks and bounds its files by itself";
@@ -305,6 +314,10 @@ fn own(text: &str) -> Result<String, String> {
 /// The empty text means none.
 fn some(text: &str) -> Result<Option<String>, String> {
     Ok((!text.is_empty()).then(|| text.to_owned()))
+}
+
+fn secret(text: &str) -> Result<Option<Secret>, String> {
+    Ok(some(text)?.map(Secret::new))
 }
 
 /// The empty path means none.

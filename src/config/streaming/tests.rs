@@ -120,7 +120,7 @@ fn keys_to_options() {
         (&["encryption_cipher: chacha"], |o| o.encryption_cipher = Some(Cipher::ChaCha)),
         (&["encryption_key: \"hidden\""], |o| o.encryption_key = Some(Secret::new("hidden"))),
         (&["ns: \"nats://h:1\"", "nats_server: \"nats://h:1\"", "nats_server_url: \"nats://h:1\""], |o| {
-            o.nats_server = Some("nats://h:1".into());
+            o.outer.urls = outer::urls("h:1").unwrap();
         }),
         (&["ft_group: g", "ft_group_name: g"], |o| o.ft_group = Some("g".into())),
         (&["cluster {}", "cluster { log_cache_size: 5, raft_lease_timeout: \"1s\" }"], |o| {
@@ -311,7 +311,7 @@ fn notices() {
         read("streaming { file { crc: true, sync: true }, secure: false, token: t, sql { driver: x } }").unwrap();
     let notices: Vec<String> = loaded.notices.iter().map(ToString::to_string).collect();
     let of = |place: &str, key: &str| format!("c:1:{place}: \"{key}\" has no effect in this version");
-    assert_eq!(notices, [of("20", "crc"), of("60", "token"), of("76", "driver"), of("70", "sql")]);
+    assert_eq!(notices, [of("20", "crc"), of("76", "driver"), of("70", "sql")]);
 }
 
 /// The defaults that the sample shows are the defaults.

@@ -152,6 +152,8 @@ pub(crate) fn healthz(
         Some(Problem::new(BAD_REQUEST, NO_ACCOUNT))
     } else if !consumer.is_empty() && stream.is_empty() {
         Some(Problem::new(BAD_REQUEST, NO_STREAM))
+    } else if readiness == Readiness::Disconnected {
+        Some(Problem::new(CONNECTION, "NATS Streaming is not connected to its NATS server"))
     } else if readiness != Readiness::Accepting {
         Some(Problem::new(CONNECTION, NOT_READY))
     } else if let Some(fault) = faults.first() {

@@ -9,7 +9,7 @@ pub(crate) mod signals;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -27,6 +27,7 @@ use crate::monitor::{self, Facts, MonitorServer, Readiness, ShardSnapshot, Sourc
 use crate::server::{MonitorHandle, Server};
 use crate::shard::ServerState;
 use crate::tls::{Context, Current};
+use crate::topology::Outer;
 use crate::version;
 use crate::wire::info::ServerInfo;
 use signals::ControlEvent;
@@ -116,7 +117,7 @@ fn start(
     let monitoring_tls = monitoring.as_ref().and_then(|monitoring| monitoring.tls.clone());
     let monitoring_at = monitoring.as_ref().map(|found| (found.scheme, found.listens_on.clone()));
     let addresses = client_addresses(&options, &server);
-    let more_addresses = addresses[1..].to_vec();
+    let more_addresses = addresses.iter().skip(1).cloned().collect();
     let monitor = monitoring.map(|monitoring| monitoring.serve(&server, more_addresses, &in_force)).transpose()?;
     for address in &addresses {
         tracing::info!("Listening for client connections on {address}");
@@ -220,6 +221,7 @@ impl Monitoring {
         let source = BrokerSource {
             shared: server.shared().clone(),
             shards: server.monitor(),
+            is_connected: server.outer.as_ref().map(Outer::is_connected),
             in_force: in_force.clone(),
             started: server.started(),
             more_addresses,
@@ -328,6 +330,8 @@ impl InForce {
 struct BrokerSource {
     shared: Arc<ServerState>,
     shards: MonitorHandle,
+    /// To the server whose clients NATS Streaming serves, if that is another one.
+    is_connected: Option<Arc<AtomicBool>>,
     in_force: Arc<Mutex<InForce>>,
     started: Moment,
     more_addresses: Vec<String>,
@@ -361,7 +365,11 @@ impl Source for BrokerSource {
             options,
             total_connections: self.shared.total_connections(),
             certificate_not_after: tls.and_then(|tls| tls.get().not_after()),
-            readiness: if lame_duck { Readiness::LameDuck } else { Readiness::Accepting },
+            readiness: match &self.is_connected {
+                _ if lame_duck => Readiness::LameDuck,
+                Some(is_connected) if !is_connected.load(Ordering::Relaxed) => Readiness::Disconnected,
+                _ => Readiness::Accepting,
+            },
             store_dir,
             stores: self.shards.has_services(),
         }

@@ -131,6 +131,7 @@ impl Importer {
                 ack_wait_secs: member.ack_wait_secs.max(1),
                 offline: member.inbox.is_empty(),
                 ack_inbox: member.ack_inbox.clone(),
+                is_number_apart: false,
             };
             // The last checkpoint has it too.
             let _ = store.put(now, self.home.set, &member_key(key, number), &record.encode_to_vec(), Urgency::Now);

@@ -118,9 +118,13 @@ impl Home {
         }
     }
 
-    /// Whether a client leaves heartbeats without an answer: then it gets nothing again, and groups go by.
-    pub(in crate::streaming) fn client_silent(&self, store: &mut Store, id: &str, is_silent: bool) {
-        let presence = if is_silent { Presence::Suspended } else { Presence::Ready };
+    /// The clients that have subscriptions here.
+    pub(in crate::streaming) fn subscribers(&self) -> impl Iterator<Item = &str> {
+        self.of_client.keys().map(|id| &**id)
+    }
+
+    /// Says what the subscriptions of a client can take.
+    pub(in crate::streaming) fn set_presence(&self, store: &mut Store, id: &str, presence: Presence) {
         for number in self.of_client.get(id).into_iter().flatten() {
             let Some(member) = self.members.get(number) else { continue };
             if let Some(joined) = member.joined {

@@ -224,6 +224,8 @@ pub(super) struct Home {
     is_memory: bool,
     /// What the subjects for acknowledgements begin with: `_INBOX.<tag>`.
     ack_prefix: String,
+    /// Clients may be those of other servers, which pass on only what matches [`Home::ack_pattern`] as it stands.
+    has_other_servers: bool,
     /// Members by the subjects for acknowledgements that nats-streaming-server has told their clients.
     foreign_acks: HashMap<Box<str>, u64, RandomState>,
     next_number: u64,
@@ -258,8 +260,19 @@ impl Home {
         format!("{}.*", self.ack_prefix).into_bytes()
     }
 
-    fn ack_inbox(&self, number: u64) -> String {
-        format!("{}{number:x}", self.ack_prefix)
+    fn ack_inbox(&self, number: u64, is_apart: bool) -> String {
+        format!("{}{}{number:x}", self.ack_prefix, if is_apart { "." } else { "" })
+    }
+
+    /// There are other servers from now on. Returns the subjects for acknowledgements that clients were told while
+    /// there were none: each needs a subscription of its own.
+    pub(super) fn meet_other_servers(&mut self) -> Vec<String> {
+        if std::mem::replace(&mut self.has_other_servers, true) {
+            return Vec::new();
+        }
+        let records = self.members.values().map(|member| &member.record);
+        let joined = records.filter(|record| !record.is_number_apart && record.ack_inbox.is_empty());
+        joined.map(|record| self.ack_inbox(record.number, false)).collect()
     }
 
     /// The number in a subject for acknowledgements, or of the subscription that has it from another server.
@@ -282,7 +295,12 @@ impl Home {
 
     /// Where answers to heartbeats go, up to a number.
     pub(super) fn beat_prefix(&self) -> String {
-        format!("{}h", self.ack_prefix)
+        format!("{}{}h", self.ack_prefix, if self.has_other_servers { "." } else { "" })
+    }
+
+    /// Where the markers of [`Reach`](super::reach::Reach) go.
+    pub(super) fn marker_subject(&self) -> String {
+        format!("{}.m", self.ack_prefix)
     }
 
     /// Takes what the store gives out for the service.

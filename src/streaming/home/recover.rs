@@ -89,6 +89,7 @@ impl Home {
             ack_prefix: format!("_INBOX.{ack_tag}"),
             // An acknowledgement of an earlier life must not count for a member of this one: the time goes on.
             next_number: now.time().unsigned_abs() >> 10,
+            has_other_servers: false,
             foreign_acks: HashMap::default(),
             channels: Slab::new(),
             by_name: HashMap::default(),

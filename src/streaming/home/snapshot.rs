@@ -38,7 +38,7 @@ impl Home {
         let snapshot = |record: &MemberRecord, pending_count: u64| SubscriptionSnapshot {
             client_id: record.client_id.clone(),
             inbox: record.inbox.clone(),
-            ack_inbox: self.ack_inbox(record.number),
+            ack_inbox: self.ack_inbox(record.number, record.is_number_apart),
             durable_name: if what.is_queue() { String::new() } else { what.durable.clone() },
             queue_name: what.queue_name(),
             is_durable: what.is_durable(),

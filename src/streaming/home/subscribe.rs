@@ -213,6 +213,7 @@ impl Home {
             ack_wait_secs: request.ack_wait_in_secs.unsigned_abs(),
             offline: false,
             ack_inbox: String::new(),
+            is_number_apart: self.has_other_servers,
         };
         let put = self.put(context, &member_key(key, number), &record.encode_to_vec());
         let Some(group) = self.groups.get_mut(&key) else { return };
@@ -242,7 +243,7 @@ impl Home {
 
     /// The answer to a subscription, and its first messages behind it.
     pub(super) fn join(&mut self, context: &mut HomeContext<'_>, reply: &[u8], number: u64) {
-        let ack_inbox = self.ack_inbox(number);
+        let ack_inbox = self.ack_inbox(number, self.has_other_servers);
         let response = SubscriptionResponse { ack_inbox, error: String::new() };
         respond(context.out, reply, &response.encode_to_vec());
         // It may have left meanwhile.

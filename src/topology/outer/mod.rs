@@ -1,0 +1,172 @@
+//! NATS Streaming for the clients of another server, the *outer* one (`nats_server`), whose client this server is.
+//!
+//! A thread of its own logs in there ([`login`]). For as long as that connection lasts it is also a route of the first
+//! shard, over a pair of sockets, and [translates](translate) between the two. So the service works as in a cluster,
+//! and pings, write deadlines, the bound on output and the flush at the end are those of any route. The thread keeps
+//! nothing from one connection to the next: each new route is told all interest.
+
+mod login;
+mod translate;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use tokio::net::UnixStream;
+use tokio::sync::{mpsc, watch};
+
+use super::{Shards, dial};
+use crate::auth::access_table::DEFAULT_ACCOUNT;
+use crate::config::Options;
+use crate::io::driver::Order;
+use crate::io::net::sockets::Link;
+use crate::shard::neighbours::terms::{Established, Event, Role, RouteAccounts, RouteTerms, Terms};
+use login::{Login, Session};
+use translate::News;
+
+/// Pause when all servers have been tried, or a connection has ended.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The handle of the thread.
+#[derive(Debug)]
+pub(crate) struct Outer {
+    /// `None` once no more connections are to be made.
+    options: Option<watch::Sender<Arc<Options>>>,
+    is_connected: Arc<AtomicBool>,
+}
+
+impl Outer {
+    /// Returns when the outer server has the subscriptions of the service; `None` if the options name no such server.
+    ///
+    /// # Errors
+    /// No server takes the login, or the service is there already.
+    pub(crate) fn start(options: &Options, shards: Shards) -> io::Result<Option<Self>> {
+        let Some(service) = options.streaming_elsewhere() else { return Ok(None) };
+        let (started, outcome) = crossbeam_channel::bounded(1);
+        let login = Login::new(service, options);
+        let (sender, options) = watch::channel(Arc::new(options.clone()));
+        let is_connected = Arc::new(AtomicBool::new(false));
+        let bridge = Bridge { login, options, shards, is_connected: is_connected.clone(), started: Some(started) };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        // Nobody waits for its end: it holds nothing, and may be waiting for a name server.
+        thread::Builder::new().name("leat-outer".into()).spawn(move || runtime.block_on(bridge.run()))?;
+        outcome.recv().map_err(io::Error::other)??;
+        Ok(Some(Self { options: Some(sender), is_connected }))
+    }
+
+    /// Tells any thread whether clients can reach the service.
+    pub(crate) fn is_connected(&self) -> Arc<AtomicBool> {
+        self.is_connected.clone()
+    }
+
+    /// The next connection has the pings and deadlines of these options.
+    pub(crate) fn reload(&self, options: &Options) {
+        if let Some(sender) = &self.options {
+            sender.send_replace(Arc::new(options.clone()));
+        }
+    }
+
+    /// Connects no more. The connection that there is ends when the shard closes its route.
+    pub(crate) fn stop(&mut self) {
+        self.options = None;
+    }
+}
+
+struct Bridge {
+    login: Login,
+    options: watch::Receiver<Arc<Options>>,
+    shards: Shards,
+    is_connected: Arc<AtomicBool>,
+    /// Waits for the outcome of the first connection.
+    started: Option<crossbeam_channel::Sender<io::Result<()>>>,
+}
+
+impl Bridge {
+    async fn run(mut self) {
+        let mut reported = String::new();
+        while !self.is_stopped() {
+            let Err(error) = self.serve().await;
+            if let Some(started) = self.started.take() {
+                // Only the end of the process keeps the start from hearing it.
+                let _ = started.send(Err(error));
+                return;
+            }
+            let was_connected = self.is_connected.swap(false, Ordering::Relaxed);
+            let what = if was_connected { "has been disconnected" } else { "cannot be made" };
+            let line = format!("STREAM: Connection {:?} {what}: {error}", self.login.name());
+            if (was_connected || line != reported) && !self.is_stopped() {
+                tracing::error!("{line}");
+            }
+            reported = line;
+            dial::rest(PAUSE).await;
+        }
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.options.has_changed().is_err()
+    }
+
+    /// One connection, from the dial to the reason of its end.
+    async fn serve(&mut self) -> io::Result<std::convert::Infallible> {
+        let mut session = self.login.connect().await?;
+        if self.started.is_some() {
+            self.login.ensure_alone(&mut session).await?;
+        }
+        self.login.learn(&session.url, &session.info);
+        let (route, mut events) = self.route(&session)?;
+        let (url, max_payload) = (session.url, session.info.max_payload);
+        let translating = translate::both_ways(session.stream, route, max_payload, |news| {
+            match news {
+                News::Info(info) => self.login.learn(&url, &info),
+                News::Refusal(error) if self.started.is_some() => return Err(error),
+                News::Refusal(error) => tracing::error!("STREAM: Connection {:?}: {error}", self.login.name()),
+                News::Pong if self.is_connected.swap(true, Ordering::Relaxed) => {}
+                News::Pong => {
+                    let what = if self.started.is_some() { "connected" } else { "reconnected" };
+                    let (name, address) = (self.login.name(), url.server.address());
+                    tracing::info!("STREAM: Connection {name:?} {what} to NATS Server at {address:?}");
+                    self.started.take().map_or(Ok(()), |started| started.send(Ok(()))).map_err(io::Error::other)?;
+                }
+            }
+            Ok(())
+        });
+        tokio::select! {
+            ended = translating => ended,
+            // A write to a server that takes nothing would never end.
+            Some(Event::Closed(reason)) = events.recv() => Err(io::Error::other(reason.monitor_text())),
+        }
+    }
+
+    /// Gives the first shard a route, and returns the other end of it.
+    fn route(&self, session: &Session) -> io::Result<(UnixStream, mpsc::Receiver<Event>)> {
+        let options = self.options.borrow();
+        let accounts = RouteAccounts::Dedicated(DEFAULT_ACCOUNT.to_owned());
+        let terms = Terms {
+            server_id: session.info.server_id.clone(),
+            server_name: session.info.server_name.clone(),
+            role: Role::Route(RouteTerms { accounts, has_origins: false, has_origins_in_unsub: false }),
+            has_dialled: true,
+            is_configured: true,
+            headers: false,
+            imports: Vec::new(),
+            exports: Vec::new(),
+            compression: "off",
+            ping_interval: options.ping_interval,
+            ping_max: options.ping_max,
+            write_deadline: options.write_deadline,
+            retries_writes: true,
+        };
+        let (ours, theirs) = UnixStream::pair()?;
+        // A shard only reads and writes the descriptor.
+        let link = Link::Plain(OwnedFd::from(theirs.into_std()?).into());
+        // The only event is the end.
+        let (events, heard) = mpsc::channel(1);
+        let (id, unread) = (self.shards.state.next_id(), translate::OPENING.to_vec());
+        let established = Established { id, peer: session.peer, tls: None, terms, unread, events };
+        self.shards.order(0, Order::AdoptNeighbour(link, Box::new(established)));
+        Ok((ours, heard))
+    }
+}
