@@ -12,7 +12,8 @@ macro_rules! pages {
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::manual::cluster\n[compatibility]: crate::manual::compatibility\n[configuration]: crate::manual::configuration\n\
                      [gateways]: crate::manual::gateways\n[jetstream]: crate::manual::jetstream\n[moving]: crate::manual::moving\n\
-                     [operating]: crate::manual::operating\n[store]: crate::manual::store\n[streaming]: crate::manual::streaming\n"]
+                     [operating]: crate::manual::operating\n[rolling]: crate::manual::rolling\n\
+                     [store]: crate::manual::store\n[streaming]: crate::manual::streaming\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
         )*
@@ -46,6 +47,8 @@ pages! {
     moving
     /// several servers that serve the same clients
     cluster
+    /// from a cluster of nats-servers to Leat and back, without a stop
+    rolling
     /// several clusters, connected to a super-cluster
     gateways
     /// looking into a stopped store

@@ -7,6 +7,9 @@ mod load;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;
 mod nodes;
+#[path = "../support/python_scripts.rs"]
+mod python_scripts;
+mod rolling;
 mod routes;
 #[path = "../support/scripts.rs"]
 mod scripts;

@@ -25,7 +25,7 @@ pub(crate) struct Node {
     pub(crate) route: u16,
 }
 
-fn reference() -> PathBuf {
+pub(crate) fn reference() -> PathBuf {
     static INSTALLED: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let install = || {
         let dir = installed("nats-server", REFERENCE, |dir| {
