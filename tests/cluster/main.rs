@@ -11,6 +11,7 @@ mod nodes;
 mod python_scripts;
 mod rolling;
 mod routes;
+mod scripted;
 #[path = "../support/scripts.rs"]
 mod scripts;
 mod sites;
