@@ -2,6 +2,7 @@
 
 #[path = "../support/c_programs.rs"]
 mod c_programs;
+mod failures;
 mod gateways;
 mod load;
 #[path = "../support/node_scripts.rs"]
