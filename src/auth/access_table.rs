@@ -16,10 +16,12 @@ use super::accounts::crossings::{Crossings, ServiceCrossing};
 use super::accounts::mapping::Mappings;
 use super::accounts::trust::Trust;
 use super::grant::{Grant, Reason};
+use super::leafnodes::LeafnodeAccess;
 use super::rights::permissions::Permissions;
 use crate::config::access::accounts::{Account, AccountLimits};
 use crate::config::access::authorization::{ConnectionType, Identity, User as ConfiguredUser};
 use crate::config::access::permissions as config;
+use crate::config::leafnodes::domains;
 use crate::config::listeners::tls::TlsOptions;
 use crate::config::{Options, Secret};
 use crate::jetstream::{StorageLimits, Tiers};
@@ -64,6 +66,7 @@ pub struct AccessTable {
     clients: Door,
     /// Credentials for the listener for WebSocket.
     websocket: Door,
+    pub(super) leafnodes: LeafnodeAccess,
     /// Accounts whose users have tokens. If there is this, nobody else may log in.
     pub(super) trust: Option<Arc<Trust>>,
 }
@@ -145,24 +148,28 @@ impl AccessTable {
         Self::after(&self.accounts, self.version + 1, options)
     }
 
-    /// A table in which the accounts of `before` keep their numbers and counts.
-    fn after(before: &[AccountFacts], version: u64, options: &Options) -> Self {
-        let access = &options.access;
-        let mut table = Self {
+    /// A table without accounts and users.
+    pub(super) fn empty(version: u64) -> Self {
+        Self {
             version,
-            accounts: before.iter().map(AccountFacts::without_settings).collect(),
-            numbers: before
-                .iter()
-                .enumerate()
-                .map(|(at, facts)| (facts.name.as_bytes().into(), AccountNo::at(at)))
-                .collect(),
+            accounts: Vec::new(),
+            numbers: Default::default(),
             system: None,
             users: HashMap::new(),
             nkeys: HashMap::new(),
             clients: Door::default(),
             websocket: Door::default(),
+            leafnodes: LeafnodeAccess::default(),
             trust: None,
-        };
+        }
+    }
+
+    /// A table in which the accounts of `before` keep their numbers and counts.
+    fn after(before: &[AccountFacts], version: u64, options: &Options) -> Self {
+        let access = &options.access;
+        let accounts = before.iter().map(AccountFacts::without_settings).collect();
+        let numbers = before.iter().enumerate().map(|(at, facts)| (facts.name.as_bytes().into(), AccountNo::at(at)));
+        let mut table = Self { accounts, numbers: numbers.collect(), ..Self::empty(version) };
         let default = table.number(DEFAULT_ACCOUNT);
         debug_assert_eq!(default, AccountNo::DEFAULT, "it is the first of the first table");
         table.add_users(default, &access.users, access.default_permissions.as_ref());
@@ -186,6 +193,7 @@ impl AccessTable {
             table.accounts[number.index()].storage = None;
         }
         (table.clients, table.websocket) = table.doors(options);
+        table.admit_leafnodes(options);
         table
     }
 
@@ -212,7 +220,7 @@ impl AccessTable {
     }
 
     /// Users named after distinguished names, where TLS lets certificates name users.
-    fn by_subject(&self, tls: Option<&TlsOptions>) -> Option<NamedBySubject> {
+    pub(super) fn by_subject(&self, tls: Option<&TlsOptions>) -> Option<NamedBySubject> {
         tls.filter(|tls| tls.verify_and_map)?;
         let mut named = NamedBySubject::new();
         for name in self.users.keys() {
@@ -226,7 +234,12 @@ impl AccessTable {
     }
 
     pub(super) fn door(&self, kind: ConnectionType) -> &Door {
-        if kind == ConnectionType::Websocket { &self.websocket } else { &self.clients }
+        match kind {
+            ConnectionType::Websocket => &self.websocket,
+            ConnectionType::Leafnode => &self.leafnodes.door,
+            ConnectionType::LeafnodeWs => &self.leafnodes.websocket_door,
+            _ => &self.clients,
+        }
     }
 
     /// The number of an account, a new one if it is not known.
@@ -273,7 +286,9 @@ impl AccessTable {
         let access = &options.access;
         let default =
             Account { name: DEFAULT_ACCOUNT.to_owned(), mappings: access.mappings.clone(), ..Account::default() };
-        let accounts: Vec<&Account> = std::iter::once(&default).chain(accounts).collect();
+        let mapped: Vec<_> =
+            std::iter::once(&default).chain(accounts).map(|account| domains::with_mappings(options, account)).collect();
+        let accounts: Vec<&Account> = mapped.iter().map(AsRef::as_ref).collect();
         let numbers = accounts
             .iter()
             .filter_map(|account| Some((account.name.as_str(), self.account_named(account.name.as_bytes())?)));
@@ -285,7 +300,12 @@ impl AccessTable {
         }
     }
 
-    fn add_users(&mut self, account: AccountNo, users: &[ConfiguredUser], default: Option<&config::Permissions>) {
+    pub(super) fn add_users(
+        &mut self,
+        account: AccountNo,
+        users: &[ConfiguredUser],
+        default: Option<&config::Permissions>,
+    ) {
         let compile = |permissions: &config::Permissions| Arc::new(Permissions::new(permissions));
         let default = default.map(compile);
         for user in users {

@@ -9,6 +9,7 @@ pub(crate) mod access_table;
 pub(crate) mod accounts;
 mod grant;
 mod judge;
+mod leafnodes;
 mod review;
 pub(crate) mod rights;
 mod user_token;

@@ -136,6 +136,14 @@ pub(crate) fn equal(a: &str, b: &str) -> bool {
     std::hint::black_box(difference) == 0
 }
 
+/// A text to be signed, of 15 characters; `None` if the kernel has no random bytes.
+pub(crate) fn nonce() -> Option<String> {
+    let mut bytes = [0; 11];
+    // The generator of the standard library's hash maps is not made for secrets; the kernel's is.
+    getrandom::fill(&mut bytes).ok()?;
+    Some(data_encoding::BASE64URL_NOPAD.encode(&bytes))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

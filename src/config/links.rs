@@ -1,4 +1,4 @@
-//! What the blocks `cluster` and `gateway` have in common: a listener, credentials, TLS and the URLs of other servers.
+//! What the blocks `cluster`, `gateway` and `leafnodes` have in common: a listener, TLS, the URLs of other servers.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(crate) struct LinkOptions {
     pub(crate) advertise: Option<String>,
     /// What others have to present.
     pub(crate) credentials: Option<Credentials>,
-    auth_timeout: Option<Duration>,
+    pub(super) auth_timeout: Option<Duration>,
     pub(crate) tls: Option<TlsOptions>,
     /// Attempts to connect to a server that was learnt of, after the first one.
     pub(crate) connect_retries: u32,

@@ -15,6 +15,7 @@ pub(crate) mod gateway;
 pub(crate) mod grammar;
 mod jetstream;
 pub(crate) mod keys;
+pub(crate) mod leafnodes;
 pub(crate) mod links;
 pub(crate) mod listeners;
 mod load;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an `Options` that passed [`Options::check`] can be run. Units are bytes unless a name says otherwise.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use crate::config::access::accounts::Access;
 use crate::config::cluster::ClusterOptions;
 use crate::config::gateway::GatewayOptions;
+use crate::config::leafnodes::{LeafnodeOptions, domains};
 use crate::config::listeners::address::{ListenAddress, advertised};
 use crate::config::listeners::tls::TlsOptions;
 use crate::config::listeners::websocket::WebsocketOptions;
@@ -118,6 +120,10 @@ pub struct Options {
     pub cluster: Option<ClusterOptions>,
     /// How that is connected to other clusters.
     pub gateway: Option<GatewayOptions>,
+    /// Its leafnodes and its hubs.
+    pub leafnodes: LeafnodeOptions,
+    /// By account, the JetStream domain of clients that name none.
+    pub default_js_domains: BTreeMap<String, String>,
     /// TLS for clients.
     pub tls: Option<TlsOptions>,
     /// Take connections without TLS beside those with TLS.
@@ -287,6 +293,8 @@ impl Default for Options {
             access: Access::default(),
             cluster: None,
             gateway: None,
+            leafnodes: LeafnodeOptions::default(),
+            default_js_domains: BTreeMap::new(),
             tls: None,
             allow_non_tls: false,
             websocket: None,
@@ -323,7 +331,7 @@ impl Default for Options {
 impl Options {
     /// Whether there are other servers to accept or to dial.
     pub(crate) fn has_links(&self) -> bool {
-        self.routing().is_some() || self.gateway.is_some()
+        self.routing().is_some() || self.gateway.is_some() || self.leafnodes.is_on()
     }
 
     /// The monitoring address: its own or the clients'.
@@ -467,6 +475,7 @@ impl Options {
         errors.extend(self.advertised().err());
         errors.extend(self.cluster.iter().flat_map(ClusterOptions::check));
         errors.extend(self.gateway.iter().flat_map(|gateway| gateway.check(self.cluster_name())));
+        errors.extend(self.leafnodes.check(&self.access).into_iter().chain(domains::check(self)));
         if self.also_listen.len() > ADDRESSES_MAX {
             errors.push(format!("also_listen names more than {ADDRESSES_MAX} addresses"));
         }
@@ -495,6 +504,7 @@ impl Options {
     fn unenforced(&self) -> Vec<String> {
         let mut missing = self.access.unenforced();
         missing.extend(self.websocket.iter().flat_map(WebsocketOptions::unenforced));
+        missing.extend(self.leafnodes.authorization.proxy_required.then_some("proxy_required of leafnodes"));
         let has_tpm = self.jetstream.as_ref().is_some_and(|jetstream| jetstream.has_tpm);
         missing.extend(has_tpm.then_some("the encryption key of a TPM"));
         let mut errors: Vec<String> = missing

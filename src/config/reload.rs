@@ -46,7 +46,7 @@ impl std::error::Error for NotReloadable {}
 /// # Errors
 /// The first change that needs a restart; then nothing is to be applied.
 pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloadable> {
-    let refusals = [switched_tls, switched_map, changed_streaming, moved_cluster, changed_gateway];
+    let refusals = [switched_tls, switched_map, changed_streaming, moved_cluster, changed_gateway, moved_leafnodes];
     if let Some(refusal) = refusals.iter().find_map(|refusal| refusal(old, new)) {
         return Err(refusal);
     }
@@ -92,6 +92,17 @@ fn moved_cluster(old: &Options, new: &Options) -> Option<NotReloadable> {
         ("cluster port", old.port.log_value(), new.port.log_value())
     };
     (old != new).then(|| NotReloadable { field: field.to_owned(), old, new })
+}
+
+/// So does that for leafnodes, and what others are told of it.
+fn moved_leafnodes(old: &Options, new: &Options) -> Option<NotReloadable> {
+    let [old, new] = [&old.leafnodes, &new.leafnodes].map(|block| {
+        let link = &block.link;
+        [link.host().to_owned(), link.port.log_value(), link.advertise.log_value(), block.no_advertise.log_value()]
+    });
+    let mut fields = ["host", "port", "advertise", "no_advertise"].into_iter().zip(old.into_iter().zip(new));
+    let (field, (old, new)) = fields.find(|(_, (old, new))| old != new)?;
+    Some(NotReloadable { field: format!("LeafNode {field}"), old, new })
 }
 
 /// Of gateways only TLS can change.
@@ -146,6 +157,7 @@ fn applied(key: &str, value: &str, old: &Options, new: &Options) -> Vec<String> 
     let reloaded = |what: &str| format!("Reloaded: {what}");
     let line = match key {
         "authorization" => return authorization(old, new).iter().map(|what| reloaded(what)).collect(),
+        "leafnodes" => return old.leafnodes.changes(&new.leafnodes),
         "tls" => return tls(old, new),
         "cluster" => return cluster(old, new),
         "gateway" => reloaded("gateway tls"),

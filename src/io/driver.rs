@@ -16,9 +16,7 @@ use super::net::acceptor::Acceptor;
 use super::net::logins::Logins;
 use super::net::sockets::{Link, ListenerNumber, Sockets};
 use super::net::tls::handshakes::{Handshakes, Opening, Outcome, Place};
-use super::net::tls::session::Session;
 use super::net::upgrades::{Upgraded, Upgrades};
-use super::net::websocket::WebSocket;
 use crate::auth::Grant;
 use crate::clock::Clock;
 use crate::config::IoMethod;
@@ -391,12 +389,9 @@ fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, str
     }
 }
 
-fn adopt_websocket(shard: &mut Shard, sockets: &mut Sockets, upgraded: Upgraded) {
-    let Upgraded { stream, peer, session, tls, facts, unmasked, deflates, frame_limits } = upgraded;
-    let session = session.map(|session| Box::new(Session::new(*session)));
-    let inflated_bytes_max = deflates.then(|| shard.max_pending() as u64);
-    let socket = WebSocket::new(peer, session, unmasked, inflated_bytes_max, frame_limits);
-    if let Err(error) = sockets.insert(shard.next_slot(), Link::WebSocket(stream, Box::new(socket))) {
+fn adopt_websocket(shard: &mut Shard, sockets: &mut Sockets, mut upgraded: Upgraded) {
+    let (peer, facts, tls) = (upgraded.peer, std::mem::take(&mut upgraded.facts), upgraded.tls.take());
+    if let Err(error) = sockets.insert(shard.next_slot(), upgraded.into_link(shard.max_pending())) {
         tracing::error!("Error watching a connection from {peer}: {error}");
         return shard.disown();
     }

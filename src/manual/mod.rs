@@ -13,7 +13,7 @@ macro_rules! pages {
             #[doc = "[cluster]: crate::manual::cluster\n[compatibility]: crate::manual::compatibility\n[configuration]: crate::manual::configuration\n\
                      [gateways]: crate::manual::gateways\n[jetstream]: crate::manual::jetstream\n[moving]: crate::manual::moving\n\
                      [operating]: crate::manual::operating\n[rolling]: crate::manual::rolling\n\
-                     [store]: crate::manual::store\n[streaming]: crate::manual::streaming\n"]
+                     [leafnodes]: crate::manual::leafnodes\n[store]: crate::manual::store\n[streaming]: crate::manual::streaming\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
         )*
@@ -51,6 +51,8 @@ pages! {
     rolling
     /// several clusters, connected to a super-cluster
     gateways
+    /// servers that join an account of another one
+    leafnodes
     /// looking into a stopped store
     store
 }

@@ -130,7 +130,13 @@ impl Server {
         let handshakes = handshakes.map_err(StartError::Handshakes)?;
         let (websocket_listeners, upgrades) = websocket
             .map(|found| {
-                let upgrades = Upgrades::start(found.listener, shared.clone(), orders.clone(), bells.clone());
+                let upgrades = Upgrades::start(
+                    found.listener,
+                    for_servers.websocket_leafnodes(),
+                    shared.clone(),
+                    orders.clone(),
+                    bells.clone(),
+                );
                 upgrades.map(|upgrades| (found.listeners, upgrades))
             })
             .transpose()
@@ -333,6 +339,7 @@ fn listen_for_websocket(options: &WebsocketOptions, shards: usize) -> Result<Web
         headers: options.headers.clone(),
         cookies: [&options.user_cookie, &options.pass_cookie, &options.token_cookie, &options.jwt_cookie]
             .map(Clone::clone),
+        ..Rules::default()
     };
     let timeout = options.handshake_timeout.unwrap_or(UPGRADE_TIME);
     Ok(WebSocketStart { listeners, addresses, host, listener: upgrades::Listener { tls, rules, timeout } })

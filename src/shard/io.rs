@@ -23,8 +23,11 @@ pub trait Io {
     /// Writes as much as fits. When that is less than everything, the connection is put on the ready list when
     /// there is room again.
     fn send(&mut self, conn: ConnSlot, bufs: &[IoSlice<'_>]) -> Sent;
-    /// The round trip to another server has been measured: compression may depend on it.
-    fn measured(&mut self, _conn: ConnSlot, _rtt: std::time::Duration) {}
+    /// The round trip to another server has been measured: compression may depend on it. Gives the mode of that
+    /// from now on, if the connection has any.
+    fn measured(&mut self, _conn: ConnSlot, _rtt: std::time::Duration) -> Option<&'static str> {
+        None
+    }
     /// The connection is about to be closed: says so where what carries it has words for that.
     fn farewell(&mut self, _conn: ConnSlot, _reason: CloseReason) {}
     /// Closes the socket; `conn` is free for reuse afterwards.

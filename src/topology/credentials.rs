@@ -7,6 +7,7 @@ use data_encoding::BASE64URL_NOPAD;
 use nkeys::KeyPair;
 
 use crate::config::values::text::without_mark;
+use crate::disk::regular_file;
 
 /// Longest file of credentials.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -26,7 +27,8 @@ impl Signer {
     /// Reads a `.creds` file, or one that holds only a seed.
     pub(super) fn from_file(path: &Path) -> Result<Self, String> {
         let mut bytes = Vec::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+        let file = regular_file::open_to_read(path);
+        let read = file.and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
         let signer = read.map_err(|error| error.to_string()).and_then(|_| Self::parse(&bytes));
         signer.map_err(|cause| format!("credentials file {path:?}: {cause}"))
     }

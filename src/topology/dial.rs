@@ -30,9 +30,14 @@ pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
 
 /// A connection to the first of these addresses that takes one. The error names the last address.
 pub(super) async fn connect(addresses: &[SocketAddr]) -> io::Result<(TcpStream, SocketAddr)> {
+    connect_within(addresses, CONNECT_TIME).await
+}
+
+/// The same, where each address may take `time`.
+pub(super) async fn connect_within(addresses: &[SocketAddr], time: Duration) -> io::Result<(TcpStream, SocketAddr)> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     for address in addresses {
-        let error = match timeout(CONNECT_TIME, TcpStream::connect(address)).await {
+        let error = match timeout(time, TcpStream::connect(address)).await {
             // The kernel may choose the very port that is dialled, while nobody listens there.
             Ok(Ok(stream)) if stream.local_addr().is_ok_and(|own| own == *address) => {
                 io::ErrorKind::ConnectionRefused.into()

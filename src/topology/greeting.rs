@@ -1,7 +1,7 @@
-//! The steps that handshakes of routes and gateways have in common, and how a handshake fails.
+//! The steps that handshakes with other servers have in common, and how a handshake fails.
 //!
-//! Both kinds begin with TLS, if they have any. The accepting side says INFO, the dialling side CONNECT and INFO. No
-//! line says that a connection is taken, so the dialling side asks by a PING.
+//! Routes and gateways begin with TLS, if they have any. The accepting side says INFO, the dialling side CONNECT and
+//! INFO. No line says that a connection is taken, so the dialling side asks by a PING.
 
 use std::fmt;
 use std::io;
@@ -17,11 +17,12 @@ use super::node::Node;
 use super::transport::{Connection, Finished};
 use crate::config::links::{LinkOptions, ServerUrl};
 use crate::tls::{ClientContext, Context};
+use crate::wire::errors::CloseReason;
 
 /// Longest line of a handshake: INFO may list many permissions and URLs.
 const LINE_BYTES_MAX: usize = 256 << 10;
 /// Time for a handshake, beside that for TLS and for the login.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(8);
+pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(8);
 /// A longer `timeout` of a login counts as this.
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(3600);
 
@@ -93,6 +94,15 @@ impl Failure {
         Self::logged("Duplicate Server Name", format!("Remote server has a duplicate name: {name:?}"))
     }
 
+    pub(super) fn of_tls(error: impl fmt::Display) -> Self {
+        Self::logged("TLS Handshake Failure", error.to_string())
+    }
+
+    /// The error for the log; empty if there is none.
+    pub(super) fn text(&self) -> &str {
+        self.logged.as_deref().unwrap_or_default()
+    }
+
     pub(super) fn late() -> Self {
         Self::logged("Stale Connection", "The handshake has not ended in time").telling("Stale Connection")
     }
@@ -100,6 +110,12 @@ impl Failure {
     /// Whether nobody has found fault with anything.
     pub(super) fn is_silent(&self) -> bool {
         self.logged.is_none()
+    }
+}
+
+impl From<CloseReason> for Failure {
+    fn from(reason: CloseReason) -> Self {
+        Self::told(reason.monitor_text(), reason.error_text().unwrap_or(reason.monitor_text()))
     }
 }
 
@@ -116,16 +132,12 @@ impl From<io::Error> for Failure {
 
 impl Greeting {
     fn new(node: &Node, kind: Kind, (stream, address): (TcpStream, SocketAddr)) -> io::Result<Self> {
-        let (connection, began) = (Connection::new(stream)?, Instant::now());
-        Ok(Self {
-            id: node.next_id(),
-            connection,
-            address,
-            kind,
-            began,
-            deadline: began + HANDSHAKE_TIME,
-            put_back: Vec::new(),
-        })
+        Ok(Self { address, ..Self::over(node, kind, Connection::new(stream)?) })
+    }
+
+    pub(super) fn over(node: &Node, kind: Kind, connection: Connection) -> Self {
+        let (id, address, began) = (node.next_id(), connection.peer(), Instant::now());
+        Self { id, connection, address, kind, began, deadline: began + HANDSHAKE_TIME, put_back: Vec::new() }
     }
 
     /// Begins with a connection that has been accepted. A failure is logged.
@@ -140,7 +152,7 @@ impl Greeting {
         if let Some(context) = tls {
             let outcome = greeting.connection.accept_tls(context).await;
             if let Err(error) = greeting.secured(outcome) {
-                greeting.fail(Failure::logged("TLS Handshake Failure", error.to_string())).await;
+                greeting.fail(Failure::of_tls(error)).await;
                 return None;
             }
         }
@@ -171,7 +183,7 @@ impl Greeting {
         Ok(greeting)
     }
 
-    fn secured(&mut self, outcome: io::Result<()>) -> io::Result<()> {
+    pub(super) fn secured(&mut self, outcome: io::Result<()>) -> io::Result<()> {
         self.began = Instant::now();
         self.deadline = self.began + HANDSHAKE_TIME;
         outcome.map_err(|error| io::Error::other(format!("TLS {} handshake error: {error}", self.kind.name)))
@@ -224,7 +236,7 @@ impl Greeting {
     }
 
     /// The next line that is no PING.
-    async fn read_line(&mut self) -> Result<Vec<u8>, Failure> {
+    pub(super) async fn read_line(&mut self) -> Result<Vec<u8>, Failure> {
         while Instant::now() < self.deadline {
             let Ok(line) = timeout_at(self.deadline, self.connection.read_line(LINE_BYTES_MAX)).await else { break };
             let line = line?;
@@ -269,7 +281,7 @@ impl fmt::Display for Greeting {
 }
 
 /// The rest of a line that begins with this verb.
-fn after<'a>(line: &'a [u8], verb: &str) -> Option<&'a [u8]> {
+pub(super) fn after<'a>(line: &'a [u8], verb: &str) -> Option<&'a [u8]> {
     let (first, rest) = line.split_at_checked(verb.len())?;
     first.eq_ignore_ascii_case(verb.as_bytes()).then(|| rest.trim_ascii())
 }

@@ -6,18 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{JoinSet, spawn_local};
 
+use super::leafnodes::Entrances;
 use crate::config::links::LinkOptions;
 use crate::config::listeners::address;
 use crate::config::{Options, PortSpec, host_and_port};
 use crate::io::net::listen;
+use crate::io::net::upgrades::Upgraded;
 use crate::io::patience::UNTIL_DRAINED;
 use crate::monitor::ports;
 
 /// Handshakes that one listener has under way. Further connections wait in the kernel's queue.
-const HANDSHAKES_MAX: usize = 512;
+pub(super) const HANDSHAKES_MAX: usize = 512;
 /// Pause where no connection can be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
@@ -26,6 +28,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 pub(crate) struct Listeners {
     pub(super) routes: Option<Listener>,
     pub(super) gateways: Option<Listener>,
+    pub(super) leafnodes: Option<Entrances>,
 }
 
 /// One port, on each address that its host means.
@@ -54,7 +57,13 @@ impl Listeners {
         Ok(Self {
             routes: options.cluster.as_ref().and_then(|cluster| bind(&cluster.link)).transpose()?,
             gateways: options.gateway.as_ref().and_then(|gateway| bind(&gateway.link)).transpose()?,
+            leafnodes: bind(&options.leafnodes.link).transpose()?.map(Entrances::new),
         })
+    }
+
+    /// Where leafnodes go that come over WebSocket, if the server takes any.
+    pub(crate) fn websocket_leafnodes(&self) -> Option<mpsc::Sender<Upgraded>> {
+        self.leafnodes.as_ref().map(|entrances| entrances.upgrades.clone())
     }
 }
 

@@ -14,6 +14,7 @@ mod dial;
 mod documents;
 mod gateways;
 mod greeting;
+mod leafnodes;
 mod listen;
 mod login;
 mod node;
@@ -129,5 +130,6 @@ impl Topology {
 fn spawn_kinds(node: &Rc<Node>, listeners: Listeners) {
     let gateways = node.settings().options.gateway.clone().zip(listeners.gateways);
     let gateways = gateways.map(|(options, listener)| Gateways::start(node.clone(), options, listener));
+    leafnodes::spawn(node, listeners.leafnodes);
     spawn_local(Routes::run(node.clone(), listeners.routes, gateways));
 }

@@ -53,11 +53,16 @@ impl Overview {
         let mut overview = Self {
             route_port: listeners.routes.as_ref().map(Listener::port),
             gateway_port: listeners.gateways.as_ref().map(Listener::port),
+            leafnode_port: listeners.leafnodes.as_ref().map(|entrances| entrances.listener.port()),
             ..Self::default()
         };
         if let Some((gateway, port)) = options.gateway.as_ref().zip(overview.gateway_port) {
             let link = &gateway.link;
             overview.own.gateway = reachable(link.advertise.as_deref(), link.host(), port).into_iter().next();
+        }
+        if let Some(port) = overview.leafnode_port.filter(|_| !options.leafnodes.no_advertise) {
+            let link = &options.leafnodes.link;
+            overview.own.leafnode = reachable(link.advertise.as_deref(), link.host(), port).into_iter().next();
         }
         overview.follow(settings);
         overview

@@ -29,6 +29,10 @@ pub(crate) struct Certificates {
     pub(super) gateways: Contexts,
     /// Of the clusters that have a `tls` block of their own.
     pub(super) remote_gateways: HashMap<String, ClientContext>,
+    /// Of the listener for leafnodes.
+    pub(super) leafnodes: Option<Context>,
+    /// Of the remotes of leafnodes, in their order.
+    pub(super) remotes: Vec<Option<ClientContext>>,
 }
 
 /// TLS of one kind of connection, if it has any.
@@ -60,6 +64,13 @@ impl Certificates {
                 }
                 certificates.remote_gateways.insert(remote.name.clone(), dialling(&tls, "gateways")?);
             }
+        }
+        let leafnodes = &options.leafnodes;
+        certificates.leafnodes = leafnodes.link.port.and(leafnodes.link.tls.as_ref()).map(Context::load).transpose()?;
+        certificates.leafnodes.iter().flat_map(Context::warnings).for_each(|warning| tracing::warn!("{warning}"));
+        for remote in &leafnodes.remotes {
+            let context = remote.tls.as_ref().map(|_| dialling(&leafnodes.tls_of(remote), "leafnodes"));
+            certificates.remotes.push(context.transpose()?);
         }
         Ok(certificates)
     }

@@ -19,12 +19,15 @@ use crate::config::compression::Agreement;
 use crate::io::net::compressed::Compressed;
 use crate::io::net::sockets::Link;
 use crate::io::net::tls::handshakes::{describe, not_pinned};
-use crate::io::net::websocket::Scratch;
+use crate::io::net::websocket::{Scratch, WebSocket};
 use crate::shard::io::{Recv, Sent};
 use crate::tls::{ClientContext, Context, TlsFacts};
+use crate::websocket::client::{Extensions, Request};
 
 /// Protocol text read at once.
 const READ_BYTES: usize = 4 << 10;
+/// Longest head of an HTTP response.
+const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Time for the other server to read why it is refused.
 const FAREWELL: Duration = Duration::from_millis(500);
 const HAS_LINK: &str = "the link is put back as soon as a layer has been added";
@@ -41,7 +44,6 @@ pub(crate) struct Connection {
     is_used: bool,
     tls: Option<Arc<TlsFacts>>,
     peer: SocketAddr,
-    local: SocketAddr,
 }
 
 /// A connection as a shard takes it.
@@ -63,10 +65,9 @@ impl Connection {
     pub(crate) fn over(link: Link, tls: Option<Arc<TlsFacts>>) -> io::Result<Self> {
         let socket = link.stream().ok_or(io::ErrorKind::NotConnected)?.try_clone()?;
         socket.set_nodelay(true)?;
-        let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+        let peer = socket.peer_addr()?;
         Ok(Self {
-            peer: canonical(socket.peer_addr()?),
-            local: canonical(socket.local_addr()?),
+            peer: SocketAddr::new(peer.ip().to_canonical(), peer.port()),
             socket: AsyncStream::from_std(socket)?,
             link: Some(link),
             scratch: Box::default(),
@@ -78,10 +79,6 @@ impl Connection {
 
     pub(crate) fn peer(&self) -> SocketAddr {
         self.peer
-    }
-
-    pub(crate) fn local(&self) -> SocketAddr {
-        self.local
     }
 
     pub(crate) fn tls(&self) -> Option<&Arc<TlsFacts>> {
@@ -102,16 +99,16 @@ impl Connection {
                 line.pop_if(|last| *last == b'\r');
                 return Ok(line);
             }
-            self.receive().await?;
+            self.receive(READ_BYTES).await?;
         }
     }
 
     /// Adds to what is unread, or waits until that may be possible.
-    async fn receive(&mut self) -> io::Result<()> {
+    async fn receive(&mut self, bytes_max: usize) -> io::Result<()> {
         // A peer that never pauses leaves time for other connections, and for deadlines.
         yield_now().await;
         self.is_used = true;
-        let mut buf = vec![0; READ_BYTES];
+        let mut buf = vec![0; bytes_max];
         match self.link.as_mut().expect(HAS_LINK).recv(true, &mut buf, &mut self.scratch) {
             Recv::Data { bytes, .. } => self.unread.extend_from_slice(&buf[..bytes]),
             Recv::Nothing => changed(&self.socket, Interest::READABLE).await?,
@@ -189,6 +186,52 @@ impl Connection {
         Ok(())
     }
 
+    /// Whether the peer sends something within `time`. Nothing is read.
+    pub(crate) async fn speaks_within(&self, time: Duration) -> bool {
+        timeout(time, self.socket.peek(&mut [0])).await.is_ok()
+    }
+
+    /// Sends an HTTP request and gives the head of the response, which has to have `status`. It is read byte by byte,
+    /// since what follows belongs to the next layer.
+    pub(crate) async fn ask_http(&mut self, request: &str, status: &str) -> io::Result<Vec<u8>> {
+        self.write(request.as_bytes()).await?;
+        while !self.unread.ends_with(b"\r\n\r\n") {
+            if self.unread.len() > HEAD_BYTES_MAX || self.unread.iter().zip(b"HTTP/").any(|(byte, due)| byte != due) {
+                return Err(io::Error::other("the answer is no HTTP response; is this the right port?"));
+            }
+            self.receive(1).await?;
+        }
+        let head = std::mem::take(&mut self.unread);
+        let text = String::from_utf8_lossy(&head);
+        let line = text.lines().next().unwrap_or_default();
+        if line.split(' ').nth(1) != Some(status) {
+            return Err(io::Error::other(format!("the answer is {line:?}")));
+        }
+        self.is_used = false;
+        Ok(head)
+    }
+
+    /// Makes the connection a WebSocket, as its client. A compressed message may inflate to `inflated_bytes_max`.
+    pub(crate) async fn upgrade(
+        &mut self,
+        host: &str,
+        path: &str,
+        wanted: Extensions,
+        inflated_bytes_max: u64,
+    ) -> io::Result<Extensions> {
+        let request = Request::new(wanted);
+        let head = self.ask_http(&request.head(host, path), "101").await?;
+        let granted = request.granted(&head).map_err(io::Error::other)?;
+        let (stream, session) = match self.link.take().expect(HAS_LINK) {
+            Link::Plain(stream) => (stream, None),
+            Link::Tls(stream, session) => (stream, Some(session)),
+            _ => unreachable!("only TLS comes before the upgrade"),
+        };
+        let socket = WebSocket::of_client(self.peer, session, granted, inflated_bytes_max);
+        self.link = Some(Link::WebSocket(stream, Box::new(socket)));
+        Ok(granted)
+    }
+
     /// Compresses both directions from here on, if that is the agreement.
     pub(crate) fn compress(&mut self, agreement: &Agreement) {
         if agreement.compresses() {
@@ -205,7 +248,7 @@ impl Connection {
             self.link.as_mut().expect(HAS_LINK).close();
             self.socket.shutdown().await?;
             // A socket closed with unread bytes would take the line away from the peer.
-            while self.receive().await.is_ok() {
+            while self.receive(READ_BYTES).await.is_ok() {
                 self.unread.clear();
             }
             io::Result::Ok(())

@@ -193,24 +193,19 @@ impl FrameReader {
         self.header_bytes += 1;
         let [first, second, ..] = self.header;
         let opcode = first & 0x0F;
-        let length = usize::from(second & !MASK);
+        let length = second & !MASK;
         if self.header_bytes < 2 {
             return Ok(());
         }
         if self.header_bytes == 2 {
             self.check_start(first, second)?;
         }
-        let length_bytes = match length {
-            126 => 2,
-            127 => 8,
-            _ => 0,
-        };
+        let length_bytes = long_length_bytes(length);
         let mask_bytes = if second & MASK != 0 { 4 } else { 0 };
         if self.header_bytes < 2 + length_bytes + mask_bytes {
             return Ok(());
         }
-        let long = |bytes: &[u8]| bytes.iter().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
-        let length = if length_bytes > 0 { long(&self.header[2..2 + length_bytes]) } else { length as u64 };
+        let length = payload_bytes(length, &self.header[2..2 + length_bytes]);
         if length > i64::MAX as u64 {
             return Err(wrong("invalid 64-bit payload length"));
         }
@@ -368,6 +363,36 @@ pub(crate) fn close_frame(body: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(body);
 }
 
+/// Appends whole `frames`, as the functions above make them, with the masks that a client's frames need. `None` if the
+/// kernel has no random bytes.
+pub(crate) fn mask_frames(mut frames: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    while let [first, length, rest @ ..] = frames {
+        let (long, rest) = rest.split_at(long_length_bytes(*length));
+        let payload;
+        (payload, frames) = rest.split_at(payload_bytes(*length, long) as usize);
+        let mask = getrandom::u32().ok()?.to_ne_bytes();
+        for part in [&[*first, length | MASK], long, &mask, payload] {
+            out.extend_from_slice(part);
+        }
+        let start = out.len() - payload.len();
+        unmask(&mut out[start..], mask, &mut 0);
+    }
+    Some(())
+}
+
+/// How many bytes of length follow these seven bits of it.
+fn long_length_bytes(length: u8) -> usize {
+    match length {
+        126 => 2,
+        127 => 8,
+        _ => 0,
+    }
+}
+
+fn payload_bytes(length: u8, long: &[u8]) -> u64 {
+    if long.is_empty() { length.into() } else { long.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)) }
+}
+
 fn header(first: u8, length: usize, out: &mut Vec<u8>) {
     out.push(first);
     match length {
@@ -406,6 +431,7 @@ pub(crate) fn close_code(reason: CloseReason) -> u16 {
         | CloseReason::StaleConnection
         | CloseReason::ServerShutdown
         | CloseReason::DuplicateRoute
+        | CloseReason::DuplicateLeafnode
         | CloseReason::RouteRemoved
         | CloseReason::LoopDetected => 1001,
         CloseReason::TlsHandshakeFailure => 1015,

@@ -4,6 +4,7 @@
 //! turns frames into a stream of bytes, in place unless they may be compressed, and output is put behind
 //! [`data_header`]s or into [`data_frames`] and [`deflated_frames`].
 
+pub(crate) mod client;
 mod deflate;
 mod frames;
 mod upgrade;
@@ -11,7 +12,8 @@ mod upgrade;
 pub(crate) use deflate::{DEFLATED_BYTES_MIN, Deflater, Inflater};
 pub(crate) use frames::{
     Control, FrameError, FrameLimits, FrameReader, close_code, close_frame, data_frames, data_header, deflated_frames,
-    pong_frame,
+    mask_frames, pong_frame,
 };
+pub(crate) use upgrade::LEAFNODE_PATH;
 pub use upgrade::origin;
 pub use upgrade::{Accepted, Facts, Refusal, Rules, check};

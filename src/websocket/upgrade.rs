@@ -11,7 +11,14 @@ use crate::wire::connect::Connect;
 /// Appended to a client's key before it is hashed (RFC 6455).
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Header fields of a request.
-const FIELDS_MAX: usize = 100;
+pub(super) const FIELDS_MAX: usize = 100;
+/// Ends the path that leafnodes ask for.
+pub(crate) const LEAFNODE_PATH: &str = "/leafnode";
+/// Asks for compression, and grants it.
+pub(super) const DEFLATE_FIELD: &str =
+    "Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; client_no_context_takeover\r\n";
+/// The same for frames without masks.
+pub(super) const NO_MASKING_FIELD: &str = "Nats-No-Masking: true\r\n";
 /// The longest frame that a browser is sent, as in the reference: its page gets messages as they come.
 const BROWSER_FRAME_BYTES: usize = 4096;
 /// The longest frame that anybody is sent. Client libraries refuse messages of more than one or a few megabytes.
@@ -30,6 +37,8 @@ pub struct Rules {
     pub(crate) headers: Vec<(String, String)>,
     /// Messages may be compressed, if the client offers it.
     pub(crate) compression: bool,
+    /// The server accepts leafnodes.
+    pub(crate) takes_leafnodes: bool,
     /// Names of the cookies with user, password, token and the JWT of a user.
     pub(crate) cookies: [Option<String>; 4],
 }
@@ -71,6 +80,8 @@ pub struct Accepted {
     pub(crate) response: Vec<u8>,
     /// What else the request says.
     pub(crate) facts: Facts,
+    /// It comes from a leafnode.
+    pub(crate) is_leafnode: bool,
     /// The client sends without masks.
     pub(crate) unmasked: bool,
     /// Both sides may compress messages.
@@ -165,12 +176,13 @@ fn answer(request: &httparse::Request<'_, '_>, rules: &Rules) -> Result<Accepted
         let refusal = Refusal::new(405, "request method must be GET");
         return Err(if request.method == Some("HEAD") { refusal.without_body() } else { refusal });
     }
-    match request.path.unwrap_or_default().split('?').next().unwrap_or_default() {
-        path if path.ends_with("/mqtt") => return Err(Refusal::new(404, "mqtt websocket endpoint not enabled")),
-        path if path.ends_with("/leafnode") => {
-            return Err(Refusal::new(404, "Not configured to accept leaf node connections"));
-        }
-        _ => {}
+    let path = request.path.unwrap_or_default().split('?').next().unwrap_or_default();
+    if path.ends_with("/mqtt") {
+        return Err(Refusal::new(404, "mqtt websocket endpoint not enabled"));
+    }
+    let is_leafnode = path.ends_with(LEAFNODE_PATH);
+    if is_leafnode && !rules.takes_leafnodes {
+        return Err(Refusal::new(404, "Not configured to accept leaf node connections"));
     }
     if first("Host").is_empty() {
         return Err(Refusal::new(400, "'Host' missing in request"));
@@ -194,17 +206,16 @@ fn answer(request: &httparse::Request<'_, '_>, rules: &Rules) -> Result<Accepted
         .map_err(|what| Refusal::new(403, format!("origin not allowed: {what}")))?;
 
     let unmasked = first("Nats-No-Masking") == "true";
-    let hash = BASE64.encode(&Sha1::new().chain_update(key).chain_update(KEY_SUFFIX).finalize());
+    let hash = accept_hash(key);
     let mut response = format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {hash}\r\n"
     );
     let deflates = rules.compression && offers_deflate(request);
     if deflates {
-        response +=
-            "Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; client_no_context_takeover\r\n";
+        response += DEFLATE_FIELD;
     }
     if unmasked {
-        response += "Nats-No-Masking: true\r\n";
+        response += NO_MASKING_FIELD;
     }
     for (name, value) in &rules.headers {
         response += &format!("{name}: {value}\r\n");
@@ -214,7 +225,12 @@ fn answer(request: &httparse::Request<'_, '_>, rules: &Rules) -> Result<Accepted
     let forwarded_for = first("X-Forwarded-For").split(',').next().and_then(|first| first.trim().parse().ok());
     let facts = Facts { forwarded_for, user, pass, token, jwt };
     let frame_limits = frame_limits(first("User-Agent"));
-    Ok(Accepted { response: response.into_bytes(), facts, unmasked, deflates, frame_limits })
+    Ok(Accepted { response: response.into_bytes(), facts, is_leafnode, unmasked, deflates, frame_limits })
+}
+
+/// What a server answers to a client's key.
+pub(super) fn accept_hash(key: &str) -> String {
+    BASE64.encode(&Sha1::new().chain_update(key).chain_update(KEY_SUFFIX).finalize())
 }
 
 /// Browsers are told by their names, as the reference does it. Safari, which alone names its version so, takes a

@@ -51,6 +51,8 @@ pub enum CloseReason {
     DuplicateRoute,
     /// A reload has taken a route away, or wants it made anew.
     RouteRemoved,
+    /// The same leafnode has connected again.
+    DuplicateLeafnode,
     /// Leafnode connections lead in a circle.
     LoopDetected,
     /// Its user has left the configuration, or belongs to another account.
@@ -80,6 +82,7 @@ impl CloseReason {
             Self::UnknownOperation => Some("Unknown Protocol Operation"),
             Self::AuthorizationViolation => Some("Authorization Violation"),
             Self::AuthenticationTimeout => Some("Authentication Timeout"),
+            Self::DuplicateLeafnode => Some(self.monitor_text()),
             Self::StaleConnection => Some("Stale Connection"),
             Self::MaximumPayload => Some("Maximum Payload Violation"),
             Self::MaximumControlLine => Some("maximum control line exceeded"),
@@ -122,6 +125,7 @@ impl CloseReason {
             Self::TlsHandshakeFailure => "TLS Handshake Failure",
             Self::ServerShutdown => "Server Shutdown",
             Self::DuplicateRoute => "Duplicate Route",
+            Self::DuplicateLeafnode => "Duplicate Remote LeafNode Connection",
             Self::RouteRemoved => "Route Removed",
         }
     }

@@ -70,6 +70,14 @@ impl Permissions {
         self.id
     }
 
+    /// The rules for publishing and for subscribing, as a configuration has them.
+    pub(crate) fn listed(&self) -> [config::SubjectRules; 2] {
+        [&self.publish, &self.subscribe].map(|Directed { allow, deny }| config::SubjectRules {
+            allow: allow.as_ref().map(Rules::listed),
+            deny: deny.listed(),
+        })
+    }
+
     /// Whether the rules say the same as `other`.
     fn agree(&self, other: &Self) -> bool {
         self.publish == other.publish && self.subscribe == other.subscribe && self.responses == other.responses

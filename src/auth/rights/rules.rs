@@ -64,6 +64,15 @@ impl Rules {
         Self(rules.into())
     }
 
+    /// The rules as a configuration has them.
+    pub(crate) fn listed(&self) -> Vec<SubjectRule> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        self.0
+            .iter()
+            .map(|rule| SubjectRule { subject: text(&rule.subject), queue: rule.queue.as_deref().map(text) })
+            .collect()
+    }
+
     /// Whether a rule matches the subject.
     pub(crate) fn name(&self, subject: &[u8], looks: &mut Looks) -> bool {
         !has_gap(subject)

@@ -2,8 +2,8 @@
 
 use crate::config::keys::{Comparison, Key, compare, flag, read};
 use crate::config::reload::LogValue as _;
-use crate::config::unsupported::{leafnodes, mqtt};
-use crate::config::{Options, cluster, gateway, jetstream, streaming};
+use crate::config::unsupported::mqtt;
+use crate::config::{Options, cluster, gateway, jetstream, leafnodes, streaming};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::other(
@@ -32,10 +32,15 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["default_js_domain"],
         "map of strings",
         "{}",
-        "JetStream domains of accounts",
-        |_, item, _| read::map_of_texts(item.node).map(drop),
+        "By account, the JetStream domain of clients that name none",
+        |options, item, _| {
+            read::map_of_texts(item.node).map(|map| options.default_js_domains = map.into_iter().collect())
+        },
     )
-    .without_effect_because("there are no leafnodes in this version"),
+    .compared(Comparison {
+        differ: |old, new| old.default_js_domains != new.default_js_domains,
+        show: |options| format!("{:?}", options.default_js_domains),
+    }),
     Key::<Options>::block(
         &["cluster"],
         "Routes to the other servers of a cluster",
@@ -57,10 +62,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::block(
         &["leafnodes", "leaf"],
         "Servers that join accounts of this one, or that this one joins",
-        |_, _, map, reader| leafnodes::check(map, reader),
+        |options, _, map, reader| reader.keys(map, leafnodes::KEYS, &mut options.leafnodes),
         leafnodes::leafnode_rows,
     )
-    .of(leafnodes::FEATURE),
+    .compared(Comparison { differ: |old, new| old.leafnodes != new.leafnodes, show: |_| String::new() })
+    .live(),
     Key::<Options>::block(
         streaming::BLOCK,
         "Serve NATS Streaming, as any other setting of it does",

@@ -62,8 +62,10 @@ impl Compressed {
         Self { below, agreement, input, has_begun: false, unsent: Vec::new(), owed: 0, yields: false }
     }
 
-    pub(super) fn measured(&mut self, rtt: Duration) {
+    /// Gives the mode that follows from this round-trip time.
+    pub(super) fn measured(&mut self, rtt: Duration) -> &'static str {
         self.agreement.rtt = rtt;
+        self.agreement.name()
     }
 
     pub(super) fn yields(&self) -> bool {

@@ -402,6 +402,13 @@ impl Io for Sockets {
         }
     }
 
+    fn measured(&mut self, slot: ConnSlot, rtt: Duration) -> Option<&'static str> {
+        match &mut self.slots.get_mut(slot.0 as usize)?.as_mut()?.link {
+            Link::Compressed(layer) => Some(layer.measured(rtt)),
+            _ => None,
+        }
+    }
+
     fn ring(&mut self, shard: u16) {
         self.bells[usize::from(shard)].ring();
     }

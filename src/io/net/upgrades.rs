@@ -18,7 +18,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use super::sockets::Link;
 use super::tls::handshakes;
+use super::tls::session::Session;
+use super::websocket::WebSocket;
 use crate::io::doorbell::Doorbell;
 use crate::io::driver::Order;
 use crate::shard::ServerState;
@@ -40,9 +43,20 @@ pub(crate) struct Upgraded {
     pub(crate) session: Option<Box<ServerConnection>>,
     pub(crate) tls: Option<Box<TlsFacts>>,
     pub(crate) facts: Box<Facts>,
+    is_leafnode: bool,
     pub(crate) unmasked: bool,
     pub(crate) deflates: bool,
     pub(crate) frame_limits: FrameLimits,
+}
+
+impl Upgraded {
+    /// A compressed message may inflate to `inflated_bytes_max`.
+    pub(crate) fn into_link(self, inflated_bytes_max: usize) -> Link {
+        let session = self.session.map(|session| Box::new(Session::new(*session)));
+        let inflated_bytes_max = self.deflates.then_some(inflated_bytes_max as u64);
+        let socket = WebSocket::new(self.peer, session, self.unmasked, inflated_bytes_max, self.frame_limits);
+        Link::WebSocket(self.stream, Box::new(socket))
+    }
 }
 
 /// What the listener is like.
@@ -71,6 +85,7 @@ pub(crate) struct Upgrades {
 
 struct Thread {
     tls: Option<Current>,
+    leafnodes: Option<mpsc::Sender<Upgraded>>,
     rules: Rules,
     timeout: Duration,
     shared: Arc<ServerState>,
@@ -79,21 +94,23 @@ struct Thread {
 }
 
 impl Upgrades {
-    /// Starts the thread.
+    /// Starts the thread. Clients go to shards, and leafnodes to `leafnodes`, if the server takes any.
     ///
     /// # Errors
     /// When it cannot be started.
     pub(crate) fn start(
         listener: Listener,
+        leafnodes: Option<mpsc::Sender<Upgraded>>,
         shared: Arc<ServerState>,
         orders: Arc<[Sender<Order>]>,
         bells: Arc<[Doorbell]>,
     ) -> io::Result<Self> {
         let Listener { tls, rules, timeout } = listener;
+        let rules = Rules { takes_leafnodes: leafnodes.is_some(), ..rules };
         let tls = tls.map(Current::new);
         let (sender, jobs) = mpsc::unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = Arc::new(Thread { tls: tls.clone(), rules, timeout, shared, orders, bells });
+        let thread = Arc::new(Thread { tls: tls.clone(), leafnodes, rules, timeout, shared, orders, bells });
         std::thread::Builder::new()
             .name("leat-websocket".to_owned())
             .spawn(move || runtime.block_on(work(jobs, thread)))?;
@@ -136,6 +153,12 @@ async fn work(mut jobs: mpsc::UnboundedReceiver<Job>, thread: Arc<Thread>) {
 
 impl Thread {
     fn hand_over(&self, upgraded: Upgraded, accepting: u16) {
+        if let Some(leafnodes) = self.leafnodes.as_ref().filter(|_| upgraded.is_leafnode) {
+            if let Err(mpsc::error::TrySendError::Full(Upgraded { peer, .. })) = leafnodes.try_send(upgraded) {
+                tracing::error!("{peer} - websocket handshake error: too many leafnodes are under way");
+            }
+            return;
+        }
         let shard = usize::from(self.shared.place(accepting));
         // A shard that has ended takes no orders, and needs none.
         if self.orders[shard].send(Order::AdoptWebSocket(Box::new(upgraded))).is_ok() {
@@ -213,7 +236,7 @@ fn upgraded(
     accepted: Accepted,
 ) -> io::Result<Upgraded> {
     let (session, tls) = tls.unzip();
-    let Accepted { facts, unmasked, deflates, frame_limits, .. } = accepted;
+    let Accepted { facts, is_leafnode, unmasked, deflates, frame_limits, .. } = accepted;
     let stream = stream.into_std()?;
-    Ok(Upgraded { stream, peer, session, tls, facts: Box::new(facts), unmasked, deflates, frame_limits })
+    Ok(Upgraded { stream, peer, session, tls, facts: Box::new(facts), is_leafnode, unmasked, deflates, frame_limits })
 }

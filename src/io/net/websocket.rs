@@ -4,7 +4,7 @@
 //! socket does not take of a frame's payload is offered again by the shard, so that a frame that has begun is finished
 //! before anything else is said; control frames wait for that.
 //!
-//! Where compression has been agreed on, and for browsers, which get short frames, up to `PART_BYTES` of output become
+//! Where output is compressed or masked, and for browsers, which get short frames, up to `PART_BYTES` of it become
 //! frames together. What is in them counts as not sent until the socket has taken all of them, as with records of TLS.
 //! Input is inflated as far as there is room for it; the frames behind that wait, at most what one read has brought.
 
@@ -16,9 +16,10 @@ use smallvec::SmallVec;
 
 use super::tls::session::{Session, Wire};
 use crate::shard::io::{Recv, Sent};
+use crate::websocket::client::Extensions;
 use crate::websocket::{
     Control, DEFLATED_BYTES_MIN, Deflater, FrameError, FrameLimits, FrameReader, Inflater, close_code, close_frame,
-    data_frames, data_header, deflated_frames, pong_frame,
+    data_frames, data_header, deflated_frames, mask_frames, pong_frame,
 };
 use crate::wire::errors::CloseReason;
 
@@ -75,6 +76,8 @@ pub(crate) struct WebSocket {
     tls: Option<Box<Session>>,
     reader: FrameReader,
     deflates: bool,
+    /// This end is the client, and masks what it sends.
+    masks: bool,
     limits: FrameLimits,
     controls: Vec<Control>,
     /// Frames that have been read, where there was no room for what is in them.
@@ -110,6 +113,7 @@ impl WebSocket {
             tls,
             reader: FrameReader::new(unmasked, inflated_bytes_max),
             deflates: inflated_bytes_max.is_some(),
+            masks: false,
             limits,
             controls: Vec::new(),
             ahead: Bytes::new(),
@@ -121,6 +125,18 @@ impl WebSocket {
             yields: false,
             farewell: None,
         }
+    }
+
+    /// The end that has asked for the upgrade.
+    pub(crate) fn of_client(
+        peer: SocketAddr,
+        tls: Option<Box<Session>>,
+        granted: Extensions,
+        inflated_bytes_max: u64,
+    ) -> Self {
+        let limits = FrameLimits { plain: PART_BYTES, deflated: usize::MAX };
+        let socket = Self::new(peer, tls, true, granted.deflates.then_some(inflated_bytes_max), limits);
+        Self { masks: !granted.unmasked, ..socket }
     }
 
     /// As [`Session::recv`].
@@ -239,8 +255,12 @@ impl WebSocket {
                     self.yields = true;
                     return Sent::Bytes(taken);
                 }
-                self.head.append(&mut self.waiting);
-                if deflates || self.limits.plain < rest.min(PART_BYTES) {
+                if !self.masks {
+                    self.head.append(&mut self.waiting);
+                } else if mask_frames(&std::mem::take(&mut self.waiting), &mut self.head).is_none() {
+                    return Sent::Failed;
+                }
+                if deflates || (self.masks && rest > 0) || self.limits.plain < rest.min(PART_BYTES) {
                     self.owed = rest.min(PART_BYTES);
                     if self.send_made(wire, part(bufs, taken, self.owed), deflates, scratch) == Sent::Failed {
                         return Sent::Failed;
@@ -294,6 +314,13 @@ impl WebSocket {
         } else {
             parts.for_each(|part| payload.extend_from_slice(part));
             data_frames(payload, self.limits.plain, made);
+        }
+        if self.masks {
+            std::mem::swap(payload, made);
+            made.clear();
+            if mask_frames(payload, made).is_none() {
+                return Sent::Failed;
+            }
         }
         let outcome = write(&mut self.tls, wire, &[IoSlice::new(&self.head), IoSlice::new(made)]);
         if let Sent::Bytes(written) = outcome {

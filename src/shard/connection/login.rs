@@ -19,8 +19,6 @@ use crate::shard::slots::ConnSlot;
 use crate::wire::connect::{self, Connect};
 use crate::wire::errors::{CloseReason, Lapse};
 
-/// Random bytes of a nonce; as base64 text it has 15 characters.
-const NONCE_BYTES: usize = 11;
 /// Whether a user's time is over is looked at this often at least, since the clock can be set; nanoseconds.
 const EXPIRY_LOOK: u64 = 3_600_000_000_000;
 
@@ -254,12 +252,6 @@ impl Shard {
 
     /// Text for a client to sign, if there are nkeys.
     pub(crate) fn nonce(&mut self) -> Option<Box<str>> {
-        if !self.config.access.needs_nonce() {
-            return None;
-        }
-        let mut bytes = [0; NONCE_BYTES];
-        // The generator of the standard library's hash maps is not made for secrets; the kernel's is.
-        getrandom::fill(&mut bytes).ok()?;
-        Some(data_encoding::BASE64URL_NOPAD.encode(&bytes).into())
+        self.config.access.needs_nonce().then(crate::auth::verify::nonce)?.map(Box::from)
     }
 }

@@ -122,7 +122,7 @@ impl Shard {
             let rtt = (self.now - pings.sent_at).max(1);
             pings.rtt = rtt;
             self.local.neighbour(slot).card.rtt.store(rtt, Ordering::Relaxed);
-            io.measured(slot, std::time::Duration::from_nanos(rtt));
+            self.local.neighbour(slot).compression = io.measured(slot, std::time::Duration::from_nanos(rtt));
         }
     }
 
@@ -194,8 +194,12 @@ impl Shard {
     pub(crate) fn neighbour_snapshots(&self, want: &Want) -> Vec<NeighbourSnapshot> {
         let snapshots = self.neighbours.slots.values().filter_map(|slot| {
             let neighbour = self.local.conns[*slot].neighbour.as_deref()?;
+            let mut terms = neighbour.card.terms.clone();
+            if let Some(mode) = neighbour.compression.filter(|mode| *mode != terms.compression) {
+                Arc::make_mut(&mut terms).compression = mode;
+            }
             Some(NeighbourSnapshot {
-                terms: neighbour.card.terms.clone(),
+                terms,
                 interest: neighbour.heard.snapshots(want.neighbour_subscriptions),
                 connection: self.conn_snapshot(*slot, &Want::default()),
             })

@@ -65,6 +65,8 @@ pub(crate) struct Neighbour {
     /// `None` once the end has been reported.
     events: Option<mpsc::Sender<Event>>,
     heard: Heard,
+    /// The mode of compression since the last pong, which may not be the one of the terms.
+    compression: Option<&'static str>,
     /// The account of its last message, and how the next one begins if it is of the same.
     last_account: Option<(AccountNo, Arc<[u8]>)>,
     /// Bytes that had been written when the write deadline passed last.
@@ -81,6 +83,7 @@ impl Neighbour {
             card: Arc::new(card),
             events: Some(events),
             heard: Heard::default(),
+            compression: None,
             last_account: None,
             written_at_deadline: 0,
             farewell: None,

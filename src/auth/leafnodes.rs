@@ -1,0 +1,86 @@
+//! Logins of leafnodes.
+//!
+//! If the `leafnodes` block names users, only those get in. Otherwise a leafnode logs in as a client does.
+
+use super::access_table::{AccessTable, AccountNo, DEFAULT_ACCOUNT, Door};
+use super::grant::{Grant, Reason};
+use super::judge::{Client, LoginVerdict};
+use super::review::Review;
+use crate::config::Options;
+use crate::config::access::authorization::{ConnectionType, User};
+use crate::wire::connect::Connect;
+
+/// What an [`AccessTable`] knows of leafnodes.
+#[derive(Debug, Default)]
+pub(super) struct LeafnodeAccess {
+    /// A table of nothing but the users of the `leafnodes` block, if there are any.
+    own_users: Option<Box<AccessTable>>,
+    pub(super) door: Door,
+    pub(super) websocket_door: Door,
+    /// The account of leafnodes where nobody has to log in.
+    open_account: Option<AccountNo>,
+}
+
+impl AccessTable {
+    /// For a table that has its accounts, its users and the door for clients.
+    pub(super) fn admit_leafnodes(&mut self, options: &Options) {
+        let number = |name: &Option<String>| self.account_named(name.as_deref().unwrap_or(DEFAULT_ACCOUNT).as_bytes());
+        let authorization = &options.leafnodes.authorization;
+        let own_users = (!authorization.users.is_empty()).then(|| {
+            let mut table = Self::empty(self.version());
+            for (identity, account) in &authorization.users {
+                let identity = identity.clone();
+                let user = User { identity, permissions: None, connection_types: Vec::new(), proxy_required: false };
+                number(account)
+                    .into_iter()
+                    .for_each(|account| table.add_users(account, std::slice::from_ref(&user), None));
+            }
+            table.leafnodes = table.leafnode_doors(options);
+            // The user for WebSockets without credentials is a client's, whoever has the same name here.
+            table.leafnodes.websocket_door.no_auth_user = None;
+            Box::new(table)
+        });
+        let open_account = number(&authorization.account).filter(|_| own_users.is_none());
+        self.leafnodes = LeafnodeAccess { own_users, open_account, ..self.leafnode_doors(options) };
+    }
+
+    fn leafnode_doors(&self, options: &Options) -> LeafnodeAccess {
+        let by_subject = self.by_subject(options.leafnodes.link.tls.as_ref());
+        let door = Door { by_subject, ..self.door(ConnectionType::Standard).clone() };
+        let stranger = options.websocket.as_ref().and_then(|listener| self.users.get(listener.no_auth_user.as_ref()?));
+        let websocket_door = Door { no_auth_user: stranger.or(door.no_auth_user.as_ref()).cloned(), ..door.clone() };
+        LeafnodeAccess { door, websocket_door, ..LeafnodeAccess::default() }
+    }
+
+    /// As [`AccessTable::check`].
+    pub(crate) fn check_leafnode(&self, connect: &Connect, leafnode: &Client<'_>) -> LoginVerdict {
+        let table = self.leafnodes.own_users.as_deref().unwrap_or(self);
+        // The listener for WebSocket need not ask for certificates, and users that these name often have no password.
+        if table.door(leafnode.kind).by_subject.is_some() && leafnode.certificate.is_none() {
+            return LoginVerdict::Denied;
+        }
+        match table.check(connect, leafnode) {
+            LoginVerdict::Granted(grant) => self.placed(grant).map_or(LoginVerdict::Denied, LoginVerdict::Granted),
+            other => other,
+        }
+    }
+
+    /// As [`AccessTable::review`].
+    pub(crate) fn review_leafnode(&self, grant: &Grant, kind: ConnectionType) -> Review {
+        let table = self.leafnodes.own_users.as_deref().unwrap_or(self);
+        let stays_open = matches!(grant.basis.0, Reason::Open(_)) && !table.is_required(kind);
+        match table.review(&grant.basis, if stays_open { AccountNo::DEFAULT } else { grant.account }, kind) {
+            Review::Stays(new) => {
+                self.placed(new).filter(|new| new.account == grant.account).map_or(Review::Gone, Review::Stays)
+            }
+            other => other,
+        }
+    }
+
+    /// Puts a leafnode that was asked for nothing into the account for those, if there is one.
+    fn placed(&self, grant: Grant) -> Option<Grant> {
+        let account =
+            if matches!(grant.basis.0, Reason::Open(_)) { self.leafnodes.open_account? } else { grant.account };
+        Some(Grant { account, ..grant })
+    }
+}

@@ -1,0 +1,148 @@
+//! The other end of a leafnode connection, and the terms that follow from it and from the settings.
+
+use std::rc::Rc;
+
+use tokio::sync::mpsc;
+
+use crate::auth::{AccountNo, UserLimits};
+use crate::config::access::permissions::{SubjectRule, SubjectRules};
+use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
+use crate::shard::neighbours::terms::{Event, Instruction, LeafTerms, Role, Terms};
+use crate::topology::greeting::Greeting;
+use crate::topology::node::{Adopted, Node};
+use crate::topology::settings::Settings;
+use crate::wire::errors::CloseReason;
+
+/// By these nats-server replicates streams in the system account.
+const REPLICATION_SUBJECTS: [&str; 2] = ["$JSC.>", "$NRG.>"];
+
+/// What the handshake has found out. Fields are as in [`Terms`] and [`LeafTerms`].
+pub(super) struct Peer {
+    pub(super) server_id: String,
+    pub(super) server_name: String,
+    pub(super) cluster: String,
+    /// The domain of its JetStream.
+    pub(super) domain: String,
+    pub(super) headers: bool,
+    pub(super) compression: &'static str,
+    pub(super) has_dialled: bool,
+    pub(super) is_spoke: bool,
+    pub(super) is_isolated: bool,
+    pub(super) account: AccountNo,
+    pub(super) user: Option<String>,
+    pub(super) limits: UserLimits,
+    /// The permissions of the leafnode's user.
+    pub(super) permitted: Flows<SubjectRules>,
+    /// The deny lists of the remote.
+    pub(super) denied: Flows<Vec<String>>,
+}
+
+/// Something for each direction of messages, as this server sees them.
+#[derive(Default, PartialEq)]
+pub(super) struct Flows<T> {
+    pub(super) imports: T,
+    pub(super) exports: T,
+}
+
+/// A leafnode connection that a shard has.
+pub(super) struct Joined {
+    pub(super) peer: Peer,
+    pub(super) events: mpsc::Receiver<Event>,
+    /// How log lines about it begin.
+    pub(super) label: String,
+    node: Rc<Node>,
+    adopted: Adopted,
+    terms: Terms,
+}
+
+impl Peer {
+    /// Hands the connection to a shard.
+    pub(super) fn join(self, node: &Rc<Node>, greeting: Greeting) -> Joined {
+        let (settings, label) = (node.settings(), greeting.to_string());
+        let (local, remote) = (settings.info.domain.as_deref().unwrap_or_default(), &self.domain);
+        if local != remote {
+            tracing::info!("{label} - JetStream using domains: local {local:?}, remote {remote:?}");
+        } else if !local.is_empty() {
+            tracing::warn!(
+                "{label} - Both sides have the JetStream domain {local:?}, but each keeps its own streams; give them different domains to reach the other's"
+            );
+        }
+        let terms = self.terms(&settings);
+        let (adopted, events) = node.adopt(greeting.id, greeting.finish(), terms.clone(), node.next_shard());
+        Joined { peer: self, events, label, node: node.clone(), adopted, terms }
+    }
+
+    fn terms(&self, settings: &Settings) -> Terms {
+        let options = &settings.options;
+        let (link, limits) = (&options.leafnodes.link, settings.access.account(self.account).limits);
+        let least = |limits: [Option<usize>; 3]| limits.into_iter().flatten().min();
+        let streams = stream_subjects(settings, self.account);
+        let rules = |permitted: &SubjectRules, denied: &[String], streams: &[String]| {
+            let deny =
+                denied.iter().chain(streams).map(|subject| SubjectRule { subject: subject.clone(), queue: None });
+            vec![permitted.clone(), SubjectRules { allow: None, deny: deny.collect() }]
+        };
+        Terms {
+            server_id: self.server_id.clone(),
+            server_name: if self.server_name.is_empty() { &self.server_id } else { &self.server_name }.clone(),
+            role: Role::Leafnode(LeafTerms {
+                account: self.account,
+                cluster: self.cluster.clone(),
+                is_spoke: self.is_spoke,
+                is_isolated: self.is_isolated || options.leafnodes.isolates,
+                user: self.user.clone(),
+                max_payload: least([Some(options.max_payload), limits.max_payload, self.limits.max_payload]),
+                max_subscriptions: least([
+                    Some(options.max_subscriptions).filter(|max| *max > 0),
+                    limits.max_subscriptions,
+                    self.limits.max_subscriptions,
+                ]),
+            }),
+            has_dialled: self.has_dialled,
+            is_configured: self.has_dialled,
+            headers: self.headers && settings.info.headers,
+            imports: rules(&self.permitted.imports, &self.denied.imports, &streams.imports),
+            exports: rules(&self.permitted.exports, &self.denied.exports, &streams.exports),
+            compression: self.compression,
+            ping_interval: options.ping_interval,
+            ping_max: options.ping_max,
+            write_deadline: link.write_deadline.unwrap_or(options.write_deadline),
+            retries_writes: link.retries_writes.unwrap_or(true),
+        }
+    }
+}
+
+impl Joined {
+    /// Tells the shard what has changed in the settings or in `peer`.
+    pub(super) fn renew(&mut self) {
+        let terms = self.peer.terms(&self.node.settings());
+        if terms != self.terms {
+            self.terms = terms.clone();
+            self.node.instruct(self.adopted, Instruction::Renew(Box::new(terms)));
+        }
+    }
+
+    pub(super) fn say(&self, lines: Vec<u8>) {
+        self.node.instruct(self.adopted, Instruction::Say(lines));
+    }
+
+    /// Returns when the interest of the other side is withdrawn. Until then a successor would look like a loop.
+    pub(super) async fn close(mut self, reason: CloseReason) {
+        self.node.instruct(self.adopted, Instruction::Close(reason));
+        while self.events.recv().await.is_some() {}
+    }
+}
+
+/// The subjects that must not cross, so that one JetStream answers a request: those that name no domain, and on the
+/// way out those that name this server's. An empty `default_js_domain` asks for all to cross.
+fn stream_subjects(settings: &Settings, account: AccountNo) -> Flows<Vec<String>> {
+    let facts = settings.access.account(account);
+    if settings.options.default_js_domains.get(&*facts.name).is_some_and(String::is_empty) {
+        return Flows::default();
+    }
+    let replication = REPLICATION_SUBJECTS.into_iter().filter(|_| facts.is_system);
+    let imports: Vec<String> =
+        CLIENT_SUBJECTS.iter().map(|(subject, _)| *subject).chain(replication).map(str::to_owned).collect();
+    let own = settings.info.domain.iter().map(|domain| format!("$JS.{domain}.API.>"));
+    Flows { exports: imports.iter().cloned().chain(own).collect(), imports }
+}

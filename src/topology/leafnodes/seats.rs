@@ -1,0 +1,78 @@
+//! The leafnode connections of each account: no more than it allows, and one for each leafnode.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use tokio::sync::mpsc;
+
+use crate::auth::{AccessTable, AccountNo};
+use crate::topology::greeting::Failure;
+use crate::wire::errors::CloseReason;
+
+/// Each with the way to ask for its seat, which closes when that is free.
+type Occupants = HashMap<Occupant, mpsc::Sender<()>>;
+
+/// The seats that are taken, by account.
+#[derive(Clone, Default)]
+pub(super) struct Seats(Rc<RefCell<HashMap<AccountNo, Occupants>>>);
+
+/// What tells the connections of an account apart.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum Occupant {
+    /// An account of a leafnode. If it comes again, its earlier connection is lost without this server knowing.
+    Leafnode { name: String, cluster: String, account: String },
+    /// One that nobody replaces, by its id.
+    Connection(u64),
+}
+
+/// One connection's place in its account, until it is dropped.
+pub(super) struct Seat {
+    seats: Seats,
+    account: AccountNo,
+    occupant: Occupant,
+    claims: mpsc::Receiver<()>,
+}
+
+impl Seats {
+    /// Takes a seat, after an earlier connection of the same occupant has ended.
+    ///
+    /// # Errors
+    /// The account is full.
+    pub(super) async fn take(
+        &self,
+        access: &AccessTable,
+        account: AccountNo,
+        occupant: Occupant,
+    ) -> Result<Seat, Failure> {
+        let earlier = || self.0.borrow().get(&account)?.get(&occupant).cloned();
+        while let Some(claim) = earlier() {
+            // One claim is enough.
+            let _ = claim.try_send(());
+            claim.closed().await;
+        }
+        let (claim, claims) = mpsc::channel(1);
+        self.0.borrow_mut().entry(account).or_default().insert(occupant.clone(), claim);
+        let seat = Seat { seats: self.clone(), account, occupant, claims };
+        if seat.is_surplus(access) { Err(CloseReason::MaximumAccountConnections.into()) } else { Ok(seat) }
+    }
+}
+
+impl Seat {
+    /// Whether the account has more connections than it may.
+    pub(super) fn is_surplus(&self, access: &AccessTable) -> bool {
+        let taken = self.seats.0.borrow().get(&self.account).map_or(0, HashMap::len);
+        access.account(self.account).limits.max_leafnodes.is_some_and(|max| taken > max)
+    }
+
+    /// Waits until a later connection wants it.
+    pub(super) async fn claimed(&mut self) {
+        self.claims.recv().await;
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.seats.0.borrow_mut().entry(self.account).or_default().remove(&self.occupant);
+    }
+}
