@@ -9,6 +9,7 @@ use crate::auth::accounts::crossings::SYSTEM_REQUESTS;
 use crate::auth::{AccountNo, Receives};
 use crate::shard::Shard;
 use crate::shard::io::Io;
+use crate::shard::neighbours::delivery::PASSED_ON;
 use crate::shard::routing::deliver::count_publish;
 use crate::shard::routing::traced;
 use crate::shard::routing::traced::Wish;
@@ -183,7 +184,7 @@ impl Shard {
     fn subscribe(&mut self, slot: ConnSlot, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
         let conn = &self.local.conns[slot];
         if let Some(queue) = queue
-            && (queue == RESERVED_QUEUE || queue.len() > QUEUE_NAME_MAX)
+            && (queue == RESERVED_QUEUE || queue == PASSED_ON || queue.len() > QUEUE_NAME_MAX)
         {
             return self.violation(slot, &Violation::SubscribeQueue(subject, queue, sid));
         }

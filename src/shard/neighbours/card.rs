@@ -177,12 +177,21 @@ pub(crate) struct Passage<'a> {
     pub(crate) reply_prefix: &'a [u8],
     /// A stream has brought it from another account. Routes and gateways get it in that one.
     pub(crate) is_imported: bool,
+    /// It has been passed on for its queue groups: all others have had it.
+    pub(crate) is_passed_on: bool,
 }
 
 impl Passage<'_> {
     /// Of a message that was published here.
-    pub(crate) const OWN: Passage<'static> =
-        Passage { from: Side::Own, id: 0, origin: b"", queues: None, reply_prefix: b"", is_imported: false };
+    pub(crate) const OWN: Passage<'static> = Passage {
+        from: Side::Own,
+        id: 0,
+        origin: b"",
+        queues: None,
+        reply_prefix: b"",
+        is_imported: false,
+        is_passed_on: false,
+    };
 
     pub(crate) fn is_for(&self, group: &[u8]) -> bool {
         self.queues.is_none_or(|queues| queues.contains(&group))

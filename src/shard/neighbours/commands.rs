@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::card::{Card, Passage, Side};
+use super::delivery::PASSED_ON;
 use super::replies::{split_prefix, without_prefix};
 use super::terms::{Event, Role, RouteAccounts, RouteTerms};
 use crate::auth::AccountNo;
@@ -151,7 +152,8 @@ impl Shard {
         };
         let message =
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
-        let mut passage = Passage { queues: Some(&routed.queues), reply_prefix, ..passage_from(&card) };
+        let is_passed_on = routed.queues.contains(&PASSED_ON);
+        let mut passage = Passage { queues: Some(&routed.queues), reply_prefix, is_passed_on, ..passage_from(&card) };
         if !routed.origin.is_empty() {
             passage.origin = routed.origin;
         }

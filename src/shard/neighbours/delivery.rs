@@ -12,6 +12,7 @@ use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::PeerPos;
+use crate::shard::routing::account::Route;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
 use crate::shard::rules::{Rule, broken};
@@ -23,6 +24,9 @@ pub(crate) const PENDING_FACTOR: usize = 4;
 /// An itinerary that has so many names takes no further connection, and one connection no further group: a ring item
 /// counts its names in 16 bits.
 const NAMES_MAX: usize = 1 << 14;
+
+/// Stands among the queue groups of a message that is for them alone. To the reference it is a group without members.
+pub(crate) const PASSED_ON: &[u8] = b"_passed_on_";
 
 type Names<'a> = SmallVec<[&'a [u8]; 4]>;
 
@@ -50,6 +54,26 @@ impl Shard {
         let mut all: SmallVec<[Recipient<'_>; 4]> = plain.chain(chosen.iter().copied()).collect();
         all.sort_by_key(|(card, _)| card.address);
         self.send_to_neighbours(account, publisher, message, passage, all.into_iter())
+    }
+
+    /// The members of a group on this server have left while a message was on its way to them: one on another server of
+    /// the cluster gets it. `false` if there is none.
+    ///
+    /// That server hears of their leaving first, so the message does not come back.
+    #[cold]
+    pub(crate) fn pass_on(
+        &mut self,
+        (account, route): (AccountNo, &Route),
+        name: &[u8],
+        publisher: &Publisher,
+        message: &Message<'_>,
+        reply_prefix: &[u8],
+    ) -> bool {
+        let Some(group) = route.abroad.as_ref().and_then(|abroad| abroad.group(name)) else { return false };
+        let chosen = group.choose_in_cluster(&mut self.rng);
+        self.tell_neighbours();
+        let passage = Passage { reply_prefix, is_passed_on: true, ..Passage::OWN };
+        self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())
     }
 
     /// Sends an answer to the cluster that waits for it, where it is published for everybody. `false` if the message is
@@ -91,6 +115,9 @@ impl Shard {
             }
             if recipients.peek().is_some_and(|(next, _)| next.address == card.address) {
                 continue;
+            }
+            if passage.is_passed_on {
+                queues.push(PASSED_ON);
             }
             if let Some(pos) = self.peers.find(card.shard) {
                 let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);

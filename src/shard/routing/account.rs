@@ -75,6 +75,12 @@ impl Route {
         !self.plain.is_empty() || !self.peers.is_empty() || !self.queues.is_empty()
     }
 
+    /// The same with nobody but its queue groups.
+    pub(crate) fn groups_only(&self) -> Self {
+        let abroad = self.abroad.as_ref().map(|abroad| Abroad { groups: abroad.groups.clone(), ..Abroad::default() });
+        Self { queues: self.queues.clone(), abroad: abroad.map(Box::new), ..Self::default() }
+    }
+
     /// The members of a group on this server, if it has any.
     pub(crate) fn queue(&self, name: &[u8]) -> Option<&QueueRoute> {
         self.queues.iter().find(|queue| *queue.name == *name)
@@ -87,7 +93,7 @@ impl Route {
 }
 
 /// The members of one queue group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct QueueRoute {
     /// Name of the group.
     pub(crate) name: Box<[u8]>,

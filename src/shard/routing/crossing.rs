@@ -212,6 +212,8 @@ struct Leg {
 struct Groups<'a> {
     here: SmallVec<[&'a [u8]; 2]>,
     abroad: SmallVec<[Recipient<'a>; 2]>,
+    /// Those without members on this server, or where the message may go from here.
+    deserted: Vec<&'a [u8]>,
 }
 
 type Legs = SmallVec<[Leg; 2]>;
@@ -254,8 +256,11 @@ impl Shard {
                 legs.push(self.leg(stream.to, stream.carry(message.destination())));
             }
         }
+        for leg in legs.iter_mut().filter(|_| passage.is_passed_on) {
+            leg.route = Rc::new(leg.route.groups_only());
+        }
         let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
-        if !matches!(passage.from, Side::Route | Side::Gateway) {
+        if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_passed_on {
             spread += self.ask_services(account, publisher, &message, status, Caller::Client, 0);
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
@@ -302,6 +307,9 @@ impl Shard {
                 }
                 let is_taken = self.publish_abroad(abroad, &groups.abroad, *account, publisher, &message, &passage);
                 spread.taken += usize::from(is_taken);
+                for name in &groups.deserted {
+                    self.pass_on((*account, route), name, publisher, &message, passage.reply_prefix);
+                }
             }
             spread.taken += self.local.deliver_to_all(&route.plain, &message, publisher);
             let (others, _) =
@@ -337,13 +345,14 @@ impl Shard {
                 assigned[n].here.push(name);
                 continue;
             }
-            for (n, leg) in legs.iter().enumerate() {
-                let group = leg.route.abroad.as_ref().and_then(|abroad| abroad.group(name));
+            let abroad = legs.iter().enumerate().find_map(|(n, leg)| {
                 let passage = Passage { is_imported: n > 0, ..*passage };
-                if let Some(recipient) = group.and_then(|group| group.choose(&passage, &mut self.rng)) {
-                    assigned[n].abroad.push(recipient);
-                    break;
-                }
+                Some((n, leg.route.abroad.as_ref()?.group(name)?.choose(&passage, &mut self.rng)?))
+            });
+            if let Some((n, recipient)) = abroad {
+                assigned[n].abroad.push(recipient);
+            } else if legs.iter().all(|leg| leg.route.queue(name).is_none()) {
+                assigned[0].deserted.push(name);
             }
         }
         assigned

@@ -135,7 +135,7 @@ impl Shard {
         passage: &Passage<'_>,
     ) -> Spread {
         let account = &mut self.accounts[number.index()];
-        if account.crosses {
+        if account.crosses || passage.is_passed_on {
             return self.publish_across(io, number, publisher, message, passage, Status::Unwanted);
         }
         let route = account.route(message.destination());
@@ -210,8 +210,14 @@ impl Shard {
         }
         let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
         for group in abroad.groups.iter().filter(|group| passage.is_for(&group.name)) {
-            if !route.queue(&group.name).is_some_and(|queue| self.local.may_take(queue, message.subject, publisher)) {
-                chosen.extend(group.choose(passage, &mut self.rng));
+            let here = route.queue(&group.name);
+            if here.is_some_and(|queue| self.local.may_take(queue, message.subject, publisher)) {
+                continue;
+            }
+            if let Some(recipient) = group.choose(passage, &mut self.rng) {
+                chosen.push(recipient);
+            } else if here.is_none() {
+                self.pass_on((account, route), &group.name, publisher, message, passage.reply_prefix);
             }
         }
         ControlFlow::Continue(self.publish_abroad(abroad, &chosen, account, publisher, message, passage))

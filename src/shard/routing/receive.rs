@@ -79,7 +79,16 @@ impl Shard {
         // Groups without a taker here, with the trail that their message has after this shard.
         let mut left: SmallVec<[(&QueueRoute, Trail); 2]> = SmallVec::new();
         for name in queues {
-            let Some(group) = route.queue(name) else { continue };
+            let Some(group) = route.queue(name) else {
+                taken += usize::from(self.pass_on(
+                    (account, &route),
+                    name,
+                    &Publisher { here: None, ..publisher },
+                    message,
+                    b"",
+                ));
+                continue;
+            };
             let members = &group.local;
             if members.is_empty() {
                 // The members have left while the message was on its way. This shard is not marked as refusing: the

@@ -24,6 +24,8 @@ pub(super) enum Weather {
 struct Client {
     place: Place,
     account: &'static str,
+    /// `None` for one of leafnodes.
+    cluster: Option<String>,
 }
 
 /// A subscription; its sid is its place in the list.
@@ -66,7 +68,8 @@ impl Clients {
         let mut all = Self { clients, subs, requests, last_read, inboxes, transcript, rng };
         for (number, node) in layout.nodes.iter().enumerate() {
             for account in ACCOUNTS.map(|account| node.account.unwrap_or(account)) {
-                all.clients.push(Client { place: network.connect_client(number), account });
+                let cluster = node.account.is_none().then(|| node.cluster.clone());
+                all.clients.push(Client { place: network.connect_client(number), account, cluster });
                 let options = r#""pass":"x","verbose":false,"pedantic":false,"headers":true,"no_responders":true"#;
                 all.send(network, all.clients.len() - 1, &format!("CONNECT {{{options},\"user\":\"{account}\"}}\r\n"));
             }
@@ -201,9 +204,14 @@ impl Clients {
             for (sid, sub) in listening.clone().filter(|(_, sub)| sub.is_live && !sub.has_changed) {
                 let is_mate = |other: &Sub| sub.queue.is_some() && other.queue == sub.queue;
                 let is_served = request.takers.iter().any(|taker| *taker == sid || is_mate(&self.subs[*taker]));
-                let has_lost_member =
-                    listening.clone().any(|(_, other)| is_mate(other) && other.has_changed && !other.is_live);
                 let to = &self.clients[sub.client];
+                // What was on its way to a member that has left goes to another one in the same cluster.
+                let is_near = |other: &Client| {
+                    to.cluster.is_some() && (&other.cluster, other.account) == (&to.cluster, to.account)
+                };
+                let mut left =
+                    listening.clone().filter(|(_, other)| is_mate(other) && other.has_changed && !other.is_live);
+                let has_lost_member = left.any(|(_, other)| !is_near(&self.clients[other.client]));
                 assert!(is_served || has_lost_member, "{request:?} of {from:?} is missing at {sub:?} of {to:?}");
             }
             assert_eq!(request.answers, usize::from(request.subject == SERVICE), "answers to {request:?} of {from:?}");

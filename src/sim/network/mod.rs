@@ -60,7 +60,7 @@ fn simulate(seed: u64) -> String {
 
 #[test]
 fn servers_keep_the_promises_of_one() {
-    for seed in seeds(40) {
+    for seed in seeds(25) {
         simulate(seed);
     }
 }

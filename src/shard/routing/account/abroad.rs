@@ -24,7 +24,7 @@ pub(crate) struct Abroad {
 }
 
 /// A queue group with members on other servers.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct GroupAbroad {
     pub(crate) name: Arc<[u8]>,
     /// Each with its number of members.
@@ -40,7 +40,16 @@ impl Abroad {
 impl GroupAbroad {
     /// Chooses among the nearest members that a message may reach, with equal chances for each.
     pub(crate) fn choose(&self, passage: &Passage<'_>, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
-        let reached = self.holders.iter().filter(|(holder, _)| passage.may_reach(holder));
+        self.choose_among(|holder| passage.may_reach(holder), rng)
+    }
+
+    /// The same among the clients of the other servers of this cluster.
+    pub(crate) fn choose_in_cluster(&self, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
+        self.choose_among(|holder| distance(holder) == 0, rng)
+    }
+
+    fn choose_among(&self, is_reached: impl Fn(&Holder) -> bool, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
+        let reached = self.holders.iter().filter(|(holder, _)| is_reached(holder));
         let ranked: SmallVec<[_; 4]> = reached.map(|(holder, weight)| (distance(holder), &**holder, *weight)).collect();
         let least = ranked.iter().map(|(distance, ..)| *distance).min()?;
         let nearest = ranked.iter().filter(|(distance, ..)| *distance == least);
