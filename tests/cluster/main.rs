@@ -15,6 +15,7 @@ mod routes;
 mod scripted;
 #[path = "../support/scripts.rs"]
 mod scripts;
+mod semantics;
 mod sites;
 mod streaming;
 #[path = "../support/mod.rs"]
