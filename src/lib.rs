@@ -375,6 +375,7 @@ pub mod store_tool;
 pub mod stream;
 mod streaming;
 pub mod subject;
+mod system;
 mod tls;
 mod topology;
 mod version;

@@ -17,6 +17,7 @@ const IDENTIFIER: &[u8] = b"\xff\x06\0\0S2sTwO";
 /// Data in a frame: what is put into one, and the most that any may have.
 const DATA_BYTES: usize = 1 << 20;
 const DATA_BYTES_MAX: usize = 4 << 20;
+const SNAPPY_DATA_BYTES: usize = 64 << 10;
 
 /// The longest frame that holds no more than that.
 pub(crate) const FRAME_BYTES_MAX: usize = DATA_BYTES_MAX + 64;
@@ -92,8 +93,25 @@ pub(crate) fn begin(frames: &mut Vec<u8>) {
 
 /// Appends `data` in frames.
 pub(crate) fn pack(data: &[u8], frames: &mut Vec<u8>) {
-    let mut packer = Packer::default();
-    data.chunks(DATA_BYTES).for_each(|data| packer.frame([data].into_iter(), Level::Fast, frames));
+    pack_by(s2::encode, data.chunks(DATA_BYTES), frames);
+}
+
+/// All of `data` in frames that readers of Snappy understand as well.
+pub(crate) fn snappy(data: &[u8]) -> Vec<u8> {
+    let mut frames = b"\xff\x06\0\0sNaPpY".to_vec();
+    pack_by(s2::encode_snappy, data.chunks(SNAPPY_DATA_BYTES), &mut frames);
+    frames
+}
+
+fn pack_by(encode: fn(&[u8]) -> Vec<u8>, parts: std::slice::Chunks<'_, u8>, frames: &mut Vec<u8>) {
+    for data in parts {
+        let packed = encode(data);
+        let (kind, body) = if packed.len() < data.len() { (PACKED, &*packed) } else { (PLAIN, data) };
+        let [low, middle, high, _] = ((CHECKSUM_BYTES + body.len()) as u32).to_le_bytes();
+        frames.extend_from_slice(&[kind, low, middle, high]);
+        frames.extend_from_slice(&checksum(data).to_le_bytes());
+        frames.extend_from_slice(body);
+    }
 }
 
 /// Bytes of the frame that begins here, if its length is there.

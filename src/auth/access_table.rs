@@ -20,6 +20,8 @@ use super::leafnodes::LeafnodeAccess;
 use super::rights::permissions::Permissions;
 use crate::config::access::accounts::{Account, AccountLimits};
 use crate::config::access::authorization::{ConnectionType, Identity, User as ConfiguredUser};
+use crate::config::access::exports::{Export, Import};
+use crate::config::access::mappings::Mapping;
 use crate::config::access::permissions as config;
 use crate::config::leafnodes::domains;
 use crate::config::listeners::tls::TlsOptions;
@@ -106,6 +108,25 @@ pub(crate) struct AccountFacts {
     serves_others: bool,
     /// Clients that have logged in, on all shards, whichever table those have.
     connections: Arc<AtomicUsize>,
+    /// Its clients and its leafnodes on other servers, as those have told.
+    elsewhere: Arc<[AtomicUsize; 2]>,
+    /// What it shares and maps, for monitoring; `None` if nothing in force describes it.
+    pub(crate) written: Option<Written>,
+}
+
+/// What the configuration or a token says of an account's subjects.
+#[derive(Debug)]
+pub(crate) struct Written {
+    pub(crate) exports: Vec<Export>,
+    pub(crate) imports: Vec<Import>,
+    pub(crate) mappings: Vec<Mapping>,
+}
+
+/// Connections of an account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Attendance {
+    pub(crate) clients: usize,
+    pub(crate) leafnodes: usize,
 }
 
 /// A user of the configuration.
@@ -173,6 +194,8 @@ impl AccessTable {
         let default = table.number(DEFAULT_ACCOUNT);
         debug_assert_eq!(default, AccountNo::DEFAULT, "it is the first of the first table");
         table.add_users(default, &access.users, access.default_permissions.as_ref());
+        table.accounts[default.index()].written =
+            Some(Written { exports: Vec::new(), imports: Vec::new(), mappings: access.mappings.clone() });
         let trusted = table.add_trust(options);
         let accounts = trusted.as_ref().unwrap_or(&access.accounts);
         for account in accounts {
@@ -252,6 +275,8 @@ impl AccessTable {
 
     fn add_account(&mut self, account: &Account) {
         let number = self.number(&account.name);
+        let (exports, imports, mappings) = (account.exports.clone(), account.imports.clone(), account.mappings.clone());
+        self.accounts[number.index()].written = Some(Written { exports, imports, mappings });
         self.accounts[number.index()].limits = account.limits;
         self.accounts[number.index()].storage = account.storage;
         self.accounts[number.index()].tiers = Arc::new(account.tiers.clone());
@@ -346,6 +371,18 @@ impl AccessTable {
         &self.accounts
     }
 
+    /// The accounts that are not gone.
+    pub(crate) fn present(&self) -> impl Iterator<Item = (AccountNo, &AccountFacts)> {
+        let is_signed = |name| self.trust.as_ref().is_some_and(|trust| trust.known(name).is_some());
+        let all = self.accounts.iter().enumerate().map(|(index, facts)| (AccountNo::at(index), facts));
+        all.filter(move |(_, facts)| facts.written.is_some() || facts.is_system || is_signed(&facts.name))
+    }
+
+    /// The account of the server's own events, if there is one.
+    pub(crate) fn system_account(&self) -> Option<AccountNo> {
+        self.system
+    }
+
     /// One of them.
     #[must_use]
     pub(crate) fn account(&self, number: AccountNo) -> &AccountFacts {
@@ -425,6 +462,8 @@ impl AccountFacts {
             crossings: None,
             serves_others: false,
             connections: Arc::default(),
+            elsewhere: Arc::default(),
+            written: None,
         }
     }
 
@@ -448,8 +487,8 @@ impl AccountFacts {
 
     /// The account before the configuration says anything of it.
     fn without_settings(&self) -> Self {
-        let connections = self.connections.clone();
-        Self { connections, serves_others: self.serves_others, ..Self::new(&self.name) }
+        let (connections, elsewhere) = (self.connections.clone(), self.elsewhere.clone());
+        Self { connections, elsewhere, serves_others: self.serves_others, ..Self::new(&self.name) }
     }
 
     /// Takes the place of a client that had entered, if there are more than may be. `true` if it has to go.
@@ -462,11 +501,29 @@ impl AccountFacts {
     /// Counts a client that logs in; `false`, and nothing is counted, if the account is full.
     pub(crate) fn enter(&self) -> bool {
         let before = self.connections.fetch_add(1, Ordering::Relaxed);
-        let fits = self.limits.max_connections.is_none_or(|max| before < max);
+        let fits = self.limits.max_connections.is_none_or(|max| before + self.elsewhere().clients < max);
         if !fits {
             self.leave();
         }
         fits
+    }
+
+    /// Clients that have entered on this server.
+    pub(crate) fn clients(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
+
+    /// Its connections on all other servers.
+    pub(crate) fn elsewhere(&self) -> Attendance {
+        let [clients, leafnodes] = self.elsewhere.each_ref().map(|count| count.load(Ordering::Relaxed));
+        Attendance { clients, leafnodes }
+    }
+
+    /// One of those has told other numbers than before.
+    pub(crate) fn change_elsewhere(&self, before: Attendance, now: Attendance) {
+        let [clients, leafnodes] = &*self.elsewhere;
+        clients.fetch_add(now.clients.wrapping_sub(before.clients), Ordering::Relaxed);
+        leafnodes.fetch_add(now.leafnodes.wrapping_sub(before.leafnodes), Ordering::Relaxed);
     }
 
     /// A client that had entered is gone.

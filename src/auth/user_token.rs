@@ -37,6 +37,8 @@ pub struct TokenUser {
     pub(crate) jwt: String,
     /// Public key of the user.
     pub(crate) subject: String,
+    /// Name of the user for people.
+    pub(crate) name: String,
     /// Tags of the user.
     pub(crate) tags: Vec<String>,
     /// Public key of whoever has signed the token.
@@ -63,6 +65,13 @@ pub struct UserLimits {
     pub(crate) max_subscriptions: Option<usize>,
     /// Largest message.
     pub(crate) max_payload: Option<usize>,
+}
+
+impl TokenUser {
+    /// The token for monitoring and events, unless it would let whoever reads it log in.
+    pub(crate) fn shown_jwt(&self) -> Option<&str> {
+        Some(self.jwt.as_str()).filter(|jwt| !jwt.is_empty() && !self.is_bearer)
+    }
 }
 
 impl Presented {
@@ -122,6 +131,7 @@ impl Presented {
             limits: UserLimits { max_subscriptions: limit(rules.subs), max_payload: limit(rules.payload) },
             expires: token.expires.and_then(moment).into_iter().chain(until).min(),
             subject: token.subject,
+            name: token.name,
             tags: token.tags,
             issuer: token.issuer,
         };

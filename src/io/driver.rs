@@ -65,6 +65,8 @@ pub(crate) enum Order {
     LeaveNeighbours(Sender<usize>),
     /// Answer a monitoring request.
     Snapshot(Want, Sender<ShardSnapshot>),
+    /// Do something for the system account.
+    System(crate::shard::system::Task),
     /// Accept no more connections; answered when the listener is closed.
     StopListening(Sender<()>),
     /// Send the lame duck INFO to clients.
@@ -204,6 +206,7 @@ impl Driver {
             }
             self.accept();
             let next = self.shard.turn(&mut self.sockets, &mut woken);
+            self.shard.confirm_to_system();
             if !self.drained.is_empty() && self.shard.has_drained_input() {
                 for done in self.drained.drain(..) {
                     // Nobody waiting for the answer changes nothing.
@@ -307,6 +310,7 @@ impl Driver {
             Order::Snapshot(want, answer) => {
                 let _ = answer.send(shard.snapshot(sockets, &want));
             }
+            Order::System(task) => shard.do_for_system(sockets, task),
             Order::StopListening(done) => {
                 self.stop_listening()?;
                 let _ = done.send(());

@@ -156,7 +156,8 @@ impl Transferred {
     }
 }
 
-fn new_id() -> String {
+/// The id of an event.
+pub(crate) fn new_id() -> String {
     std::iter::repeat_with(fastrand::alphanumeric).take(ID_CHARS).collect()
 }
 

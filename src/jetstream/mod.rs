@@ -22,7 +22,7 @@
 //! - What an answer says is flushed before; see `home`.
 
 pub(crate) mod accounts;
-mod advisories;
+pub(crate) mod advisories;
 pub(crate) mod api;
 mod audit;
 mod channels;

@@ -56,6 +56,7 @@ pub(crate) struct Token<C> {
     pub(crate) expires: Option<i64>,
     /// What is claimed.
     pub(crate) claims: C,
+    text: String,
 }
 
 #[derive(Deserialize)]
@@ -184,6 +185,7 @@ impl<C: Claims> Token<C> {
         }
         let tags = nats.remove("tags").map(serde_json::from_value).transpose().map_err(unreadable)?;
         Ok(Self {
+            text: text.to_owned(),
             issuer: iss,
             subject: sub,
             name,
@@ -193,6 +195,16 @@ impl<C: Claims> Token<C> {
             expires: (exp != 0).then_some(exp),
             claims: serde_json::from_value(Value::Object(nats)).map_err(unreadable)?,
         })
+    }
+
+    /// The token as it was given.
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// All that it says, as JSON.
+    pub(crate) fn document(&self) -> Option<Value> {
+        json(self.text.split('.').nth(1)?, "payload").ok()
     }
 
     /// Whether it is in force at `now`, seconds since 1970.

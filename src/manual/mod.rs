@@ -12,7 +12,7 @@ macro_rules! pages {
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::manual::cluster\n[compatibility]: crate::manual::compatibility\n[configuration]: crate::manual::configuration\n\
                      [gateways]: crate::manual::gateways\n[jetstream]: crate::manual::jetstream\n[moving]: crate::manual::moving\n\
-                     [operating]: crate::manual::operating\n[rolling]: crate::manual::rolling\n\
+                     [operating]: crate::manual::operating\n[rolling]: crate::manual::rolling\n[system]: crate::manual::system\n\
                      [leafnodes]: crate::manual::leafnodes\n[store]: crate::manual::store\n[streaming]: crate::manual::streaming\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
@@ -53,6 +53,8 @@ pages! {
     gateways
     /// servers that join an account of another one
     leafnodes
+    /// events and requests of the system account
+    system
     /// looking into a stopped store
     store
 }

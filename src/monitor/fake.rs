@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 use serde_json::Value;
 
 use super::{
-    ConnSnapshot, Counters, Facts, MonitorServer, PLACES_AT_ONCE, Readiness, ShardSnapshot, Source, SubSnapshot, Want,
-    serve,
+    ConnKind, ConnSnapshot, Counters, Facts, MonitorServer, PLACES_AT_ONCE, Readiness, Reporter, ShardSnapshot, Source,
+    SubSnapshot, Want, serve,
 };
+use crate::auth::AccessTable;
 use crate::clock::{Moment, Tick};
 use crate::config::Options;
 
@@ -32,7 +33,8 @@ impl FakeServer {
     pub(super) fn start(facts: Facts, shards: Vec<ShardSnapshot>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
-        Self { addr, server: serve(vec![listener], None, Arc::new(FakeSource { facts, shards })).unwrap() }
+        let reporter = Reporter::new(Arc::new(FakeSource { facts, shards }));
+        Self { addr, server: serve(vec![listener], None, Arc::new(reporter)).unwrap() }
     }
 
     pub(super) fn request(&self, method: &str, path: &str) -> Answer {
@@ -102,6 +104,8 @@ pub(super) fn facts() -> Facts {
         monitoring_port: 8222,
         websocket_port: None,
         options: Arc::new(Options::default()),
+        access: Arc::new(AccessTable::new(&Options::default())),
+        overview: Default::default(),
         start: Moment::now(),
         config_load_time: SystemTime::now(),
         config_digest: String::new(),
@@ -128,6 +132,7 @@ pub(super) fn conn(cid: u64) -> ConnSnapshot {
     let start = at(900);
     ConnSnapshot {
         cid,
+        kind: ConnKind::Client,
         shard: 0,
         peer: SocketAddr::from(([127, 0, 0, 1], 39984)),
         start,
@@ -149,6 +154,7 @@ pub(super) fn conn(cid: u64) -> ConnSnapshot {
         account: "$G".into(),
         name_tag: "$G".into(),
         token_user: None,
+        permissions: None,
         websocket: false,
         tls: None,
         subscriptions: Vec::new(),

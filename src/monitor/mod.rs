@@ -1,5 +1,5 @@
-//! HTTP monitoring: `/`, `/varz`, `/connz`, `/subsz`, `/jsz`, `/healthz`, and `/streaming` with its pages, as the references
-//! answer them.
+//! Monitoring: the [`pages`] and those of `/streaming`, as the references answer them. A [`Reporter`] makes them, for
+//! HTTP and for the system account.
 //!
 //! Owns the monitoring listener, with or without TLS, and the thread that serves it. It never touches a shard's state:
 //! all numbers come through [`Source`] as plain values. The thread runs on its own and slow or hostile HTTP clients can
@@ -11,24 +11,31 @@ mod http;
 pub(crate) mod pages;
 pub(crate) mod ports;
 mod process;
+mod reporter;
 mod snapshot;
 mod streaming;
 pub(crate) mod text;
+mod traffic;
 
-pub use http::{MonitorServer, serve};
+pub(crate) use http::query::Query;
+pub(crate) use http::{MonitorServer, go_json, serve};
+pub(crate) use reporter::{Page, Reporter, Unmade};
 pub use snapshot::{
     ChannelSnapshot, ConnSnapshot, Counters, IndexSnapshot, ListedSubscription, NeighbourSnapshot, PLACES_AT_ONCE,
     ServiceSnapshot, ServiceWant, ShardSnapshot, StreamingClient, StreamingSnapshot, SubSnapshot, SubscriptionSnapshot,
     Want,
 };
 pub(crate) use snapshot::{InterestMode, InterestSnapshot};
+pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use crate::auth::AccessTable;
 use crate::clock::Moment;
 use crate::config::Options;
+use crate::topology::Overview;
 
 /// Where the numbers come from: the broker, or a test.
 pub trait Source: Send + Sync + 'static {
@@ -56,12 +63,16 @@ pub struct Facts {
     pub(crate) port: u16,
     /// Where clients connect beside `host` and `port`, as `host:port`.
     pub(crate) more_addresses: Vec<String>,
-    /// Port of the monitoring listener, which has TLS if the options name a port with TLS.
+    /// Port of the monitoring listener, which has TLS if the options name a port with TLS; 0 without one.
     pub(crate) monitoring_port: u16,
     /// Port of the WebSocket listener; `None` without one.
     pub(crate) websocket_port: Option<u16>,
     /// The options in force.
     pub(crate) options: Arc<Options>,
+    /// The accounts in force.
+    pub(crate) access: Arc<AccessTable>,
+    /// Its place among other servers.
+    pub(crate) overview: Overview,
     /// When the server was started.
     pub(crate) start: Moment,
     /// When the options were last read.
@@ -78,6 +89,18 @@ pub struct Facts {
     pub(crate) store_dir: Option<PathBuf>,
     /// Whether anything is stored, so that [`Source::faults`] may know something.
     pub(crate) stores: bool,
+}
+
+impl Facts {
+    /// Empty if the server is in no cluster.
+    pub(crate) fn cluster_name(&self) -> &str {
+        self.overview.cluster_name.as_deref().or(self.options.cluster_name()).unwrap_or_default()
+    }
+
+    /// The JetStream domain; empty without one.
+    pub(crate) fn domain(&self) -> &str {
+        self.options.jetstream.as_ref().and_then(|jetstream| jetstream.domain.as_deref()).unwrap_or_default()
+    }
 }
 
 /// Whether clients can connect now.

@@ -7,13 +7,16 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-#[derive(Serialize)]
-struct Ports<'a> {
-    nats: &'a [String],
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    monitoring: &'a [String],
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    websocket: &'a [String],
+/// The URLs of each listener.
+#[derive(Default, Serialize)]
+pub(crate) struct Ports {
+    pub(crate) nats: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) monitoring: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cluster: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) websocket: Vec<String>,
 }
 
 /// The file on disk; dropping this removes it.
@@ -24,16 +27,10 @@ pub(crate) struct PortsFile {
 
 /// Writes `nats-server_<pid>.ports` into `dir`: whoever sees the file sees all of it. The name is the reference's, so
 /// that tools which wait for it find it.
-pub(crate) fn write(
-    dir: &Path,
-    pid: u32,
-    nats: &[String],
-    monitoring: &[String],
-    websocket: &[String],
-) -> io::Result<PortsFile> {
+pub(crate) fn write(dir: &Path, pid: u32, ports: &Ports) -> io::Result<PortsFile> {
     let path = dir.join(format!("nats-server_{pid}.ports"));
     let temporary = dir.join(format!(".nats-server_{pid}.ports.new"));
-    let text = serde_json::to_vec(&Ports { nats, monitoring, websocket })?;
+    let text = serde_json::to_vec(ports)?;
     let written = File::create(&temporary)
         .and_then(|mut file| file.write_all(&text))
         .and_then(|()| fs::rename(&temporary, &path));
@@ -161,9 +158,9 @@ mod tests {
     #[test]
     fn lives_as_long_as_its_guard() {
         let dir = tempfile::tempdir().unwrap();
-        let nats = ["nats://127.0.0.1:4222".to_owned()];
-        let http = ["http://127.0.0.1:8222".to_owned()];
-        let file = write(dir.path(), 42, &nats, &http, &[]).unwrap();
+        let nats = || Ports { nats: vec!["nats://127.0.0.1:4222".to_owned()], ..Ports::default() };
+        let monitoring = vec!["http://127.0.0.1:8222".to_owned()];
+        let file = write(dir.path(), 42, &Ports { monitoring, ..nats() }).unwrap();
         assert_eq!(file.path(), dir.path().join("nats-server_42.ports"));
         assert_eq!(
             fs::read_to_string(file.path()).unwrap(),
@@ -172,8 +169,8 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         drop(file);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-        let file = write(dir.path(), 42, &nats, &[], &[]).unwrap();
+        let file = write(dir.path(), 42, &nats()).unwrap();
         assert_eq!(fs::read_to_string(file.path()).unwrap(), r#"{"nats":["nats://127.0.0.1:4222"]}"#);
-        assert!(write(&dir.path().join("none"), 42, &nats, &[], &[]).is_err());
+        assert!(write(&dir.path().join("none"), 42, &nats()).is_err());
     }
 }

@@ -2,10 +2,13 @@
 //!
 //! A shard never formats JSON and never waits: it copies these values out between two turns.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::auth::TokenUser;
+use super::{AccountSnapshot, Closed, ConnKind, Flow};
+use crate::auth::rights::permissions::Permissions;
+use crate::auth::{AccountNo, TokenUser};
 use crate::clock::Moment;
 use crate::jetstream::snapshot::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::neighbours::terms::Terms;
@@ -14,16 +17,22 @@ use crate::tls::TlsFacts;
 /// What a monitoring request needs from every shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Want {
-    /// Include live connections.
+    /// Include live connections of clients and leafnodes.
     pub(crate) open: bool,
     /// Include the records of closed connections.
     pub(crate) closed: bool,
     /// Include each connection's subscriptions (`subs=1|detail`).
     pub(crate) subscriptions: bool,
+    /// Include the connections to other servers.
+    pub(crate) neighbours: bool,
     /// Include what other servers have subscribed to.
     pub(crate) neighbour_subscriptions: bool,
     /// Only the connection with this id.
     pub(crate) cid: Option<u64>,
+    /// Only the connections of the account with this name.
+    pub(crate) account: Option<Arc<str>>,
+    /// Include the sums of connections by account.
+    pub(crate) accounts: bool,
     /// Include the numbers of the subscription indexes.
     pub(crate) indexes: bool,
     /// Include the subscriptions in [`PLACES_AT_ONCE`] places of the shard's list from this one on.
@@ -48,17 +57,17 @@ pub struct ServiceWant {
 /// Counters of one shard since start. Sums over shards give `/varz`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Messages received from clients.
+    /// Messages received from clients and other servers.
     pub(crate) in_msgs: u64,
-    /// Payload bytes (headers included) received from clients.
+    /// Payload bytes (headers included) received from clients and other servers.
     pub(crate) in_bytes: u64,
-    /// Messages written towards clients.
+    /// Messages written towards them.
     pub(crate) out_msgs: u64,
-    /// Payload bytes (headers included) written towards clients.
+    /// Payload bytes (headers included) written towards them.
     pub(crate) out_bytes: u64,
-    /// Clients cut off because they did not read fast enough.
+    /// Connections cut off because they did not read fast enough.
     pub(crate) slow_consumers: u64,
-    /// Clients cut off because they did not answer pings.
+    /// Connections cut off because they did not answer pings.
     pub(crate) stale_connections: u64,
     /// How often a publisher was slowed down by a stall gate.
     pub(crate) stalled_clients: u64,
@@ -66,6 +75,12 @@ pub struct Counters {
     pub(crate) connections: u64,
     /// Live subscriptions.
     pub(crate) subscriptions: u64,
+}
+
+impl Counters {
+    pub(crate) fn flow(&self) -> Flow {
+        Flow { in_msgs: self.in_msgs, out_msgs: self.out_msgs, in_bytes: self.in_bytes, out_bytes: self.out_bytes }
+    }
 }
 
 /// One shard's answer.
@@ -77,6 +92,10 @@ pub struct ShardSnapshot {
     pub(crate) cpu: usize,
     /// Counters since start.
     pub(crate) counters: Counters,
+    /// What closed connections have left behind.
+    pub(crate) closed: Closed,
+    /// The accounts that have had a connection here, if wanted.
+    pub(crate) accounts: BTreeMap<AccountNo, AccountSnapshot>,
     /// Connections, if wanted, in no order.
     pub(crate) connections: Vec<ConnSnapshot>,
     /// Subscription indexes by account, if wanted; none for accounts that were never used.
@@ -87,7 +106,7 @@ pub struct ShardSnapshot {
     pub(crate) places: usize,
     /// The services inside it; `None` if it has none.
     pub(crate) service: Option<ServiceSnapshot>,
-    /// Connections to other servers.
+    /// Connections to other servers, if wanted.
     pub(crate) neighbours: Vec<NeighbourSnapshot>,
 }
 
@@ -109,7 +128,7 @@ pub(crate) struct InterestSnapshot {
     pub(crate) refused_count: u64,
     pub(crate) subscription_count: u64,
     /// Subjects, each with its queue group, if wanted.
-    pub(crate) subscriptions: Vec<(String, Option<String>)>,
+    pub(crate) subscriptions: Vec<SubSnapshot>,
 }
 
 /// Which messages of an account another cluster gets.
@@ -250,6 +269,7 @@ pub struct SubscriptionSnapshot {
 pub struct ConnSnapshot {
     /// Connection id (`client_id` of INFO).
     pub(crate) cid: u64,
+    pub(crate) kind: ConnKind,
     /// The shard that owns (owned) it.
     pub(crate) shard: u16,
     /// Peer address.
@@ -292,6 +312,8 @@ pub struct ConnSnapshot {
     pub(crate) name_tag: Arc<str>,
     /// Whom a token has proved it to be.
     pub(crate) token_user: Option<Arc<TokenUser>>,
+    /// What it may do; everything if there are none.
+    pub(crate) permissions: Option<Arc<Permissions>>,
     /// It came to the WebSocket listener.
     pub(crate) websocket: bool,
     /// What its TLS handshake found out; `None` without TLS.
@@ -300,8 +322,23 @@ pub struct ConnSnapshot {
     pub(crate) subscriptions: Vec<SubSnapshot>,
 }
 
+impl ConnSnapshot {
+    pub(crate) fn flow(&self) -> Flow {
+        Flow { in_msgs: self.in_msgs, out_msgs: self.out_msgs, in_bytes: self.in_bytes, out_bytes: self.out_bytes }
+    }
+
+    pub(crate) fn ip(&self) -> String {
+        self.peer.ip().to_canonical().to_string()
+    }
+
+    /// How a client is connected; `None` for servers.
+    pub(crate) fn client_type(&self) -> Option<&'static str> {
+        (self.kind == ConnKind::Client).then_some(if self.websocket { "websocket" } else { "nats" })
+    }
+}
+
 /// One subscription.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct SubSnapshot {
     /// Subject as subscribed.
     pub(crate) subject: String,

@@ -14,6 +14,7 @@ pub(crate) mod connection;
 #[cfg(test)]
 pub(crate) mod fake;
 pub mod io;
+mod ledger;
 pub mod links;
 pub mod neighbours;
 mod reload;
@@ -22,6 +23,7 @@ pub(crate) mod rules;
 pub mod service;
 pub mod slots;
 mod snapshot;
+pub(crate) mod system;
 mod turn;
 
 use std::collections::VecDeque;
@@ -166,8 +168,8 @@ pub struct ServerState {
     /// Whether the server wants to be rid of its clients.
     pub(crate) lame_duck: AtomicBool,
     next_cid: AtomicU64,
-    /// Advisories published so far.
-    advisories: AtomicU64,
+    /// Connections of clients since start.
+    accepted: AtomicU64,
     connections: AtomicUsize,
     connections_by_shard: Box<[AtomicUsize]>,
     directory: Directory,
@@ -181,7 +183,7 @@ impl ServerState {
             answer_tag: std::array::from_fn(|_| routing::crossing::digit(fastrand::u64(..))),
             lame_duck: AtomicBool::new(false),
             next_cid: AtomicU64::new(1),
-            advisories: AtomicU64::new(0),
+            accepted: AtomicU64::new(0),
             connections: AtomicUsize::new(0),
             connections_by_shard: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
             directory: Directory::default(),
@@ -212,9 +214,9 @@ impl ServerState {
         counts.enumerate().max_by_key(|(_, count)| *count).map_or(0, |(shard, _)| shard)
     }
 
-    /// Connections accepted since start.
+    /// Connections of clients accepted since start.
     pub(crate) fn total_connections(&self) -> u64 {
-        self.next_cid.load(Ordering::Relaxed) - 1
+        self.accepted.load(Ordering::Relaxed)
     }
 
     /// Live connections.
@@ -246,6 +248,8 @@ struct Local {
     stalled: Vec<ConnSlot>,
     /// Messages and relays for the service, if there is one.
     intake: Intake,
+    /// The way to the thread of the system account, once that runs.
+    system: Option<system::Attached>,
     scratch: Vec<u8>,
     hasher: RandomState,
     traces: bool,
@@ -286,6 +290,7 @@ pub struct Shard {
     /// Arguments of a publish that cannot be forwarded as they are.
     rebuilt: Vec<u8>,
     closed: VecDeque<ConnSnapshot>,
+    ledger: ledger::Ledger,
     /// Answers that requests to other accounts wait for.
     awaited: Awaited,
     /// Requests that may still turn out to have no responders.
@@ -326,6 +331,7 @@ impl Shard {
             stalls: Vec::new(),
             stalled: Vec::new(),
             intake: Intake::default(),
+            system: None,
             scratch: Vec::new(),
             hasher: RandomState::default(),
             traces: crate::logging::trace_enabled(),
@@ -352,6 +358,7 @@ impl Shard {
             spare_partial: Vec::new(),
             rebuilt: Vec::new(),
             closed: VecDeque::new(),
+            ledger: ledger::Ledger::default(),
             awaited,
             inquiries: Inquiries::default(),
             decided: Vec::new(),

@@ -108,7 +108,7 @@ impl Shard {
         let conn = &self.local.conns[slot];
         let claim = conn.basis.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", conn.label());
-        self.advise_refusal(io, slot, self.local.conns[slot].account);
+        self.advise_refusal(slot, self.local.conns[slot].account);
         self.close(io, slot, CloseReason::AuthorizationViolation);
     }
 

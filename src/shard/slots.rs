@@ -13,6 +13,8 @@ pub struct ConnSlot(pub u32);
 impl ConnSlot {
     /// Stands for a service, which has no connection. No connection gets it.
     pub(crate) const SERVICE: Self = Self(u32::MAX);
+    /// The same for the thread of the system account.
+    pub(crate) const SYSTEM: Self = Self(u32::MAX - 1);
 }
 
 /// Place of a subscription in its shard.

@@ -15,14 +15,22 @@ impl Shard {
     #[must_use]
     pub(crate) fn snapshot<I: Io>(&mut self, io: &mut I, want: &Want) -> ShardSnapshot {
         let wanted = |cid: u64| want.cid.is_none_or(|only| only == cid);
+        let is_of_account = |name: &str| want.account.as_deref().is_none_or(|only| only == name);
+        let open = || {
+            self.local.conns.iter().filter(|(_, conn)| {
+                let is_open = wanted(conn.cid) && conn.closing.is_none() && conn.role().has_account();
+                is_open && is_of_account(&self.accounts[conn.account.index()].name)
+            })
+        };
+        let accounts = want.accounts.then(|| self.ledger.accounts(open().map(|(_, conn)| conn)));
         let mut connections = Vec::new();
         if want.open {
-            let is_shown = |conn: &Conn| wanted(conn.cid) && conn.closing.is_none() && conn.neighbour.is_none();
-            let open = self.local.conns.iter().filter(|(_, conn)| is_shown(conn));
-            connections.extend(open.map(|(slot, _)| self.conn_snapshot(slot, want)));
+            connections.extend(open().map(|(slot, _)| self.conn_snapshot(slot, want)));
         }
         if want.closed {
-            connections.extend(self.closed.iter().filter(|record| wanted(record.cid)).cloned());
+            connections.extend(
+                self.closed.iter().filter(|record| wanted(record.cid) && is_of_account(&record.account)).cloned(),
+            );
         }
         let mut routes_max = ROUTES_MAX;
         let used = self.accounts.iter().filter(|account| want.indexes && account.is_used());
@@ -33,11 +41,13 @@ impl Shard {
             shard: self.id(),
             cpu: self.cpu,
             counters: self.local.counters,
+            closed: self.ledger.closed,
+            accounts: accounts.unwrap_or_default(),
             connections,
             indexes,
             listed,
             places: self.local.subs.capacity(),
-            neighbours: self.neighbour_snapshots(want),
+            neighbours: if want.neighbours { self.neighbour_snapshots(want) } else { Vec::new() },
             service,
         }
     }
@@ -68,8 +78,9 @@ impl Shard {
         } else {
             Vec::new()
         };
-        ConnSnapshot {
+        let mut snapshot = ConnSnapshot {
             cid: conn.cid,
+            kind: conn.role(),
             shard: self.id(),
             peer: conn.peer,
             start: conn.start,
@@ -91,10 +102,15 @@ impl Shard {
             account: self.accounts[conn.account.index()].name.to_string(),
             name_tag: self.config.access.account(conn.account).name_tag.clone(),
             token_user: conn.basis.token_user().cloned(),
+            permissions: conn.permits.as_ref().map(|permits| permits.rules().clone()),
             websocket: conn.websocket.is_some(),
             tls: conn.tls.clone(),
             subscriptions,
+        };
+        if let Some(neighbour) = &conn.neighbour {
+            neighbour.describe(&mut snapshot, want.subscriptions);
         }
+        snapshot
     }
 }
 

@@ -415,6 +415,7 @@ pub(crate) fn close_code(reason: CloseReason) -> u16 {
         CloseReason::ClientClosed => 1000,
         CloseReason::AuthorizationViolation
         | CloseReason::UserGone
+        | CloseReason::Kicked
         | CloseReason::Lapsed(_)
         | CloseReason::AuthenticationTimeout
         | CloseReason::SlowConsumerPending

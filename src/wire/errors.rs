@@ -45,6 +45,8 @@ pub enum CloseReason {
     ConnectionThrottled,
     /// The TLS handshake failed or took too long.
     TlsHandshakeFailure,
+    /// A user of the system account has asked for it.
+    Kicked,
     /// The server stops.
     ServerShutdown,
     /// There is another connection to the same server, or the server is this one.
@@ -123,6 +125,7 @@ impl CloseReason {
             Self::ReadError => "Read Error",
             Self::WriteError => "Write Error",
             Self::TlsHandshakeFailure => "TLS Handshake Failure",
+            Self::Kicked => "Kicked",
             Self::ServerShutdown => "Server Shutdown",
             Self::DuplicateRoute => "Duplicate Route",
             Self::DuplicateLeafnode => "Duplicate Remote LeafNode Connection",

@@ -16,6 +16,8 @@ use crate::subject::{has_wildcard, is_same};
 #[derive(Debug)]
 pub(crate) struct Permissions {
     id: PermissionsId,
+    /// As they were given, for the user to see.
+    pub(crate) written: config::Permissions,
     publish: Directed,
     subscribe: Directed,
     responses: Option<config::ResponsePermission>,
@@ -61,7 +63,13 @@ impl Permissions {
             publish.allow = Some(Rules::default());
         }
         let id = PermissionsId::next();
-        Self { id, publish, subscribe: Directed::new(&config.subscribe), responses: config.responses }
+        Self {
+            id,
+            written: config.clone(),
+            publish,
+            subscribe: Directed::new(&config.subscribe),
+            responses: config.responses,
+        }
     }
 
     /// What tells these rules from all others.

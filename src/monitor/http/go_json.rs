@@ -5,6 +5,27 @@ use std::io::{self, Write};
 use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter, Serializer};
 
+/// Whether a document has lines.
+#[derive(Clone, Copy)]
+pub(crate) enum Layout {
+    Indented,
+    Compact,
+}
+
+impl Layout {
+    pub(crate) fn write<T: Serialize>(self, value: &T) -> serde_json::Result<Vec<u8>> {
+        match self {
+            Self::Indented => indented(value),
+            Self::Compact => compact(value),
+        }
+    }
+}
+
+/// For members that are left out when they are empty, zero or false.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Indented by two blanks.
 pub(crate) fn indented<T: Serialize>(value: &T) -> serde_json::Result<Vec<u8>> {
     write(value, PrettyFormatter::new())

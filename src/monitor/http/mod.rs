@@ -10,10 +10,9 @@ pub(crate) mod query;
 mod request_line;
 pub(crate) mod transport;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -28,19 +27,17 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
+use self::go_json::Layout;
 use self::listener::BoundedListener;
 use self::query::Query;
-use super::pages::connz::connz;
 use super::pages::connz_params::ConnzParams;
-use super::pages::healthz::{HealthzParams, healthz};
+use super::pages::gatewayz::GatewayzParams;
+use super::pages::healthz::{Health, HealthzParams};
 use super::pages::index;
-use super::pages::jsz::{self, Everything, JszParams, jsz};
-use super::pages::routez::routez;
-use super::pages::subsz::{SubszParams, subsz};
-use super::pages::varz::{Surroundings, varz};
-use super::process::ProcessUsage;
-use super::{ShardSnapshot, Source, Want, streaming};
-use crate::clock::Moment;
+use super::pages::jsz::JszParams;
+use super::pages::leafz::LeafzParams;
+use super::pages::subsz::SubszParams;
+use super::{Page, Reporter, Unmade, streaming};
 use crate::tls::Current;
 
 /// Threads that may wait for shards at the same time.
@@ -52,9 +49,25 @@ const ANSWERS_KIB_MAX: u32 = if cfg!(test) { 16 << 10 } else { 64 << 10 };
 /// How long requests in progress may take once the server is to stop.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
 
+/// A path, and the page that a query means there. The error is the text of the 400 answer.
+type Endpoint = (&'static str, fn(&Query) -> Result<Page, String>);
+
+const ENDPOINTS: &[Endpoint] = &[
+    ("/varz", |_| Ok(Page::Varz)),
+    ("/jsz", |query| JszParams::parse(query).map(Page::Jsz)),
+    ("/connz", |query| ConnzParams::parse(query).map(Page::Connz)),
+    ("/subsz", |query| SubszParams::parse(query).map(Page::Subsz)),
+    ("/subscriptionsz", |query| SubszParams::parse(query).map(Page::Subsz)),
+    ("/routez", Page::routez),
+    ("/gatewayz", |query| GatewayzParams::parse(query).map(Page::Gatewayz)),
+    ("/leafz", |query| LeafzParams::parse(query).map(Page::Leafz)),
+    ("/accountz", |query| Ok(Page::Accountz(query.get("acc").to_owned()))),
+    ("/accstatz", |query| Ok(Page::Accstatz { with_unused: query.boolean("unused")? })),
+];
+
 /// The running monitoring server.
 #[derive(Debug)]
-pub struct MonitorServer {
+pub(crate) struct MonitorServer {
     shutdown: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -63,7 +76,11 @@ pub struct MonitorServer {
 ///
 /// # Errors
 /// When the thread or what it waits with cannot be had.
-pub fn serve(listeners: Vec<TcpListener>, tls: Option<Current>, source: Arc<dyn Source>) -> io::Result<MonitorServer> {
+pub(crate) fn serve(
+    listeners: Vec<TcpListener>,
+    tls: Option<Current>,
+    reporter: Arc<Reporter>,
+) -> io::Result<MonitorServer> {
     listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
     let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(QUESTIONS_MAX).build()?;
     let listener = {
@@ -74,7 +91,7 @@ pub fn serve(listeners: Vec<TcpListener>, tls: Option<Current>, source: Arc<dyn 
     let (shutdown, stopped) = oneshot::channel();
     let thread = thread::Builder::new()
         .name("leat-monitor".to_owned())
-        .spawn(move || run(runtime, listener, source, stopped))?;
+        .spawn(move || run(runtime, listener, reporter, stopped))?;
     Ok(MonitorServer { shutdown, thread })
 }
 
@@ -87,14 +104,12 @@ impl MonitorServer {
     }
 }
 
-fn run(runtime: Runtime, listener: BoundedListener, source: Arc<dyn Source>, mut stopped: oneshot::Receiver<()>) {
-    let options = source.facts().options;
+fn run(runtime: Runtime, listener: BoundedListener, reporter: Arc<Reporter>, mut stopped: oneshot::Receiver<()>) {
+    let options = reporter.source.facts().options;
     let base = base_path(options.http_base_path.as_deref());
     let has_streaming = options.streaming.is_some();
     let shared = Arc::new(Shared {
-        source,
-        requests: Mutex::default(),
-        usage: ProcessUsage::start(),
+        reporter,
         questions: Semaphore::new(QUESTIONS_MAX),
         answers: Arc::new(Semaphore::new(ANSWERS_KIB_MAX as usize)),
     });
@@ -114,9 +129,7 @@ fn run(runtime: Runtime, listener: BoundedListener, source: Arc<dyn Source>, mut
 
 /// What all requests share.
 pub(crate) struct Shared {
-    pub(crate) source: Arc<dyn Source>,
-    requests: Mutex<BTreeMap<&'static str, u64>>,
-    usage: ProcessUsage,
+    pub(crate) reporter: Arc<Reporter>,
     questions: Semaphore,
     answers: Arc<Semaphore>,
 }
@@ -149,13 +162,10 @@ fn router(base: &str, has_streaming: bool, shared: Arc<Shared>) -> Router {
     let mut router = Router::new()
         .without_v07_checks()
         .route(&at("/"), any(async move |shared: SharedState| get_index(&last, has_streaming, &shared)))
-        .route(&at("/varz"), any(get_varz))
-        .route(&at("/jsz"), any(get_jsz))
-        .route(&at("/connz"), any(get_connz))
-        .route(&at("/subsz"), any(get_subsz))
-        .route(&at("/subscriptionsz"), any(get_subsz))
-        .route(&at("/routez"), any(get_routez))
         .route(&at("/healthz"), any(get_healthz));
+    for endpoint in ENDPOINTS {
+        router = router.route(&at(endpoint.0), any(move |shared, query| get_page(*endpoint, shared, query)));
+    }
     if has_streaming {
         router = streaming::routes(router, at);
     }
@@ -163,91 +173,34 @@ fn router(base: &str, has_streaming: bool, shared: Arc<Shared>) -> Router {
 }
 
 fn get_index(name: &str, has_streaming: bool, shared: &Shared) -> Response {
-    shared.count("/");
+    shared.reporter.count("/");
     ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], index::page(name, has_streaming)).into_response()
 }
 
-async fn get_varz(State(shared): SharedState) -> Response {
-    shared.count("/varz");
-    from_shards(shared, |shared| {
-        let facts = shared.source.facts();
-        let shards = shared.source.shards(jsz::WANT);
-        let around = Surroundings {
-            now: Moment::now(),
-            memory: shared.usage.memory(),
-            processor_percent: shared.usage.processor_percent(),
-            requests: shared.counts(),
-        };
-        made(&varz(&facts, &shards, around))
-    })
-    .await
-}
-
-async fn get_connz(State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
-    let params = match ConnzParams::parse(&Query::parse(&query.unwrap_or_default())) {
-        Ok(params) => params,
+async fn get_page((path, parse): Endpoint, State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
+    let page = parse(&Query::parse(&query.unwrap_or_default()));
+    // Counted as the reference does.
+    match path {
+        "/connz" | "/routez" if page.is_err() => {}
+        "/subscriptionsz" => shared.reporter.count("/subsz"),
+        path => shared.reporter.count(path),
+    }
+    let page = match page {
+        Ok(page) => page,
         Err(text) => return bad_request(text),
     };
-    shared.count("/connz");
-    from_shards(shared, move |shared| {
-        let facts = shared.source.facts();
-        let shards = shared.source.shards(params.want());
-        made(&connz(&facts, &shards, &params, Moment::now()))
-    })
-    .await
-}
-
-async fn get_routez(State(shared): SharedState) -> Response {
-    shared.count("/routez");
-    from_shards(shared, |shared| {
-        made(&routez(&shared.source.facts(), &shared.source.shards(Want::default()), Moment::now()))
-    })
-    .await
-}
-
-async fn get_subsz(State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
-    shared.count("/subsz");
-    let params = match SubszParams::parse(&Query::parse(&query.unwrap_or_default())) {
-        Ok(params) => params,
-        Err(text) => return bad_request(text),
-    };
-    from_shards(shared, move |shared| {
-        let document = subsz(&shared.source.facts(), &params, |want| shared.source.shards(want));
-        made(&document.ok_or(Unmade::Failed)?)
-    })
-    .await
-}
-
-async fn get_jsz(State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
-    shared.count("/jsz");
-    let params = match JszParams::parse(&Query::parse(&query.unwrap_or_default())) {
-        Ok(params) => params,
-        Err(text) => return bad_request(text),
-    };
-    from_shards(shared, move |shared| {
-        let facts = shared.source.facts();
-        let all = Everything::gather(&facts, &params, |want| shared.source.shards(want)).ok_or(Unmade::Failed)?;
-        made(&jsz(&facts, &params, &all))
-    })
-    .await
+    let make =
+        move |shared: &Shared| Ok(Made { content_type: JSON, bytes: shared.reporter.page(&page, Layout::Indented)? });
+    from_shards(shared, make).await
 }
 
 async fn get_healthz(State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
-    shared.count("/healthz");
+    shared.reporter.count("/healthz");
     let params = match HealthzParams::parse(&Query::parse(&query.unwrap_or_default())) {
         Ok(params) => params,
         Err(text) => return bad_request(text),
     };
-    let facts = shared.source.facts();
-    let want = params.want().filter(|_| facts.options.jetstream.is_some());
-    let stored = if facts.stores { stored(&shared, want).await } else { Some((Vec::new(), None)) };
-    let Some((faults, shards)) = stored else { return internal_error() };
-    // What a shard that is too busy to answer has is not missing.
-    if shards.as_ref().is_some_and(|shards| shards.len() < facts.options.cores.len()) {
-        return internal_error();
-    }
-    let missing = shards.and_then(|shards| params.missing(&shards));
-    let health = healthz(&params, facts.readiness, &faults, missing);
+    let Some(health) = health(&shared, params).await else { return internal_error() };
     let status = StatusCode::from_u16(health.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     match go_json::compact(&health.body) {
         Ok(body) => document(status, JSON, body.into()),
@@ -255,36 +208,20 @@ async fn get_healthz(State(shared): SharedState, RawQuery(query): RawQuery) -> R
     }
 }
 
-/// What is wrong with storage, and what the shards say to `want`, asked on a thread that may wait for them.
-async fn stored(shared: &Arc<Shared>, want: Option<Want>) -> Option<(Vec<String>, Option<Vec<ShardSnapshot>>)> {
-    let asking = Arc::clone(shared);
+/// Where something is stored, this is found out on a thread that may wait for the shards.
+async fn health(shared: &Shared, params: HealthzParams) -> Option<Health> {
+    let reporter = Arc::clone(&shared.reporter);
+    if !reporter.source.facts().stores {
+        return reporter.health(&params).ok();
+    }
     let _question = shared.questions.acquire().await.ok()?;
-    let ask = move || (asking.source.faults(), want.map(|want| asking.source.shards(want)));
-    tokio::task::spawn_blocking(ask).await.ok()
-}
-
-impl Shared {
-    fn count(&self, path: &'static str) {
-        *self.requests.lock().unwrap_or_else(PoisonError::into_inner).entry(path).or_default() += 1;
-    }
-
-    fn counts(&self) -> BTreeMap<&'static str, u64> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
+    tokio::task::spawn_blocking(move || reporter.health(&params)).await.ok()?.ok()
 }
 
 /// A document.
 pub(crate) struct Made {
     pub(crate) content_type: HeaderValue,
     pub(crate) bytes: Vec<u8>,
-}
-
-/// Why there is no document.
-pub(crate) enum Unmade {
-    /// What was asked for does not exist; with the text of the answer.
-    NotFound(String),
-    /// The server cannot make it now.
-    Failed,
 }
 
 /// An indented JSON document.
@@ -306,6 +243,7 @@ pub(crate) async fn from_shards(
     let Made { content_type, bytes } = match tokio::task::spawn_blocking(move || make(&asking)).await {
         Ok(Ok(made)) => made,
         Ok(Err(Unmade::NotFound(text))) => return not_found(text),
+        Ok(Err(Unmade::Refused(text))) => return bad_request(text),
         Ok(Err(Unmade::Failed)) | Err(_) => return internal_error(),
     };
     let kib = u32::try_from(bytes.len() >> 10).map_or(ANSWERS_KIB_MAX, |kib| kib.min(ANSWERS_KIB_MAX));

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 /// Decoded parameters in the order given.
 #[derive(Debug, Default)]
-pub(crate) struct Query(Vec<(String, String)>);
+pub(crate) struct Query(pub(crate) Vec<(String, String)>);
 
 impl Query {
     /// Splits and decodes. As in Go, a pair with a bad escape or a semicolon is left out.

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::connz_params::{ConnzParams, SortBy, State, Subs};
 use crate::clock::Moment;
+use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, rtt, timestamp};
 use crate::monitor::{ConnSnapshot, Facts, ShardSnapshot, SubSnapshot};
 use crate::tls;
@@ -25,11 +26,11 @@ pub(crate) struct Connz<'a> {
 }
 
 #[derive(Serialize)]
-struct Connection<'a> {
+pub(super) struct Connection<'a> {
     cid: u64,
     kind: &'static str,
-    #[serde(rename = "type")]
-    protocol: &'static str,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    protocol: Option<&'static str>,
     ip: String,
     port: u16,
     start: String,
@@ -46,7 +47,7 @@ struct Connection<'a> {
     out_msgs: u64,
     in_bytes: u64,
     out_bytes: u64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     stalls: u64,
     subscriptions: u64,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -67,10 +68,8 @@ struct Connection<'a> {
     authorized_user: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<&'a str>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    subscriptions_list: Vec<&'a str>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    subscriptions_list_detail: Vec<Subscription<'a>>,
+    #[serde(flatten)]
+    lists: Lists<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     jwt: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,6 +79,27 @@ struct Connection<'a> {
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     tags: &'a [String],
     shard: u16,
+}
+
+/// Subscriptions, in the form that is asked for.
+#[derive(Default, Serialize)]
+pub(super) struct Lists<'a> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subscriptions_list: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subscriptions_list_detail: Vec<Subscription<'a>>,
+}
+
+impl<'a> Lists<'a> {
+    pub(super) fn new(all: impl IntoIterator<Item = &'a SubSnapshot>, cid: u64, form: Subs) -> Self {
+        let (all, mut lists) = (all.into_iter(), Self::default());
+        match form {
+            Subs::None => {}
+            Subs::Subjects => lists.subscriptions_list.extend(all.map(|sub| sub.subject.as_str())),
+            Subs::Detail => lists.subscriptions_list_detail.extend(all.map(|sub| describe_sub(sub, cid))),
+        }
+        lists
+    }
 }
 
 #[derive(Serialize)]
@@ -121,8 +141,12 @@ pub(crate) fn connz<'a>(facts: &'a Facts, shards: &'a [ShardSnapshot], params: &
         _ => in_state().filter(in_account).count(),
     };
     order(&mut page, params.sort, now);
-    let connections: Vec<Connection<'_>> =
-        page.into_iter().skip(params.offset).take(params.limit).map(|conn| describe(conn, params, now)).collect();
+    let connections: Vec<Connection<'_>> = page
+        .into_iter()
+        .skip(params.offset)
+        .take(params.limit)
+        .map(|conn| describe(conn, params.subs, params.auth, now))
+        .collect();
     Connz {
         server_id: &facts.server_id,
         now: timestamp(now.label),
@@ -166,22 +190,18 @@ fn order(page: &mut [&ConnSnapshot], sort: SortBy, now: Moment) {
     }
 }
 
-fn describe<'a>(conn: &'a ConnSnapshot, params: &ConnzParams, now: Moment) -> Connection<'a> {
+/// With `auth`, also who has logged in.
+pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment) -> Connection<'_> {
     let until = conn.stop.unwrap_or(now);
     let is_global = conn.account == GLOBAL_ACCOUNT;
-    let (subjects, details) = match params.subs {
-        Subs::None => (Vec::new(), Vec::new()),
-        Subs::Subjects => (conn.subscriptions.iter().map(|sub| sub.subject.as_str()).collect(), Vec::new()),
-        Subs::Detail => (Vec::new(), conn.subscriptions.iter().map(|sub| describe_sub(sub, conn.cid)).collect()),
-    };
-    let token_user = conn.token_user.as_deref().filter(|_| params.auth);
+    let token_user = conn.token_user.as_deref().filter(|_| auth);
     let tls = conn.tls.as_deref();
-    let peer_certificates = tls.filter(|_| params.auth).map_or(&[][..], |tls| &tls.peer_certificates);
+    let peer_certificates = tls.filter(|_| auth).map_or(&[][..], |tls| &tls.peer_certificates);
     Connection {
         cid: conn.cid,
-        kind: "Client",
-        protocol: if conn.websocket { "websocket" } else { "nats" },
-        ip: conn.peer.ip().to_canonical().to_string(),
+        kind: conn.kind.name(),
+        protocol: conn.client_type(),
+        ip: conn.ip(),
         port: conn.peer.port(),
         start: timestamp(conn.start.label),
         last_activity: timestamp(conn.last_activity.label),
@@ -204,14 +224,13 @@ fn describe<'a>(conn: &'a ConnSnapshot, params: &ConnzParams, now: Moment) -> Co
         tls_cipher_suite: tls.map(|tls| tls.cipher_suite.as_str()),
         tls_peer_certs: peer_certificates.iter().map(describe_certificate).collect(),
         tls_first: tls.is_some_and(|tls| tls.first),
-        authorized_user: conn.authorized_user.as_deref().filter(|user| params.auth && !user.is_empty()),
-        account: Some(conn.account.as_str()).filter(|_| params.auth && !is_global),
-        subscriptions_list: subjects,
-        subscriptions_list_detail: details,
-        jwt: token_user.map(|user| user.jwt.as_str()).filter(|jwt| !jwt.is_empty()),
+        authorized_user: conn.authorized_user.as_deref().filter(|user| auth && !user.is_empty()),
+        account: Some(conn.account.as_str()).filter(|_| auth && !is_global),
+        lists: Lists::new(&conn.subscriptions, conn.cid, subs),
+        jwt: token_user.and_then(|user| user.shown_jwt()),
         issuer_key: token_user.map(|user| user.issuer.as_str()),
         tags: token_user.map_or(&[], |user| &user.tags),
-        name_tag: Some(&*conn.name_tag).filter(|_| params.auth && (!is_global || conn.stop.is_none())),
+        name_tag: Some(&*conn.name_tag).filter(|_| auth && (!is_global || conn.stop.is_none())),
         shard: conn.shard,
     }
 }
@@ -246,10 +265,6 @@ fn subjects_collide(a: &str, b: &str) -> bool {
             _ => return false,
         }
     }
-}
-
-fn is_zero(count: &u64) -> bool {
-    *count == 0
 }
 
 #[cfg(test)]

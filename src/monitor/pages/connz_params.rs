@@ -113,12 +113,14 @@ impl ConnzParams {
             closed: self.state != State::Open,
             subscriptions: self.subs != Subs::None || self.filter_subject.is_some(),
             cid: self.cid,
+            account: self.account.as_deref().map(Into::into),
             ..Want::default()
         }
     }
 }
 
-fn subs(query: &Query) -> Result<Subs, String> {
+/// The parameter `subs`.
+pub(crate) fn subs(query: &Query) -> Result<Subs, String> {
     if query.get("subs").eq_ignore_ascii_case("detail") {
         return Ok(Subs::Detail);
     }
@@ -185,7 +187,17 @@ mod tests {
         assert_eq!(parse("limit=-1").unwrap(), default);
         let all = parse("state=ALL&subs=DETAIL&cid=7&limit=3&user=u&acc=A&filter_subject=a.*").unwrap();
         assert_eq!((all.limit, all.cid, all.subs), (1, Some(7), Subs::Detail));
-        assert_eq!(all.want(), Want { open: true, closed: true, subscriptions: true, cid: Some(7), ..Want::default() });
+        assert_eq!(
+            all.want(),
+            Want {
+                open: true,
+                closed: true,
+                subscriptions: true,
+                cid: Some(7),
+                account: Some("A".into()),
+                ..Want::default()
+            }
+        );
         assert_eq!(all.filter_subject.as_deref(), Some("a.*"));
         assert!(parse("state=closed&sort=stop").is_ok());
         assert_eq!(parse("filter_subject=>").unwrap(), default);

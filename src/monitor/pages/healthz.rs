@@ -25,10 +25,12 @@ pub(crate) enum Missing {
     Consumer,
 }
 
-/// An answer and its HTTP status.
-#[derive(Debug)]
+/// An answer and its HTTP status, which the system account tells in one document.
+#[derive(Debug, Serialize)]
 pub(crate) struct Health {
+    #[serde(rename = "status_code")]
     pub(crate) status: u16,
+    #[serde(flatten)]
     pub(crate) body: HealthzBody,
 }
 

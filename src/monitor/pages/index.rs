@@ -9,6 +9,10 @@ const LINKS: &[Link] = &[
     ("Connections", "connz"),
     ("Subscriptions", "subsz"),
     ("Routes", "routez"),
+    ("Gateways", "gatewayz"),
+    ("LeafNodes", "leafz"),
+    ("Accounts", "accountz"),
+    ("Account Stats", "accstatz"),
     ("Health Probe", "healthz"),
 ];
 

@@ -163,7 +163,7 @@ pub(crate) struct Jsz<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct AccountDetail<'a> {
+pub(crate) struct AccountDetail<'a> {
     name: &'a str,
     id: &'a str,
     #[serde(flatten)]
@@ -279,16 +279,9 @@ fn served(accounts: &[Account]) -> Vec<&Account> {
 }
 
 /// What shards say of JetStream for `/varz`.
-pub(crate) const WANT: Want = Want {
-    open: false,
-    closed: false,
-    subscriptions: false,
-    neighbour_subscriptions: false,
-    cid: None,
-    indexes: false,
-    places_from: None,
-    service: ServiceWant { streaming: false, jetstream: Some(JetStreamWant::Accounts) },
-};
+pub(crate) fn want() -> Want {
+    Want { service: ServiceWant { streaming: false, jetstream: Some(JetStreamWant::Accounts) }, ..Want::default() }
+}
 
 /// The part of `/varz` about JetStream; without it an object without members.
 #[derive(Debug, Default, Serialize)]
@@ -302,7 +295,12 @@ pub(crate) struct Overview {
 }
 
 impl Overview {
-    /// From the answers to [`WANT`].
+    /// For other servers, which have no use for a path.
+    pub(crate) fn without_directory(self) -> Self {
+        Self { config: self.config.map(|config| Config { store_dir: None, ..config }), ..self }
+    }
+
+    /// From the answers to [`want`].
     pub(crate) fn new(facts: &Facts, shards: &[ShardSnapshot]) -> Self {
         if facts.options.jetstream.is_none() {
             return Self::default();
@@ -446,4 +444,18 @@ pub(crate) fn jsz<'a>(facts: &'a Facts, params: &JszParams, all: &'a Everything)
         account_details: params.page(&accounts).into_iter().map(account_detail).collect(),
         total: accounts.len(),
     }
+}
+
+/// The part of the answer about the account that the parameters name.
+pub(crate) fn account_streams<'a>(
+    facts: &'a Facts,
+    params: &JszParams,
+    all: &'a Everything,
+) -> Result<AccountDetail<'a>, String> {
+    let name = &params.account;
+    jsz(facts, params, all).account_details.pop().ok_or_else(|| match facts.access.account_named(name.as_bytes()) {
+        _ if facts.options.jetstream.is_none() => "jetstream not enabled".to_owned(),
+        None => format!("account {name:?} not found"),
+        Some(_) => format!("account {name:?} not jetstream enabled"),
+    })
 }

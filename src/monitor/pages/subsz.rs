@@ -40,6 +40,11 @@ impl SubszParams {
         Ok(Self { lists, offset, limit, test, account: text("acc") })
     }
 
+    /// The same with a list of subscriptions.
+    pub(crate) fn with_list(self) -> Self {
+        Self { lists: true, ..self }
+    }
+
     fn selects(&self, listed: &ListedSubscription) -> bool {
         let takes = |test: &String| subject::matches(listed.subscription.subject.as_bytes(), test.as_bytes());
         self.is_of_account(&listed.account) && self.test.as_ref().is_none_or(takes)
@@ -59,6 +64,18 @@ fn is_literal(test: &[u8]) -> bool {
 pub(crate) struct Subsz {
     server_id: String,
     now: String,
+    #[serde(flatten)]
+    stats: IndexStats,
+    total: usize,
+    offset: usize,
+    limit: usize,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subscriptions_list: Vec<Subscription>,
+}
+
+/// How some indexes are used.
+#[derive(Serialize)]
+pub(crate) struct IndexStats {
     num_subscriptions: u64,
     num_cache: u64,
     num_inserts: u64,
@@ -67,11 +84,24 @@ pub(crate) struct Subsz {
     cache_hit_rate: f64,
     max_fanout: u64,
     avg_fanout: f64,
-    total: usize,
-    offset: usize,
-    limit: usize,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    subscriptions_list: Vec<Subscription>,
+}
+
+impl IndexStats {
+    pub(crate) fn new<'a>(indexes: impl Iterator<Item = &'a IndexSnapshot>) -> Self {
+        let sum = sum(indexes);
+        let matches = sum.hits + sum.misses;
+        let ratio = |part: u64, whole: u64| if whole == 0 { 0.0 } else { part as f64 / whole as f64 };
+        Self {
+            num_subscriptions: sum.subscriptions,
+            num_cache: sum.routes,
+            num_inserts: sum.inserts,
+            num_removes: sum.removes,
+            num_matches: matches,
+            cache_hit_rate: ratio(sum.hits, matches),
+            max_fanout: sum.fanout_max,
+            avg_fanout: ratio(sum.fanout_sum, sum.fanout_routes),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -107,21 +137,14 @@ impl From<ListedSubscription> for Subscription {
 /// Answers a request with what `ask` gets from the shards. `None` if they do not tell all in time.
 pub(crate) fn subsz(facts: &Facts, params: &SubszParams, ask: impl Fn(Want) -> Vec<ShardSnapshot>) -> Option<Subsz> {
     let first = ask(Want { indexes: true, places_from: params.lists.then_some(0), ..Want::default() });
-    let sum = sum(first.iter().flat_map(|shard| &shard.indexes).filter(|index| params.is_of_account(&index.account)));
+    let stats = IndexStats::new(
+        first.iter().flat_map(|shard| &shard.indexes).filter(|index| params.is_of_account(&index.account)),
+    );
     let (total, subscriptions_list) = if params.lists { list(params, first, ask)? } else { (0, Vec::new()) };
-    let matches = sum.hits + sum.misses;
-    let ratio = |part: u64, whole: u64| if whole == 0 { 0.0 } else { part as f64 / whole as f64 };
     Some(Subsz {
         server_id: facts.server_id.clone(),
         now: timestamp(SystemTime::now()),
-        num_subscriptions: sum.subscriptions,
-        num_cache: sum.routes,
-        num_inserts: sum.inserts,
-        num_removes: sum.removes,
-        num_matches: matches,
-        cache_hit_rate: ratio(sum.hits, matches),
-        max_fanout: sum.fanout_max,
-        avg_fanout: ratio(sum.fanout_sum, sum.fanout_routes),
+        stats,
         total,
         offset: params.offset,
         limit: params.limit,
@@ -149,22 +172,34 @@ fn sum<'a>(indexes: impl Iterator<Item = &'a IndexSnapshot>) -> IndexSnapshot {
 /// place among them.
 fn list(
     params: &SubszParams,
-    mut shards: Vec<ShardSnapshot>,
+    first: Vec<ShardSnapshot>,
     ask: impl Fn(Want) -> Vec<ShardSnapshot>,
 ) -> Option<(usize, Vec<Subscription>)> {
-    let (deadline, count) = (Instant::now() + LISTING_TIME, shards.len());
-    let (mut total, mut page, mut from) = (0, Vec::new(), 0);
-    loop {
-        let places = shards.iter().map(|shard| shard.places).max().unwrap_or(0);
-        for listed in shards.into_iter().flat_map(|shard| shard.listed).filter(|listed| params.selects(listed)) {
+    let (mut total, mut page) = (0, Vec::new());
+    visit_subscriptions(first, ask, |listed| {
+        if params.selects(&listed) {
             if total >= params.offset && page.len() < params.limit {
                 page.push(listed.into());
             }
             total += 1;
         }
+    })?;
+    Some((total, page))
+}
+
+/// Goes through all subscriptions, of which `shards` have the first places. `None` if the rest is not told in time.
+pub(crate) fn visit_subscriptions(
+    mut shards: Vec<ShardSnapshot>,
+    ask: impl Fn(Want) -> Vec<ShardSnapshot>,
+    mut visit: impl FnMut(ListedSubscription),
+) -> Option<()> {
+    let (deadline, count, mut from) = (Instant::now() + LISTING_TIME, shards.len(), 0);
+    loop {
+        let places = shards.iter().map(|shard| shard.places).max().unwrap_or(0);
+        shards.into_iter().flat_map(|shard| shard.listed).for_each(&mut visit);
         from += PLACES_AT_ONCE;
         if from >= places {
-            return Some((total, page));
+            return Some(());
         }
         shards = ask(Want { places_from: Some(from), ..Want::default() });
         if shards.len() < count || Instant::now() >= deadline {

@@ -1,34 +1,19 @@
 //! `/varz`: the server as a whole.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::available_parallelism;
 
 use serde::Serialize;
 
+use super::jsz::{self, Overview};
+use super::routez::links;
+use super::varz_links::{Cluster, Gateway, Leaf, cluster, gateway, leaf, tls_timeout};
 use crate::clock::Moment;
-use crate::config::listeners::tls::TlsOptions;
-use crate::config::{IoMethod, Options, PortSpec, host_and_port};
-use crate::monitor::pages::jsz::Overview;
+use crate::config::IoMethod;
+use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, timestamp};
-use crate::monitor::{Counters, Facts, ShardSnapshot};
+use crate::monitor::{ConnKind, Counters, Facts, Flow, PerKind, ShardSnapshot, Want};
 use crate::version::{COMPATIBLE_WITH, VERSION};
-
-#[derive(Default, Serialize)]
-struct Cluster<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    name: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    addr: Option<&'a str>,
-    #[serde(skip_serializing_if = "is_no_port")]
-    cluster_port: u16,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    urls: Vec<String>,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
-fn is_no_port(port: &u16) -> bool {
-    *port == 0
-}
 
 /// What `/varz` needs to know about this process and its HTTP requests.
 pub(crate) struct Surroundings {
@@ -47,14 +32,18 @@ pub(crate) struct Varz<'a> {
     go: &'static str,
     host: &'a str,
     port: u16,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     auth_required: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     tls_required: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     tls_verify: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    connect_urls: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    ws_connect_urls: Vec<String>,
     max_connections: usize,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     max_subscriptions: usize,
     ping_interval: u128,
     ping_max: u32,
@@ -67,8 +56,8 @@ pub(crate) struct Varz<'a> {
     max_payload: usize,
     max_pending: usize,
     cluster: Cluster<'a>,
-    gateway: Empty,
-    leaf: Empty,
+    gateway: Gateway<'a>,
+    leaf: Leaf<'a>,
     mqtt: Empty,
     websocket: WebSocket<'a>,
     jetstream: Overview,
@@ -83,9 +72,9 @@ pub(crate) struct Varz<'a> {
     cpu: f64,
     connections: u64,
     total_connections: u64,
-    routes: u64,
-    remotes: u64,
-    leafnodes: u64,
+    routes: usize,
+    remotes: usize,
+    leafnodes: usize,
     in_msgs: u64,
     in_bytes: u64,
     in_client_msgs: u64,
@@ -136,17 +125,17 @@ struct WebSocket<'a> {
     handshake_timeout: Option<u128>,
     #[serde(skip_serializing_if = "Option::is_none")]
     auth_timeout: Option<f64>,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     no_tls: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     tls_map: bool,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     tls_pinned_certs: &'a [String],
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     same_origin: bool,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     allowed_origins: &'a [String],
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     compression: bool,
 }
 
@@ -169,15 +158,6 @@ fn websocket(facts: &Facts) -> WebSocket<'_> {
         allowed_origins: &options.allowed_origins,
         compression: options.compression,
     }
-}
-
-/// A count per kind of connection. There are clients only.
-#[derive(Serialize)]
-struct PerKind {
-    clients: u64,
-    routes: u64,
-    gateways: u64,
-    leafs: u64,
 }
 
 /// How often something waited for a slot to reach the disk. Nothing is stored, so nothing waits.
@@ -217,12 +197,18 @@ struct Shard {
     stalled_clients: u64,
 }
 
+/// What the shards must deliver.
+pub(crate) fn want() -> Want {
+    Want { neighbours: true, ..jsz::want() }
+}
+
 /// Puts the answer together.
 pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surroundings) -> Varz<'a> {
     let options = &*facts.options;
     let tls = options.tls.as_ref();
     let has_tls = options.https_port.is_some();
-    let sum = total(shards);
+    let (sum, of_clients, routes) = (total(shards), client_flow(shards), links(shards, ConnKind::Route));
+    let notice = facts.overview.notice();
     Varz {
         server_id: &facts.server_id,
         server_name: &facts.server_name,
@@ -234,6 +220,8 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         auth_required: options.auth_required(),
         tls_required: options.requires_tls(),
         tls_verify: tls.is_some_and(|tls| tls.verify),
+        connect_urls: notice.connect_urls,
+        ws_connect_urls: notice.ws_connect_urls,
         max_connections: options.max_connections,
         max_subscriptions: options.max_subscriptions,
         ping_interval: options.ping_interval.as_nanos(),
@@ -246,35 +234,34 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         max_control_line: options.max_control_line,
         max_payload: options.max_payload,
         max_pending: options.max_pending,
-        cluster: cluster(options),
-        gateway: Empty {},
-        leaf: Empty {},
+        cluster: cluster(facts),
+        gateway: gateway(facts),
+        leaf: leaf(facts),
         mqtt: Empty {},
         websocket: websocket(facts),
         jetstream: Overview::new(facts, shards),
-        // Stated without TLS too, as the reference does.
-        tls_timeout: tls.map_or_else(|| TlsOptions::default().timeout(), TlsOptions::timeout).as_secs_f64(),
+        tls_timeout: tls_timeout(tls),
         write_deadline: options.write_deadline.as_nanos(),
         start: timestamp(facts.start.label),
         now: timestamp(around.now.label),
         uptime: elapsed(around.now, facts.start),
         mem: around.memory,
-        cores: available_parallelism().map_or(1, usize::from),
+        cores: processors(),
         gomaxprocs: options.cores.len(),
         cpu: around.processor_percent,
         connections: sum.connections,
         total_connections: facts.total_connections,
-        routes: shards.iter().map(|shard| shard.neighbours.len() as u64).sum(),
-        remotes: 0,
-        leafnodes: 0,
+        routes: routes.len(),
+        remotes: routes.iter().map(|route| &route.terms.server_id).collect::<BTreeSet<_>>().len(),
+        leafnodes: links(shards, ConnKind::Leafnode).len(),
         in_msgs: sum.in_msgs,
         in_bytes: sum.in_bytes,
-        in_client_msgs: sum.in_msgs,
-        in_client_bytes: sum.in_bytes,
+        in_client_msgs: of_clients.in_msgs,
+        in_client_bytes: of_clients.in_bytes,
         out_msgs: sum.out_msgs,
         out_bytes: sum.out_bytes,
-        out_client_msgs: sum.out_msgs,
-        out_client_bytes: sum.out_bytes,
+        out_client_msgs: of_clients.out_msgs,
+        out_client_bytes: of_clients.out_bytes,
         slow_consumers: sum.slow_consumers,
         stale_connections: sum.stale_connections,
         stalled_clients: sum.stalled_clients,
@@ -285,8 +272,8 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         tags: &options.server_tags,
         metadata: options.server_metadata.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect(),
         system_account: (!options.access.no_system_account).then(|| options.access.system_account_name()),
-        slow_consumer_stats: PerKind::clients(sum.slow_consumers),
-        stale_connection_stats: PerKind::clients(sum.stale_connections),
+        slow_consumer_stats: shards.iter().map(|shard| shard.closed.slow).sum(),
+        stale_connection_stats: shards.iter().map(|shard| shard.closed.stale).sum(),
         disk_io_wait_stats: DiskWaits { waiters: 0, waits: 0, wait_time: 0, max_wait_time: 0 },
         tls_cert_not_after: facts.certificate_not_after.map(timestamp),
         leat: Leat {
@@ -295,26 +282,6 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
             io: options.io.map(IoMethod::name),
             shards: shards.iter().map(Shard::from).collect(),
         },
-    }
-}
-
-fn cluster(options: &Options) -> Cluster<'_> {
-    let Some(cluster) = &options.cluster else { return Cluster::default() };
-    let port = match cluster.link.port {
-        Some(PortSpec::Fixed(port)) => port,
-        Some(PortSpec::Any) | None => 0,
-    };
-    Cluster {
-        name: cluster.name.as_deref(),
-        addr: cluster.link.port.map(|_| cluster.link.host.as_deref().unwrap_or("0.0.0.0")),
-        cluster_port: port,
-        urls: cluster.routes.iter().map(|url| host_and_port(&url.host, url.port)).collect(),
-    }
-}
-
-impl PerKind {
-    fn clients(clients: u64) -> Self {
-        Self { clients, routes: 0, gateways: 0, leafs: 0 }
     }
 }
 
@@ -338,7 +305,7 @@ impl From<&ShardSnapshot> for Shard {
 }
 
 /// Each counter over all shards.
-fn total(shards: &[ShardSnapshot]) -> Counters {
+pub(super) fn total(shards: &[ShardSnapshot]) -> Counters {
     let mut sum = Counters::default();
     for ShardSnapshot { counters, .. } in shards {
         sum.in_msgs += counters.in_msgs;
@@ -354,10 +321,12 @@ fn total(shards: &[ShardSnapshot]) -> Counters {
     sum
 }
 
-fn is_false(flag: &bool) -> bool {
-    !*flag
+/// The traffic of clients: all but that of other servers.
+pub(super) fn client_flow(shards: &[ShardSnapshot]) -> Flow {
+    let open = shards.iter().flat_map(|shard| &shard.neighbours).map(|link| link.connection.flow());
+    total(shards).flow().without(shards.iter().map(|shard| shard.closed.of_links).chain(open).sum())
 }
 
-fn is_zero(count: &usize) -> bool {
-    *count == 0
+pub(super) fn processors() -> usize {
+    available_parallelism().map_or(1, usize::from)
 }

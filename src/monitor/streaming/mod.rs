@@ -13,8 +13,9 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 
+use super::Unmade;
 use super::http::query::Query;
-use super::http::{Made, Shared, SharedState, Unmade, from_shards, made};
+use super::http::{Made, Shared, SharedState, from_shards, made};
 use super::pages::index;
 use super::process::Descriptors;
 use super::{ServiceWant, Want};
@@ -26,7 +27,10 @@ const WANT: Want = Want {
     closed: false,
     subscriptions: false,
     neighbour_subscriptions: false,
+    neighbours: false,
     cid: None,
+    account: None,
+    accounts: false,
     indexes: false,
     places_from: None,
     service: ServiceWant { streaming: true, jetstream: None },
@@ -98,8 +102,8 @@ async fn document(
 ) -> Response {
     let query = Query::parse(&query.unwrap_or_default());
     from_shards(shared, move |shared| {
-        let facts = shared.source.facts();
-        let shards = shared.source.shards(WANT);
+        let facts = shared.reporter.source.facts();
+        let shards = shared.reporter.source.shards(WANT);
         let service = Service::new(&facts, &shards, Moment::now()).ok_or(Unmade::Failed)?;
         let document = make(&service, &query)?;
         Ok(match query.get("callback") {

@@ -6,6 +6,7 @@
 pub(crate) mod lame_duck;
 pub(crate) mod reload;
 pub(crate) mod signals;
+mod system;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -13,8 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
+use tokio::sync::watch;
 
+use crate::auth::AccessTable;
 use crate::clock::Moment;
 use crate::config::listeners::tls::HandshakeFirst;
 use crate::config::{Options, host_and_port};
@@ -22,15 +25,17 @@ use crate::host::{self, Prepared, Problem};
 use crate::io::net::listen;
 use crate::io::patience::{self, UNTIL_DRAINED};
 use crate::logging::{FATAL, Logging};
-use crate::monitor::ports::{self, PortsFile};
-use crate::monitor::{self, Facts, MonitorServer, Readiness, ShardSnapshot, Source, Want};
+use crate::monitor::ports::{self, Ports, PortsFile};
+use crate::monitor::{self, Facts, MonitorServer, Readiness, Reporter, ShardSnapshot, Source, Want};
 use crate::server::{MonitorHandle, Server};
 use crate::shard::ServerState;
+use crate::system::{Announcement, SystemThread};
 use crate::tls::{Context, Current};
-use crate::topology::Outer;
+use crate::topology::{Outer, Overview};
 use crate::version;
 use crate::wire::info::ServerInfo;
 use signals::ControlEvent;
+use system::{ReloadRequest, Steering};
 
 /// Longest wait for queued output after SIGTERM. The process is gone well within five seconds, and its successor waits
 /// that long for what it holds.
@@ -117,8 +122,21 @@ fn start(
     let monitoring_tls = monitoring.as_ref().and_then(|monitoring| monitoring.tls.clone());
     let monitoring_at = monitoring.as_ref().map(|found| (found.scheme, found.listens_on.clone()));
     let addresses = client_addresses(&options, &server);
-    let more_addresses = addresses.iter().skip(1).cloned().collect();
-    let monitor = monitoring.map(|monitoring| monitoring.serve(&server, more_addresses, &in_force)).transpose()?;
+    let reporter = Arc::new(Reporter::new(Arc::new(BrokerSource {
+        shared: server.shared().clone(),
+        shards: server.monitor(),
+        is_connected: server.outer.as_ref().map(Outer::is_connected),
+        in_force: in_force.clone(),
+        overview: server.overview(),
+        started: server.started(),
+        more_addresses: addresses.iter().skip(1).cloned().collect(),
+        monitoring_port: monitoring.as_ref().map_or(0, |monitoring| monitoring.listens_on[0].port()),
+        websocket_port: server.websocket_addresses().first().map(SocketAddr::port),
+    })));
+    let (asking, reloads) = bounded(0);
+    let system = SystemThread::start(reporter.clone(), Steering { shards: server.monitor(), reloads: asking });
+    let system = system.map_err(|error| format!("Error starting the thread of the system account: {error}"))?;
+    let monitor = monitoring.map(|monitoring| monitoring.serve(reporter)).transpose()?;
     for address in &addresses {
         tracing::info!("Listening for client connections on {address}");
     }
@@ -141,13 +159,15 @@ fn start(
         tracing::info!("Listening for websocket clients on {scheme}://{shown}");
         (scheme, websocket_addresses.to_vec())
     });
-    let urls = Urls { clients: server.addresses().concat(), monitoring: monitoring_at, websocket };
+    let routes = options.routing().zip(server.overview().borrow().route_port);
+    let routes = routes.and_then(|(cluster, port)| listen::resolve(cluster.link.host(), port).ok()).unwrap_or_default();
+    let urls = Urls { clients: server.addresses().concat(), routes, monitoring: monitoring_at, websocket };
     let ports_file = urls.write(&options)?;
     tracing::info!("Server is ready");
     if options.streaming.is_some() {
         tracing::info!("STREAM: Streaming Server is ready");
     }
-    Ok(Running { server, options, in_force, monitor, monitoring_tls, events, urls, ports_file })
+    Ok(Running { server, options, in_force, monitor, monitoring_tls, system, reloads, events, urls, ports_file })
 }
 
 /// Where clients connect: hosts as they are configured, with the ports that have become of theirs.
@@ -160,6 +180,7 @@ fn client_addresses(options: &Options, server: &Server) -> Vec<String> {
 /// What the ports file says.
 struct Urls {
     clients: Vec<SocketAddr>,
+    routes: Vec<SocketAddr>,
     /// With the scheme.
     monitoring: Option<(&'static str, Vec<SocketAddr>)>,
     websocket: Option<(&'static str, Vec<SocketAddr>)>,
@@ -176,7 +197,9 @@ impl Urls {
         let nats = urls(scheme, &self.clients);
         let [monitoring, websocket] = [&self.monitoring, &self.websocket]
             .map(|listener| listener.as_ref().map(|(scheme, addresses)| urls(scheme, addresses)).unwrap_or_default());
-        let file = ports::write(dir, std::process::id(), &nats, &monitoring, &websocket);
+        let has_tls = options.routing().is_some_and(|cluster| cluster.link.tls.is_some());
+        let cluster = urls(if has_tls { "tls" } else { "nats" }, &self.routes);
+        let file = ports::write(dir, std::process::id(), &Ports { nats, monitoring, cluster, websocket });
         file.map(Some).map_err(|error| format!("could not write ports file in {}: {error}", dir.display()))
     }
 }
@@ -212,24 +235,9 @@ impl Monitoring {
         Ok(Some(Self { listeners, tls, scheme, address, listens_on }))
     }
 
-    fn serve(
-        self,
-        server: &Server,
-        more_addresses: Vec<String>,
-        in_force: &Arc<Mutex<InForce>>,
-    ) -> Result<MonitorServer, String> {
-        let source = BrokerSource {
-            shared: server.shared().clone(),
-            shards: server.monitor(),
-            is_connected: server.outer.as_ref().map(Outer::is_connected),
-            in_force: in_force.clone(),
-            started: server.started(),
-            more_addresses,
-            monitoring_port: self.listens_on[0].port(),
-            websocket_port: server.websocket_addresses().first().map(SocketAddr::port),
-        };
+    fn serve(self, reporter: Arc<Reporter>) -> Result<MonitorServer, String> {
         tracing::info!("Starting {} monitor on {}", self.scheme, self.address);
-        let monitor = monitor::serve(self.listeners, self.tls, Arc::new(source));
+        let monitor = monitor::serve(self.listeners, self.tls, reporter);
         monitor.map_err(|error| format!("Error starting the monitor: {error}"))
     }
 }
@@ -250,6 +258,8 @@ struct Running {
     monitor: Option<MonitorServer>,
     /// Its TLS, if it has any.
     monitoring_tls: Option<Current>,
+    system: SystemThread,
+    reloads: Receiver<ReloadRequest>,
     events: Receiver<ControlEvent>,
     urls: Urls,
     ports_file: Option<PortsFile>,
@@ -258,26 +268,31 @@ struct Running {
 impl Running {
     /// Acts on signals until one of them ends the server.
     fn wait(mut self, logging: &Logging, read_again: ReadAgain<'_>) {
-        while let Some(event) = self.next_event() {
+        while let Some(event) = self.next_event(logging, read_again) {
             tracing::info!("Trapped {:?} signal", event.signal_name());
+            if event.is_last() {
+                // Whoever asks for a reload from now on finds nobody there.
+                self.reloads = never();
+            }
             match event {
                 ControlEvent::Reopen => logging.reopen(),
-                ControlEvent::Reload => match self.reload(logging, read_again) {
-                    Ok(()) => tracing::info!("Reloaded server configuration ({})", self.options.config_digest),
-                    Err(reason) => tracing::error!("Failed to reload server configuration: {reason}"),
-                },
+                ControlEvent::Reload => _ = self.reload(logging, read_again),
                 ControlEvent::Stop => break,
                 ControlEvent::Drain => {
+                    // While the clients here can still hear it.
+                    self.system.announce(Announcement::Shutdown);
                     self.server.drain(DRAIN_TIME);
                     break;
                 }
                 ControlEvent::LameDuck => {
+                    self.system.announce(Announcement::LameDuck);
                     lame_duck::run(&self.server, &self.options, &self.events, logging);
                     break;
                 }
             }
         }
         tracing::info!("Initiating Shutdown...");
+        self.system.announce(Announcement::Shutdown);
         drop(self.ports_file.take());
         if let Some(monitor) = self.monitor.take() {
             monitor.stop();
@@ -291,20 +306,25 @@ impl Running {
 const CLOCK_TRUST: Duration = Duration::from_secs(60);
 
 impl Running {
-    /// The next signal. Meanwhile accounts come and go as their tokens say; `None` at the end.
-    fn next_event(&mut self) -> Option<ControlEvent> {
+    /// The next signal; `None` at the end. Meanwhile accounts come and go as their tokens say, and the system account
+    /// gets the reloads that it asks for.
+    fn next_event(&mut self, logging: &Logging, read_again: ReadAgain<'_>) -> Option<ControlEvent> {
         loop {
-            let Some(change) = self.server.next_change() else { return self.events.recv().ok() };
-            let left = change.duration_since(SystemTime::now()).unwrap_or_default();
-            if left.is_zero() {
+            let left = self.server.next_change().map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
+            if left == Some(Duration::ZERO) {
                 tracing::debug!("The JWT of an account begins or ceases to be in force");
                 self.server.reload(&self.options);
+                self.in_force.lock().unwrap_or_else(PoisonError::into_inner).access = self.server.access.clone();
+                self.system.announce(Announcement::Reloaded);
                 continue;
             }
-            match self.events.recv_timeout(left.min(CLOCK_TRUST)) {
-                Ok(event) => return Some(event),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return None,
+            select! {
+                recv(self.events) -> event => return event.ok(),
+                recv(self.reloads) -> request => match request {
+                    Ok(outcome) => _ = outcome.send(self.reload(logging, read_again)),
+                    Err(_) => self.reloads = never(),
+                },
+                recv(left.map_or_else(never, |left| after(left.min(CLOCK_TRUST)))) -> _ => {}
             }
         }
     }
@@ -315,6 +335,7 @@ impl Running {
 struct InForce {
     options: Arc<Options>,
     info: Arc<ServerInfo>,
+    access: Arc<AccessTable>,
     /// The TLS of clients.
     tls: Option<Current>,
     since: SystemTime,
@@ -322,7 +343,13 @@ struct InForce {
 
 impl InForce {
     fn now(options: &Arc<Options>, server: &Server, since: SystemTime) -> Self {
-        Self { options: options.clone(), info: server.info().clone(), tls: server.tls(options), since }
+        Self {
+            options: options.clone(),
+            info: server.info().clone(),
+            access: server.access.clone(),
+            tls: server.tls(options),
+            since,
+        }
     }
 }
 
@@ -333,6 +360,7 @@ struct BrokerSource {
     /// To the server whose clients NATS Streaming serves, if that is another one.
     is_connected: Option<Arc<AtomicBool>>,
     in_force: Arc<Mutex<InForce>>,
+    overview: watch::Receiver<Overview>,
     started: Moment,
     more_addresses: Vec<String>,
     monitoring_port: u16,
@@ -348,7 +376,7 @@ impl BrokerSource {
 
 impl Source for BrokerSource {
     fn facts(&self) -> Facts {
-        let InForce { options, info, tls, since } = self.now();
+        let InForce { options, info, access, tls, since } = self.now();
         let lame_duck = self.shared.lame_duck.load(Ordering::Relaxed);
         let store_dir = super::store_directory(&options);
         Facts {
@@ -359,6 +387,8 @@ impl Source for BrokerSource {
             more_addresses: self.more_addresses.clone(),
             monitoring_port: self.monitoring_port,
             websocket_port: self.websocket_port,
+            access,
+            overview: self.overview.borrow().clone(),
             start: self.started,
             config_load_time: since,
             config_digest: options.config_digest.clone(),

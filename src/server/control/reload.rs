@@ -1,4 +1,4 @@
-//! The configuration is read again and applied to the running server (SIGHUP).
+//! The configuration is read again and applied to the running server (SIGHUP, or a request in the system account).
 //!
 //! All or nothing: whatever can fail comes first, and then nothing that has to be undone.
 
@@ -9,10 +9,20 @@ use super::{InForce, ReadAgain, Running};
 use crate::config::{self, Options};
 use crate::host;
 use crate::logging::{LogConfig, Logging};
+use crate::system::Announcement;
 
 impl Running {
     /// Reads the configuration again and applies what has changed. The error says why nothing has.
     pub(crate) fn reload(&mut self, logging: &Logging, read_again: ReadAgain<'_>) -> Result<(), String> {
+        let outcome = self.read_and_apply(logging, read_again);
+        match &outcome {
+            Ok(()) => tracing::info!("Reloaded server configuration ({})", self.options.config_digest),
+            Err(reason) => tracing::error!("Failed to reload server configuration: {reason}"),
+        }
+        outcome
+    }
+
+    fn read_and_apply(&mut self, logging: &Logging, read_again: ReadAgain<'_>) -> Result<(), String> {
         if self.options.config_file.is_none() {
             return Err("can only reload config when a file is provided using -c or --config".to_owned());
         }
@@ -49,6 +59,7 @@ impl Running {
         self.options = Arc::new(options);
         let now = InForce::now(&self.options, &self.server, SystemTime::now());
         *self.in_force.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        self.system.announce(Announcement::Reloaded);
         Ok(())
     }
 

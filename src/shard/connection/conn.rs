@@ -30,6 +30,7 @@ use crate::auth::access_table::DEFAULT_ACCOUNT;
 use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence};
 use crate::clock::{Moment, Tick};
 use crate::config::access::authorization::ConnectionType;
+use crate::monitor::ConnKind;
 use crate::shard::links::masks::PeerMask;
 use crate::shard::neighbours::Neighbour;
 use crate::shard::slots::ConnSlot;
@@ -274,6 +275,11 @@ impl Conn {
         if self.websocket.is_some() { ConnectionType::Websocket } else { ConnectionType::Standard }
     }
 
+    /// Who is at the other end.
+    pub(crate) fn role(&self) -> ConnKind {
+        self.neighbour.as_deref().map_or(ConnKind::Client, Neighbour::kind)
+    }
+
     /// What the client has said of itself until now, credentials left out.
     pub(crate) fn connect_so_far(&self) -> Connect {
         let identity = self.identity.as_deref().cloned().unwrap_or_default();
@@ -337,4 +343,19 @@ pub(crate) struct Sub {
     pub(crate) delivered: u64,
     /// Auto-unsubscribe limit; `u64::MAX` for none.
     pub(crate) max: u64,
+}
+
+impl Sub {
+    /// One that the server itself has, under a slot that no connection gets.
+    pub(crate) fn of_server(conn: ConnSlot, pattern: &[u8]) -> Self {
+        Self {
+            conn,
+            sid: Sid::new(),
+            subject: pattern.into(),
+            queue: None,
+            is_filtered: false,
+            delivered: 0,
+            max: u64::MAX,
+        }
+    }
 }

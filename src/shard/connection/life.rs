@@ -26,11 +26,20 @@ const LINGER: u64 = 100_000_000;
 /// Unread input discarded before a socket is closed, so that the peer reads the last words instead of a reset.
 const DISCARD_BYTES_MAX: usize = 1 << 20;
 
+/// Why a client gets an INFO.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    Connect,
+    SendAway,
+    Other,
+}
+
 pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arrival: Arrival) -> ConnSlot {
     let Arrival { greeting, tls, websocket } = arrival;
     shard.now = io.now();
     let shared = &shard.shared;
     let cid = shared.next_id();
+    shared.accepted.fetch_add(1, Ordering::Relaxed);
     let is_full = shared.connections.fetch_add(1, Ordering::Relaxed) >= shard.config.max_connections;
     let nonce = shard.nonce();
     let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, shard.now) };
@@ -58,7 +67,7 @@ pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arr
 impl Shard {
     /// Sends the INFO that every client gets first, with the client's own address if that is known already.
     pub(crate) fn greet(&mut self, slot: ConnSlot, client_ip: Option<IpAddr>) {
-        let line = self.info(slot, client_ip, false);
+        let line = self.info(slot, client_ip, Occasion::Other);
         self.say(slot, &line);
     }
 
@@ -78,10 +87,26 @@ impl Shard {
 
     /// INFO for one client; `answers_connect` adds the account.
     pub(crate) fn info_line(&self, slot: ConnSlot, answers_connect: bool) -> Vec<u8> {
-        self.info(slot, Some(self.local.conns[slot].peer.ip()), answers_connect)
+        self.info(
+            slot,
+            Some(self.local.conns[slot].peer.ip()),
+            if answers_connect { Occasion::Connect } else { Occasion::Other },
+        )
     }
 
-    fn info(&self, slot: ConnSlot, client_ip: Option<IpAddr>, answers_connect: bool) -> Vec<u8> {
+    /// Tells one client what all are told in lame duck mode; `false` if it would not understand.
+    pub(crate) fn send_away(&mut self, slot: ConnSlot) -> bool {
+        let conn = &self.local.conns[slot];
+        let understands = conn.options.async_info && conn.ponged;
+        if understands {
+            let line = self.info(slot, Some(conn.peer.ip()), Occasion::SendAway);
+            self.say(slot, &line);
+        }
+        understands
+    }
+
+    fn info(&self, slot: ConnSlot, client_ip: Option<IpAddr>, occasion: Occasion) -> Vec<u8> {
+        let answers_connect = occasion == Occasion::Connect;
         let conn = &self.local.conns[slot];
         let access = &self.config.access;
         let account = access.account(conn.account);
@@ -92,7 +117,7 @@ impl Shard {
         let facts = ClientFacts {
             client_id: conn.cid,
             client_ip,
-            lame_duck: self.shared.lame_duck.load(Ordering::Relaxed),
+            lame_duck: occasion == Occasion::SendAway || self.shared.lame_duck.load(Ordering::Relaxed),
             auth_required: asks,
             tls_first: conn.tls.as_ref().is_some_and(|tls| tls.first),
             nonce: conn.nonce.as_deref().filter(|_| !answers_connect),
@@ -228,10 +253,11 @@ impl Shard {
         if let Some(text) = reason.error_text() {
             self.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
         }
+        self.ledger.close(&self.local.conns[slot], reason);
+        self.advise_connection(slot, Some(reason));
+        self.record(slot, reason);
         if is_neighbour {
             self.lose_neighbour(slot, reason);
-        } else {
-            self.record(slot, reason);
         }
         let conn = &mut self.local.conns[slot];
         conn.closing = Some(reason);
@@ -265,7 +291,7 @@ impl Shard {
 
     /// Keeps what `/connz` shows of a connection that is about to be closed, the number of its subscriptions included.
     fn record(&mut self, slot: ConnSlot, reason: CloseReason) {
-        if self.config.closed_records == 0 {
+        if self.config.closed_records == 0 || !self.local.conns[slot].role().has_account() {
             return;
         }
         if self.closed.len() >= self.config.closed_records {

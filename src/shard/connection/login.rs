@@ -39,6 +39,9 @@ impl Shard {
                 let said = Connect { user: grant.user.take(), ..conn.connect_so_far() };
                 let is_admitted = self.admit(io, slot, grant);
                 self.identify(slot, said);
+                if is_admitted {
+                    self.advise_connection(slot, None);
+                }
                 is_admitted
             }
             None => {
@@ -140,7 +143,7 @@ impl Shard {
         let claim = connect.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", self.local.conns[slot].label());
         self.identify(slot, connect);
-        self.advise_refusal(io, slot, AccountNo::DEFAULT);
+        self.advise_refusal(slot, AccountNo::DEFAULT);
         self.close(io, slot, CloseReason::AuthorizationViolation);
     }
 
@@ -180,10 +183,14 @@ impl Shard {
             self.remove_all_subs(slot);
             self.feed_all(slot);
         }
+        let is_login = grant.is_some();
         let is_admitted = grant.is_none_or(|grant| self.admit(io, slot, grant));
         self.identify(slot, connect);
         if !is_admitted {
             return;
+        }
+        if is_login {
+            self.advise_connection(slot, None);
         }
         if !(0..=1).contains(&protocol) {
             return self.close(io, slot, CloseReason::InvalidProtocol);

@@ -15,7 +15,7 @@ use super::sort_if_simulated;
 use super::telling::{LOOP_PREFIX, is_between_servers};
 use super::terms::{Role, RouteAccounts, RouteTerms};
 use crate::auth::AccountNo;
-use crate::monitor::{InterestMode, InterestSnapshot};
+use crate::monitor::{InterestMode, InterestSnapshot, SubSnapshot};
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::tally::{join_key, split_key};
@@ -92,7 +92,11 @@ impl Heard {
                     subscription_count: origins.map(|origin| origin.weights.len() as u64).sum(),
                     subscriptions: listed
                         .map(|key| split_key(key))
-                        .map(|(key, queue)| (text(key), queue.map(text)))
+                        .map(|(key, queue)| SubSnapshot {
+                            subject: text(key),
+                            queue: queue.map(text),
+                            ..SubSnapshot::default()
+                        })
                         .collect(),
                 }
             });

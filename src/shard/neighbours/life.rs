@@ -48,6 +48,7 @@ impl Shard {
         self.choose_journals();
         self.join_audiences(slot, None);
         self.attach_interest(slot);
+        self.advise_connection(slot, None);
         let at = self.now + first_ping + self.rng.u64(..=first_ping / 5);
         self.timers.set(at, (slot, id, Timer::Ping));
         let used = self.run_neighbour(io, slot, &unread);

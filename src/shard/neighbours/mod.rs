@@ -38,6 +38,7 @@ use self::telling::Audience;
 use self::terms::{Event, Role, RouteAccounts};
 use super::slots::ConnSlot;
 use crate::auth::AccountNo;
+use crate::monitor::{ConnKind, ConnSnapshot};
 use crate::wire::cluster::Dialect;
 
 /// The neighbours of one shard.
@@ -92,6 +93,27 @@ impl Neighbour {
 
     fn role(&self) -> &Role {
         &self.card.terms.role
+    }
+
+    pub(crate) fn kind(&self) -> ConnKind {
+        match self.role() {
+            Role::Route(_) => ConnKind::Route,
+            Role::OutboundGateway { .. } | Role::InboundGateway { .. } => ConnKind::Gateway,
+            Role::Leafnode(_) => ConnKind::Leafnode,
+        }
+    }
+
+    /// Adds to what monitoring shows of any connection.
+    pub(crate) fn describe(&self, conn: &mut ConnSnapshot, lists_subscriptions: bool) {
+        let terms = &self.card.terms;
+        (conn.name, conn.authorized_user) = match &terms.role {
+            Role::Leafnode(leaf) => (terms.server_name.clone(), leaf.user.clone()),
+            _ => (terms.server_id.clone(), None),
+        };
+        for interest in self.heard.snapshots(lists_subscriptions) {
+            conn.subscription_count += interest.subscription_count;
+            conn.subscriptions.extend(interest.subscriptions);
+        }
     }
 
     /// What the log calls the connection's id, and the connection.

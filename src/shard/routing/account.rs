@@ -66,6 +66,12 @@ impl Route {
         !self.is_wanted_here() && self.abroad.is_none()
     }
 
+    /// Whether anybody wants them beside some plain subscriptions of this shard.
+    pub(crate) fn is_wanted_beside(&self, these: &[SubSlot]) -> bool {
+        let is_wanted_elsewhere = !self.peers.is_empty() || self.abroad.is_some();
+        is_wanted_elsewhere || !self.queues.is_empty() || self.plain.iter().any(|slot| !these.contains(slot))
+    }
+
     /// Whether other servers want them, and nobody on this one does.
     pub(crate) fn is_only_abroad(&self) -> bool {
         !self.is_wanted_here() && self.abroad.is_some()
@@ -141,6 +147,8 @@ pub(crate) struct Account {
     pub(crate) journalled: Journalled,
     /// Changes of interest that this shard's neighbours are yet to be told.
     pub(crate) journal: Vec<JournalEntry>,
+    /// Subscriptions of which other servers are not told.
+    untold: Vec<SubSlot>,
     /// What the service takes beside what its subscriptions say.
     joined: Option<Joined>,
     /// Slots below this one are the service's.
@@ -200,6 +208,7 @@ impl Account {
             holders: HashMap::default(),
             journalled: Journalled::Nobody,
             journal: Vec::new(),
+            untold: Vec::new(),
             joined: None,
             service_end: SubSlot(0),
             watched: None,

@@ -490,6 +490,9 @@ impl Local {
         // Subscriptions of a service name a slot that no connection has. The look-up, which every delivery needs, fails
         // for them, so that clients pay for no other branch.
         let Some(conn) = self.conns.get_mut(sub.conn) else {
+            if sub.conn == ConnSlot::SYSTEM {
+                return self.system.as_ref().is_some_and(|system| system.take(slot, publisher.origin, message));
+            }
             debug_assert_eq!(sub.conn, ConnSlot::SERVICE, "a subscription goes with its connection");
             return self.intake.take(slot, publisher.origin, message);
         };

@@ -1,7 +1,6 @@
 //! From a publish to everybody who wants it, on this shard and through the links on others.
 
 pub(crate) mod account;
-pub(crate) mod advisory;
 pub(crate) mod crossing;
 pub(crate) mod deliver;
 pub(crate) mod inquiries;

@@ -132,7 +132,7 @@ impl Interest for Listeners<'_> {
 }
 
 /// Where streams carry the messages of a subject: accounts, and the subject there.
-fn carried<'a>(
+pub(crate) fn carried<'a>(
     access: &'a AccessTable,
     account: AccountNo,
     subject: &'a [u8],
@@ -178,15 +178,7 @@ impl Shard {
     /// Subscribes the service.
     fn listen(&mut self, subscription: &Subscription) -> SubSlot {
         let Subscription { account, pattern, of_own_shard, .. } = subscription;
-        let slot = self.local.subs.insert(Sub {
-            conn: ConnSlot::SERVICE,
-            sid: Default::default(),
-            subject: pattern.as_slice().into(),
-            queue: None,
-            is_filtered: false,
-            delivered: 0,
-            max: u64::MAX,
-        });
+        let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SERVICE, pattern));
         self.local.intake.listen(self.id(), slot, subscription);
         know_account(&mut self.accounts, *account, !self.peers.is_empty());
         let account = &mut self.accounts[account.index()];

@@ -59,10 +59,11 @@ impl Seats {
 }
 
 impl Seat {
-    /// Whether the account has more connections than it may.
+    /// Whether the account has more connections than it may, on all servers together.
     pub(super) fn is_surplus(&self, access: &AccessTable) -> bool {
         let taken = self.seats.0.borrow().get(&self.account).map_or(0, HashMap::len);
-        access.account(self.account).limits.max_leafnodes.is_some_and(|max| taken > max)
+        let account = access.account(self.account);
+        account.limits.max_leafnodes.is_some_and(|max| taken + account.elsewhere().leafnodes > max)
     }
 
     /// Waits until a later connection wants it.

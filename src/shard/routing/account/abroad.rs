@@ -11,6 +11,7 @@ use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
 use crate::shard::routing::tally::{join_key, split_key};
+use crate::shard::slots::SubSlot;
 use crate::subject;
 
 /// Other servers that want the messages of a subject.
@@ -120,10 +121,19 @@ impl Account {
         }
     }
 
+    /// Adds a subscription for good, of which neither other shards nor other servers are told.
+    pub(crate) fn subscribe_untold(&mut self, pattern: &[u8], slot: SubSlot) {
+        let journalled = std::mem::take(&mut self.journalled);
+        self.subscribe_here(pattern, None, slot);
+        self.journalled = journalled;
+        self.untold.push(slot);
+    }
+
     /// Calls `visit` for all interest, as a journal from the beginning would add up to it.
     pub(crate) fn each_interest(&self, mut visit: impl FnMut(Option<&Holder>, &[u8], i64)) {
         self.index.for_each(|pattern, queue, target| {
             let (holder, weight) = match target {
+                Target::Sub(slot) if self.untold.contains(&slot) => return,
                 Target::Sub(_) => (None, 1),
                 Target::Peer { weight, .. } => (None, weight),
                 Target::Neighbour { holder, weight } => (Some(&*self.holders[&holder].0), weight),

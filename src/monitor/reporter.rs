@@ -1,0 +1,139 @@
+//! Makes the documents of monitoring, for HTTP and for the system account alike. Its calls wait for the shards.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::go_json::Layout;
+use super::pages::accountz::{self, AccountDetail, accountz};
+use super::pages::accstatz::{self, accstatz};
+use super::pages::connz::connz;
+use super::pages::connz_params::{ConnzParams, Subs, subs};
+use super::pages::gatewayz::{GatewayzParams, gatewayz};
+use super::pages::healthz::{Health, HealthzParams, healthz};
+use super::pages::jsz::{Everything, JszParams, account_streams, jsz};
+use super::pages::leafz::{LeafzParams, leafz};
+use super::pages::routez::routez;
+use super::pages::statsz::{Statsz, statsz};
+use super::pages::subsz::{SubszParams, subsz};
+use super::pages::varz::{self, Surroundings, varz};
+use super::process::ProcessUsage;
+use super::{Query, ShardSnapshot, Source, Want};
+use crate::clock::Moment;
+
+/// The source of the numbers, and what is remembered from one document to the next.
+pub(crate) struct Reporter {
+    pub(crate) source: Arc<dyn Source>,
+    /// HTTP requests by path.
+    requests: Mutex<BTreeMap<&'static str, u64>>,
+    usage: ProcessUsage,
+}
+
+/// A document that is asked for.
+pub(crate) enum Page {
+    Varz,
+    Connz(ConnzParams),
+    Subsz(SubszParams),
+    Routez(Subs),
+    Gatewayz(GatewayzParams),
+    Leafz(LeafzParams),
+    /// The account of this name, or without one the names of all.
+    Accountz(String),
+    /// Only the part of that which describes the account.
+    AccountDetail(String),
+    Accstatz {
+        with_unused: bool,
+    },
+    Jsz(JszParams),
+    /// Only the part of that which describes one account.
+    AccountStreams(JszParams),
+}
+
+/// Why there is no document.
+pub(crate) enum Unmade {
+    /// What was asked for does not exist; with the text of the answer.
+    NotFound(String),
+    /// A parameter does not fit this server; likewise.
+    Refused(String),
+    /// The server cannot make it now.
+    Failed,
+}
+
+impl Page {
+    pub(crate) fn routez(query: &Query) -> Result<Self, String> {
+        subs(query).map(Self::Routez)
+    }
+}
+
+impl Reporter {
+    pub(crate) fn new(source: Arc<dyn Source>) -> Self {
+        Self { source, requests: Mutex::default(), usage: ProcessUsage::start() }
+    }
+
+    /// A document as JSON.
+    pub(crate) fn page(&self, page: &Page, layout: Layout) -> Result<Vec<u8>, Unmade> {
+        let facts = &self.source.facts();
+        let ask = |want| self.source.shards(want);
+        let links =
+            |neighbour_subscriptions| ask(Want { neighbours: true, neighbour_subscriptions, ..Want::default() });
+        let stored = |params| Everything::gather(facts, params, ask).ok_or(Unmade::Failed);
+        let detail = |name: &str| AccountDetail::new(facts, name, &ask(accountz::want(name))).map_err(Unmade::Refused);
+        let text = match page {
+            Page::Varz => layout.write(&varz(facts, &ask(varz::want()), self.surroundings())),
+            Page::Connz(params) => layout.write(&connz(facts, &ask(params.want()), params, Moment::now())),
+            Page::Subsz(params) => layout.write(&subsz(facts, params, ask).ok_or(Unmade::Failed)?),
+            Page::Routez(subs) => layout.write(&routez(facts, &links(*subs != Subs::None), *subs, Moment::now())),
+            Page::Gatewayz(params) => {
+                layout.write(&gatewayz(facts, &links(params.with_accounts), params, Moment::now()))
+            }
+            Page::Leafz(params) => layout.write(&leafz(facts, &links(params.subs != Subs::None), params)),
+            Page::Accountz(name) if name.is_empty() => layout.write(&accountz(facts, None)),
+            Page::Accountz(name) => layout.write(&accountz(facts, Some(detail(name)?))),
+            Page::AccountDetail(name) => layout.write(&detail(name)?),
+            Page::Accstatz { with_unused } => layout.write(&accstatz(facts, &ask(accstatz::want()), &[], *with_unused)),
+            Page::Jsz(params) => layout.write(&jsz(facts, params, &stored(params)?)),
+            Page::AccountStreams(params) => {
+                layout.write(&account_streams(facts, params, &stored(params)?).map_err(Unmade::Refused)?)
+            }
+        };
+        text.map_err(|_| Unmade::Failed)
+    }
+
+    /// Does not wait where nothing is stored.
+    pub(crate) fn health(&self, params: &HealthzParams) -> Result<Health, Unmade> {
+        let facts = self.source.facts();
+        let faults = if facts.stores { self.source.faults() } else { Vec::new() };
+        let want = params.want().filter(|_| facts.stores && facts.options.jetstream.is_some());
+        // What a shard that is too busy to answer has is not missing.
+        let missing = want.map(|want| self.all_shards(want)).transpose()?.and_then(|shards| params.missing(&shards));
+        Ok(healthz(params, facts.readiness, &faults, missing))
+    }
+
+    /// What a server tells the others of itself, of which it knows so many, itself included.
+    pub(crate) fn statsz(&self, active_servers: usize) -> Statsz {
+        statsz(&self.source.facts(), &self.source.shards(varz::want()), &self.surroundings(), active_servers)
+    }
+
+    /// The answers of the shards, unless one is missing.
+    pub(crate) fn all_shards(&self, want: Want) -> Result<Vec<ShardSnapshot>, Unmade> {
+        let shards = self.source.shards(want);
+        if shards.len() < self.source.facts().options.cores.len() { Err(Unmade::Failed) } else { Ok(shards) }
+    }
+
+    /// Resident bytes of the process.
+    pub(crate) fn memory(&self) -> u64 {
+        self.usage.memory()
+    }
+
+    pub(super) fn count(&self, path: &'static str) {
+        *self.requests.lock().unwrap_or_else(PoisonError::into_inner).entry(path).or_default() += 1;
+    }
+
+    fn surroundings(&self) -> Surroundings {
+        Surroundings {
+            now: Moment::now(),
+            memory: self.memory(),
+            processor_percent: self.usage.processor_percent(),
+            requests: self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! A shard's side of the system account: what it hands to the thread of [`crate::system`], and what it does for it.
+//!
+//! The subscriptions of that thread stand in the system account's index of every shard. Each shard takes what its own
+//! connections bring, so other shards are not told of them, and whatever else is in a route is somebody who listens.
+//! An event is handed over only if there is such a one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use smallvec::SmallVec;
+
+use super::Shard;
+use super::connection::conn::Sub;
+use super::io::Io;
+use super::service::hosted::carried;
+use super::service::{Outbox, ServiceAction, Source};
+use super::slots::{ConnSlot, SubSlot};
+use crate::auth::AccountNo;
+use crate::clock::Moment;
+use crate::monitor::{ConnKind, ConnSnapshot, Want};
+use crate::wire::errors::CloseReason;
+use crate::wire::message::Message;
+
+/// Where the accounts hear of their own clients that are refused for their credentials.
+const REFUSED: &str = "$SYS.ACCOUNT.CLIENT.AUTH.ERR";
+/// Memory of what waits in one [`Queue`].
+const QUEUE_BYTES_MAX: usize = 8 << 20;
+
+/// Where shards leave things for the thread of the system account.
+#[derive(Debug)]
+pub(crate) struct Mailbox {
+    /// The system account, if there is one.
+    pub(crate) account: Option<AccountNo>,
+    /// What the thread subscribes to there.
+    pub(crate) patterns: Vec<(String, Senders)>,
+    /// What anybody asks. A request that finds no room has no responder here.
+    pub(crate) requests: Queue<Mail>,
+    /// What other servers say of themselves; apart, so that a flood of requests does not make them seem gone.
+    pub(crate) reports: Queue<Mail>,
+    pub(crate) events: Queue<ConnEvent>,
+    /// Some account has gained or lost a connection. Holds one signal, with which later ones merge.
+    pub(crate) counts_changed: Sender<()>,
+    /// A connection that may carry the system account has come or gone. Likewise.
+    pub(crate) audience_changed: Sender<()>,
+}
+
+/// Whose messages a subscription is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Senders {
+    /// Clients of this server: other servers are not told of it.
+    Clients,
+    /// Other servers, reporting on themselves.
+    Servers,
+    Anybody,
+}
+
+/// A queue that is bounded in bytes. Nobody waits for room: what does not fit is dropped and counted.
+#[derive(Debug)]
+pub(crate) struct Queue<T> {
+    sender: Sender<(T, usize)>,
+    receiver: Receiver<(T, usize)>,
+    bytes: AtomicUsize,
+    dropped: AtomicU64,
+}
+
+/// A message for one of the thread's subscriptions.
+#[derive(Debug)]
+pub(crate) struct Mail {
+    /// Place of the subscription in [`Mailbox::patterns`].
+    pub(crate) pattern: usize,
+    /// The connection that has brought it.
+    pub(crate) cid: u64,
+    pub(crate) subject: Vec<u8>,
+    pub(crate) reply: Vec<u8>,
+    pub(crate) headers: Vec<u8>,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// A connection has begun, or has ended if it has a reason.
+#[derive(Debug)]
+pub(crate) struct ConnEvent {
+    /// Where this is to be published.
+    pub(crate) account: AccountNo,
+    pub(crate) subject: Vec<u8>,
+    pub(crate) conn: ConnSnapshot,
+}
+
+/// What the thread asks of a shard.
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// Subscribe, and use this mailbox from now on.
+    Attach(Arc<Mailbox>),
+    /// Publish these messages; answered after a turn that has left nothing waiting for other shards.
+    Publish(Outbox, Sender<()>),
+    /// Close the clients and leafnodes with these ids, which are sorted; answered if any is here.
+    Close(Arc<[u64]>, CloseReason, Sender<()>),
+    /// Tell a client that the server is about to go; answered, if it is here, with whether it understands that.
+    LameDuck(u64, Sender<bool>),
+}
+
+/// What a shard keeps for the thread.
+#[derive(Debug)]
+pub(super) struct Attached {
+    mailbox: Arc<Mailbox>,
+    shard: u16,
+    /// The subscriptions, in the order of [`Mailbox::patterns`].
+    slots: Vec<SubSlot>,
+    unconfirmed: Vec<Sender<()>>,
+}
+
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        let (sender, receiver) = unbounded();
+        Self { sender, receiver, bytes: AtomicUsize::new(0), dropped: AtomicU64::new(0) }
+    }
+}
+
+impl<T> Queue<T> {
+    /// Adds an item that owns so many bytes, if there is room.
+    fn push(&self, owned_bytes: usize, item: impl FnOnce() -> T) -> bool {
+        let bytes = size_of::<T>() + owned_bytes;
+        let more = |used| Some(used + bytes).filter(|sum| *sum <= QUEUE_BYTES_MAX);
+        if self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+            return false;
+        }
+        self.sender.send((item(), bytes)).is_ok()
+    }
+
+    pub(crate) fn pop(&self) -> Option<T> {
+        let (item, bytes) = self.receiver.try_recv().ok()?;
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        Some(item)
+    }
+
+    /// To wait for items and to count them.
+    pub(crate) fn waiting(&self) -> &Receiver<(T, usize)> {
+        &self.receiver
+    }
+
+    /// Items that found no room since the last call.
+    pub(crate) fn take_dropped(&self) -> u64 {
+        self.dropped.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl Attached {
+    /// Takes a message for the subscription in `slot`, if a connection of this shard has brought it.
+    #[cold]
+    pub(super) fn take(&self, slot: SubSlot, source: Source, message: &Message<'_>) -> bool {
+        let is_brought = source.shard == self.shard && source.conn != ConnSlot::SERVICE;
+        let Some(pattern) = self.slots.iter().position(|known| *known == slot).filter(|_| is_brought) else {
+            return false;
+        };
+        let Mailbox { patterns, reports, requests, .. } = &*self.mailbox;
+        let queue = if patterns[pattern].1 == Senders::Servers { reports } else { requests };
+        let (headers, payload) = message.body()[..message.size()].split_at(message.header_bytes);
+        let parts = [message.destination(), message.reply(), headers, payload];
+        queue.push(parts.iter().map(|part| part.len()).sum(), || {
+            let [subject, reply, headers, payload] = parts.map(<[u8]>::to_vec);
+            Mail { pattern, cid: source.cid, subject, reply, headers, payload }
+        })
+    }
+}
+
+impl Shard {
+    /// Does what the thread of the system account asks for. An answer that nobody waits for changes nothing.
+    pub(crate) fn do_for_system<I: Io>(&mut self, io: &mut I, task: Task) {
+        self.now = io.now();
+        self.local.now = self.now;
+        match task {
+            Task::Attach(mailbox) => self.attach(mailbox),
+            Task::Publish(outbox, done) => {
+                // Whoever has asked on another shard has subscribed to the answer before.
+                self.look(io);
+                for action in outbox.actions() {
+                    if let ServiceAction::Publish(letter) = action
+                        && letter.account.index() < self.config.access.accounts().len()
+                    {
+                        self.publish_unasked(io, letter.account, &letter.message);
+                    }
+                }
+                if let Some(system) = &mut self.local.system {
+                    system.unconfirmed.push(done);
+                }
+            }
+            Task::Close(cids, reason, found) => {
+                for slot in self.slots_of(&cids) {
+                    self.close(io, slot, reason);
+                    let _ = found.try_send(());
+                }
+            }
+            Task::LameDuck(cid, found) => {
+                for slot in self.slots_of(&[cid]) {
+                    let _ = found.send(self.send_away(slot));
+                }
+            }
+        }
+    }
+
+    /// Answers [`Task::Publish`]; to be called after a turn.
+    #[inline]
+    pub(crate) fn confirm_to_system(&mut self) {
+        if let Some(system) = &mut self.local.system
+            && !system.unconfirmed.is_empty()
+            && !self.peers.is_spilled()
+        {
+            for done in system.unconfirmed.drain(..) {
+                let _ = done.send(());
+            }
+        }
+    }
+
+    fn attach(&mut self, mailbox: Arc<Mailbox>) {
+        let mut slots = Vec::new();
+        if let Some(account) = mailbox.account {
+            let account = &mut self.accounts[account.index()];
+            for (pattern, senders) in &mailbox.patterns {
+                let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
+                match senders {
+                    Senders::Clients => account.subscribe_untold(pattern.as_bytes(), slot),
+                    Senders::Servers | Senders::Anybody => account.subscribe_here(pattern.as_bytes(), None, slot),
+                }
+                slots.push(slot);
+            }
+        }
+        self.local.system = Some(Attached { mailbox, shard: self.id(), slots, unconfirmed: Vec::new() });
+    }
+
+    /// The open clients and leafnodes among these sorted ids.
+    fn slots_of(&self, cids: &[u64]) -> Vec<ConnSlot> {
+        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.role().has_account());
+        open.filter(|(_, conn)| cids.binary_search(&conn.cid).is_ok()).map(|(slot, _)| slot).collect()
+    }
+
+    /// A client has logged in or a link to another server is established; or, with a reason, either is being closed.
+    pub(crate) fn advise_connection(&mut self, slot: ConnSlot, end: Option<CloseReason>) {
+        let Some(system) = self.mailbox().and_then(|mailbox| mailbox.account) else { return };
+        let conn = &self.local.conns[slot];
+        let (account, kind) = (conn.account, conn.role());
+        if !kind.has_account() || account == system {
+            self.signal(|mailbox| &mailbox.audience_changed);
+        }
+        if !kind.has_account() {
+            return;
+        }
+        let name = self.accounts[account.index()].name.clone();
+        let verb = if end.is_some() { ".DISCONNECT" } else { ".CONNECT" };
+        self.advise(system, &["$SYS.ACCOUNT.", &name, verb], slot, account, end);
+        if end == Some(CloseReason::AuthorizationViolation) {
+            let info = self.config.info.clone();
+            self.advise(system, &["$SYS.SERVER.", &info.server_id, ".CLIENT.AUTH.ERR"], slot, account, end);
+        }
+        let subjects = counts_subjects(&name);
+        if kind == ConnKind::Leafnode
+            || account != AccountNo::DEFAULT && subjects.iter().any(|parts| self.is_heard(system, &joined(parts)))
+        {
+            self.signal(|mailbox| &mailbox.counts_changed);
+        }
+    }
+
+    /// Tells `account` that a connection is refused for its credentials. A CONNECT that is refused belongs to the
+    /// default account.
+    pub(crate) fn advise_refusal(&mut self, slot: ConnSlot, account: AccountNo) {
+        self.advise(account, &[REFUSED], slot, account, Some(CloseReason::AuthorizationViolation));
+    }
+
+    /// Has an event about a connection of account `of` published in account `to`, if anybody listens.
+    fn advise(&mut self, to: AccountNo, subject: &[&str], slot: ConnSlot, of: AccountNo, end: Option<CloseReason>) {
+        let subject = joined(subject);
+        if !self.is_heard(to, &subject) {
+            return;
+        }
+        let Some(mailbox) = self.mailbox() else { return };
+        let mut conn = self.conn_snapshot(slot, &Want::default());
+        let of = self.config.access.account(of);
+        (conn.account, conn.name_tag) = (of.name.to_string(), of.name_tag.clone());
+        (conn.stop, conn.reason) = end.map(|reason| (Moment::now(), reason.monitor_text())).unzip();
+        let jwt = conn.token_user.as_ref().map(|user| &user.jwt);
+        let texts = [&conn.name, &conn.lang, &conn.version].into_iter().chain(&conn.authorized_user).chain(jwt);
+        let bytes = subject.len() + texts.map(String::len).sum::<usize>();
+        mailbox.events.push(bytes, || ConnEvent { account: to, subject: subject.to_vec(), conn });
+    }
+
+    /// Whether anybody but the thread itself would get a message, in the account or in one that imports it.
+    fn is_heard(&mut self, account: AccountNo, subject: &[u8]) -> bool {
+        let Some(Attached { slots, .. }) = &self.local.system else { return false };
+        let mut is_wanted =
+            |account: AccountNo, subject: &[u8]| self.accounts[account.index()].route(subject).is_wanted_beside(slots);
+        is_wanted(account, subject)
+            || carried(&self.config.access, account, subject).any(|(to, subject)| is_wanted(to, &subject))
+    }
+
+    fn mailbox(&self) -> Option<&Mailbox> {
+        self.local.system.as_ref().map(|system| &*system.mailbox)
+    }
+
+    fn signal(&self, which: fn(&Mailbox) -> &Sender<()>) {
+        if let Some(mailbox) = self.mailbox() {
+            // If it is full the thread has yet to look.
+            let _ = which(mailbox).try_send(());
+        }
+    }
+}
+
+/// The parts of the two subjects on which an account's connections are counted. Servers listen to the first.
+pub(crate) fn counts_subjects(account: &str) -> [[&str; 3]; 2] {
+    [["$SYS.SERVER.ACCOUNT.", account, ".CONNS"], ["$SYS.ACCOUNT.", account, ".SERVER.CONNS"]]
+}
+
+fn joined(parts: &[&str]) -> SmallVec<[u8; 96]> {
+    parts.iter().flat_map(|part| part.bytes()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_drops_and_counts_until_there_is_room() {
+        let queue = Queue::<u8>::default();
+        let pushed = [1, 2, 3, 4].map(|item| queue.push(QUEUE_BYTES_MAX / 2 - 1, || item));
+        assert_eq!((pushed, queue.take_dropped()), ([true, true, false, false], 2));
+        assert_eq!(queue.pop(), Some(1));
+        assert!(queue.push(0, || 5));
+        assert_eq!([queue.pop(), queue.pop(), queue.pop()], [Some(2), Some(5), None]);
+        assert_eq!(queue.take_dropped(), 0);
+    }
+}
