@@ -20,5 +20,6 @@ mod sites;
 mod streaming;
 #[path = "../support/mod.rs"]
 mod support;
+mod system;
 
 use scripts::installs;
