@@ -97,6 +97,10 @@ impl<'a> Outlet<'a> {
 }
 
 impl store::Outlet for Outlet<'_> {
+    fn is_full(&self) -> bool {
+        self.streaming.as_ref().is_some_and(streaming::Outlet::is_full)
+    }
+
     fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
         let is_only = self.streaming.is_none();
         match self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has_consumer(consumer)) {

@@ -99,17 +99,13 @@ impl Service for Persistence {
             }
         }
         let jetstream = self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(now, logs, around, out));
-        let mut due = Due { again: false, deadline: [streaming, jetstream].into_iter().flatten().min() };
+        let mut due = Due { again: false, deadline: [streaming, paused_until, jetstream].into_iter().flatten().min() };
         for (index, log) in self.logs.iter_mut().enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
             let next = log.turn(now, around, streaming, jetstream, out);
             due.again |= next.again;
             due.deadline = [due.deadline, next.deadline].into_iter().flatten().min();
-        }
-        if let Some(until) = paused_until {
-            // What is overdue is a delivery.
-            due.deadline = due.deadline.filter(|at| *at > now.tick() && *at < until).or(paused_until);
         }
         self.jetstream.as_ref().map_or(due, |jetstream| jetstream.goes_on(&mut self.logs, due))
     }

@@ -109,6 +109,11 @@ pub enum Takes {
 
 /// Where a store's results go: a protocol face, or several.
 pub trait Outlet {
+    /// Whether it has had enough for one turn: further consumers are the first of the next one.
+    fn is_full(&self) -> bool {
+        false
+    }
+
     /// Whether a member or a pull request can take a message. Asked before each delivery, and before the message is
     /// looked for.
     fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {

@@ -57,6 +57,9 @@ impl Store {
                 Wake::Consumer(key) => self.pump(now, key, outlet),
                 Wake::Cleaner => self.cleaner.awake = true,
             }
+            if outlet.is_full() {
+                break;
+            }
         }
         self.forget_failed_reads(now);
         if self.is_fileless {

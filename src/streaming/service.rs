@@ -15,7 +15,7 @@ use super::protocol::pb::{
     CloseRequest, CloseResponse, Ping, PingResponse, SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest,
 };
 use super::protocol::wire::PubMsg;
-use super::reach::Reach;
+use super::reach::{Reach, TURN_BYTES};
 use super::records::ClientRecord;
 use super::registry::Registry;
 use super::relay::{Closing, RelayMessage};
@@ -479,7 +479,7 @@ impl Streaming {
 
     /// Takes what the store of the log at that place gives out.
     pub(crate) fn outlet(&mut self, log: usize) -> home::Outlet<'_> {
-        self.homes[log].outlet(&mut self.traffic)
+        self.homes[log].outlet(&mut self.traffic, if self.reach.is_some() { TURN_BYTES } else { usize::MAX })
     }
 
     pub(crate) fn rest(&mut self) {

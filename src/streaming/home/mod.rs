@@ -304,9 +304,9 @@ impl Home {
     }
 
     /// Takes what the store gives out for the service.
-    pub(super) fn outlet<'a>(&'a self, traffic: &'a mut Traffic) -> Outlet<'a> {
+    pub(super) fn outlet<'a>(&'a self, traffic: &'a mut Traffic, room: usize) -> Outlet<'a> {
         let Self { channels, groups, members, recipients, .. } = self;
-        Outlet { channels, groups, members, recipients, traffic }
+        Outlet { channels, groups, members, recipients, traffic, room }
     }
 
     /// Channels that have come and gone since the last call.
