@@ -18,7 +18,7 @@ const VARYING: &str = "id server_id remote_id cid rid gwid seq time timestamp no
 
 /// Ends of paths that only one of the two has, with all that is below them.
 const ONE_SIDED: &str = "leat shard git_commit feature_flags http_req_stats sync_always sent.routes sent.gateways \
-    received.routes received.gateways";
+    received.routes received.gateways connections.version";
 
 /// Documents by what they are.
 type Scene = Vec<(String, Value)>;

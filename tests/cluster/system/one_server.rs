@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{ACCOUNTS, KINDS, Site, ask, document, event, listener, login, request};
 use crate::nodes::Kind;
 use crate::support::jwt::World;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{Client, PATIENCE, wait_until};
 
 #[test]
 fn filters_choose_servers_and_bad_bodies_are_refused() {
@@ -96,7 +96,7 @@ fn an_account_learns_nothing_of_others() {
     assert_eq!(statistics["data"]["account_statz"].as_array().map(Vec::len), Some(1));
     for subject in ["$SYS.REQ.SERVER.PING", "$SYS.REQ.ACCOUNT.B.CONNZ", &site.subject("KICK")] {
         request(&mut asking, subject, "", 1);
-        assert!(asking.next_msg().headers.is_some_and(|status| status.starts_with(b"NATS/1.0 503")), "{subject}");
+        expect_no_responder(&mut asking);
     }
 }
 
@@ -138,4 +138,30 @@ fn the_thread_sleeps_while_nobody_listens_and_needs_no_http_port() {
     let mut sys = server.connect().login(&login("sys"));
     sys.send("SUB $SYS.SERVER.*.STATSZ 1\r\n");
     event(&mut sys, |it| it["statsz"]["connections"] == 1 && it["statsz"]["subscriptions"] == 1);
+}
+
+#[test]
+fn a_request_that_finds_no_room_has_no_responder() {
+    let site = Site::start(Kind::Leat(1), "one", "max_payload: 10MB");
+    let mut sys = site.user("sys");
+    request(&mut sys, &site.subject("VARZ"), &" ".repeat(9 << 20), 1);
+    expect_no_responder(&mut sys);
+    assert_eq!(ask(&mut sys, &site.subject("IDZ"), "")["name"], "one");
+    site.server.await_stderr("The system account does not keep up: dropped 1 requests and 0 events");
+}
+
+#[test]
+fn without_a_system_account_nobody_answers() {
+    for kind in KINDS {
+        let site = Site::with(kind, "no_system_account: true");
+        let mut client = site.server.requester();
+        request(&mut client, "$SYS.REQ.USER.INFO", "", 1);
+        expect_no_responder(&mut client);
+        assert_eq!(site.server.get_json("/accountz")["accounts"], json!(["$G"]));
+    }
+}
+
+fn expect_no_responder(client: &mut Client) {
+    let answer = client.next_msg();
+    assert!(answer.headers.as_ref().is_some_and(|status| status.starts_with(b"NATS/1.0 503")), "{answer:?}");
 }

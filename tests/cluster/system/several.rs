@@ -140,6 +140,11 @@ fn the_newest_connections_go_where_there_are_too_many() {
         event(&mut counts, |it| it["leafnodes"] == 1);
         report(3, 0, 1);
         event(&mut counts, |it| it["leafnodes"] == 0);
+        // It tries again.
+        wait_until("the leafnode is refused", PATIENCE, || {
+            site.server.stderr().matches("maximum account active connections exceeded").count() >= 3
+        });
+        assert_eq!(site.server.get_json("/leafz")["leafnodes"], 0);
     }
 }
 
