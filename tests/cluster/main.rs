@@ -4,6 +4,7 @@
 mod c_programs;
 mod failures;
 mod gateways;
+mod leafnodes;
 mod load;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::nodes::{Kind, Node};
 use crate::support::config::Config;
 use crate::support::tls::Authority;
-use crate::support::{Client, PATIENCE, Server, free_port, side_by_side, wait_for, wait_until};
+use crate::support::{Client, Msg, PATIENCE, Server, free_port, side_by_side, wait_for, wait_until};
 
 /// Accounts whose names hash to different members of a pool of three. Clients without credentials are in `A`.
 pub(crate) const ACCOUNTS: &str =
@@ -103,16 +103,21 @@ pub(crate) fn talk(one: &mut Client, other: &mut Client) {
 
 /// Waits until a message of `from` has come to `to` on a new subject, and gives the subjects of other messages that have.
 pub(crate) fn reach(from: &mut Client, to: &mut Client) -> Vec<String> {
+    sync(from, to).into_iter().map(|message| message.subject).collect()
+}
+
+/// The same, and gives those messages.
+pub(crate) fn sync(from: &mut Client, to: &mut Client) -> Vec<Msg> {
     let probe = format!("probe.{}", fastrand::u64(..));
     to.send(format!("SUB {probe} {probe}\r\nUNSUB {probe} 1\r\n"));
-    let mut subjects = Vec::new();
+    let mut got = Vec::new();
     wait_until("a message arrives", PATIENCE, || {
         from.publish(&probe, "");
-        subjects.extend(to.messages_to_fence().into_iter().map(|message| message.subject));
-        subjects.contains(&probe)
+        got.extend(to.messages_to_fence());
+        got.iter().any(|message| message.subject == probe)
     });
-    subjects.retain(|subject| *subject != probe);
-    subjects
+    got.retain(|message| message.subject != probe);
+    got
 }
 
 /// Publishes on each subject, and gives those that arrive, as often as they do.
