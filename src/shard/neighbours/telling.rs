@@ -64,6 +64,10 @@ impl View {
             Self::Routes { .. } => from.is_told_to(Side::Route),
             Self::Gateways => from.is_told_to(Side::Gateway),
             Self::Leaf { id, side, cluster, is_isolated } => {
+                // A cluster that is both hub and leafnode of this server would get each message twice.
+                if from.is_leaf() && from != *side && !is_isolated && key.starts_with(LOOP_PREFIX) {
+                    return true;
+                }
                 let is_its_own = *id == holder.card.address.id() || !origin.is_empty() && *origin == **cluster;
                 let is_hidden = *is_isolated && (from.is_leaf() || !origin.is_empty());
                 // A loop may lead from one hub to another one.
