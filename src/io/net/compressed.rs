@@ -3,16 +3,20 @@
 //! Up to `PART_BYTES` of output become a frame. They count as not sent until the link below has taken all of the frame,
 //! as with records of TLS, so the shard keeps offering them. Input is unpacked a frame at a time, and nothing is read
 //! while a whole frame waits: a connection holds at most one frame, its data, and one read.
+//!
+//! A WebSocket travels *inside* the frames of S2, as nats-server has it. What is on the wire is no WebSocket then.
 
-use std::io::IoSlice;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::time::Duration;
 
 use super::sockets::Link;
-use super::websocket::{Scratch, part};
+use super::tls::session::Wire;
+use super::websocket::{Scratch, WebSocket, part};
 use crate::config::compression::Agreement;
 use crate::s2::{self, Damaged, Level, Packer};
 use crate::shard::io::{Recv, Sent};
+use crate::wire::errors::CloseReason;
 
 /// Output in one frame.
 const PART_BYTES: usize = 64 << 10;
@@ -27,12 +31,15 @@ pub(super) struct Buffers {
     read: Vec<u8>,
     made: Vec<u8>,
     packer: Packer,
+    /// For WebSockets inside, which work while their compression has the buffers of the shard.
+    inside: Option<Box<Scratch>>,
 }
 
 /// One connection's compression, over the link that carries its frames.
 #[derive(Debug)]
 pub(crate) struct Compressed {
     pub(super) below: Link,
+    inside: Option<Box<WebSocket>>,
     agreement: Agreement,
     input: Input,
     has_begun: bool,
@@ -55,11 +62,26 @@ struct Input {
     left: Range<usize>,
 }
 
+/// The data of the frames, as the wire of a WebSocket.
+struct Data<'a> {
+    layer: &'a mut Compressed,
+    scratch: &'a mut Scratch,
+    /// The last read has left something, even if it was short.
+    has_more: bool,
+}
+
 impl Compressed {
-    /// `received` are frames that have been read from `below` already.
-    pub(crate) fn new(below: Link, agreement: Agreement, received: Vec<u8>) -> Self {
+    /// `received` are frames that have been read from `link` already.
+    pub(crate) fn new(link: Link, agreement: Agreement, received: Vec<u8>) -> Self {
         let input = Input { frames: received, ..Input::default() };
-        Self { below, agreement, input, has_begun: false, unsent: Vec::new(), owed: 0, yields: false }
+        let (below, inside) = match link {
+            Link::WebSocket(stream, mut socket) => match socket.tls.take() {
+                Some(session) => (Link::Tls(stream, session), Some(socket)),
+                None => (Link::Plain(stream), Some(socket)),
+            },
+            other => (other, None),
+        };
+        Self { below, inside, agreement, input, has_begun: false, unsent: Vec::new(), owed: 0, yields: false }
     }
 
     /// Gives the mode that follows from this round-trip time.
@@ -69,11 +91,43 @@ impl Compressed {
     }
 
     pub(super) fn yields(&self) -> bool {
-        self.yields || self.below.yields()
+        self.yields
     }
 
     /// As [`Link::recv`].
     pub(super) fn recv(&mut self, read_on: bool, buf: &mut [u8], scratch: &mut Scratch) -> Recv {
+        let framed =
+            self.with_websocket(scratch, |socket, data, scratch| match socket.recv(data, read_on, buf, scratch) {
+                Recv::Data { bytes, more } => Recv::Data { bytes, more: more || data.has_more },
+                Recv::Nothing if data.has_more => Recv::Data { bytes: 0, more: true },
+                other => other,
+            });
+        framed.unwrap_or_else(|| self.recv_data(read_on, buf, scratch))
+    }
+
+    /// As [`Link::send`].
+    pub(super) fn send(&mut self, bufs: &[IoSlice<'_>], scratch: &mut Scratch) -> Sent {
+        let framed = self.with_websocket(scratch, |socket, data, scratch| socket.send(data, bufs, scratch));
+        framed.unwrap_or_else(|| self.send_data(bufs, scratch))
+    }
+
+    pub(super) fn farewell(&mut self, reason: CloseReason, scratch: &mut Scratch) {
+        self.with_websocket(scratch, |socket, data, scratch| socket.farewell(data, reason, scratch));
+    }
+
+    /// `None` if there is no WebSocket inside.
+    fn with_websocket<T>(
+        &mut self,
+        scratch: &mut Scratch,
+        work: impl FnOnce(&mut WebSocket, &mut Data<'_>, &mut Scratch) -> T,
+    ) -> Option<T> {
+        let (mut socket, mut own) = (self.inside.take()?, scratch.s2.inside.take().unwrap_or_default());
+        let outcome = work(&mut socket, &mut Data { layer: self, scratch, has_more: false }, &mut own);
+        (self.inside, scratch.s2.inside) = (Some(socket), Some(own));
+        Some(outcome)
+    }
+
+    fn recv_data(&mut self, read_on: bool, buf: &mut [u8], scratch: &mut Scratch) -> Recv {
         self.read(read_on, buf, scratch).unwrap_or_else(|Damaged| {
             let peer = self.below.stream().and_then(|stream| stream.peer_addr().ok());
             let peer = peer.map(|peer| format!("{peer} - ")).unwrap_or_default();
@@ -106,8 +160,7 @@ impl Compressed {
         Ok(received)
     }
 
-    /// As [`Link::send`].
-    pub(super) fn send(&mut self, bufs: &[IoSlice<'_>], scratch: &mut Scratch) -> Sent {
+    fn send_data(&mut self, bufs: &[IoSlice<'_>], scratch: &mut Scratch) -> Sent {
         self.yields = false;
         if !self.unsent.is_empty() {
             let Sent::Bytes(written) = self.below.send(&[IoSlice::new(&self.unsent)], scratch) else {
@@ -143,6 +196,26 @@ impl Compressed {
             scratch.s2.made = made;
         }
         Sent::Bytes(taken)
+    }
+}
+
+impl Wire for Data<'_> {
+    fn recv(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let received = self.layer.recv_data(true, buf, self.scratch);
+        self.has_more = matches!(received, Recv::Data { more: true, .. });
+        match received {
+            Recv::Data { bytes: 0, .. } | Recv::Nothing => Err(io::ErrorKind::WouldBlock.into()),
+            Recv::Data { bytes, .. } => Ok(bytes),
+            Recv::End => Ok(0),
+            Recv::Failed => Err(io::ErrorKind::ConnectionReset.into()),
+        }
+    }
+
+    fn send(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self.layer.send_data(bufs, self.scratch) {
+            Sent::Bytes(taken) => Ok(taken),
+            Sent::Failed => Err(io::ErrorKind::BrokenPipe.into()),
+        }
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) enum Link {
     Tls(TcpStream, Box<Session>),
     /// Frames, perhaps inside TLS.
     WebSocket(TcpStream, Box<WebSocket>),
-    /// Frames of S2 over one of the others.
+    /// Frames of S2, perhaps inside TLS, perhaps around a WebSocket.
     Compressed(Box<Compressed>),
 }
 
@@ -92,7 +92,7 @@ impl Link {
     fn farewell(&mut self, reason: CloseReason, scratch: &mut Scratch) {
         match self {
             Self::WebSocket(stream, socket) => socket.farewell(stream, reason, scratch),
-            Self::Compressed(layer) => layer.below.farewell(reason, scratch),
+            Self::Compressed(layer) => layer.farewell(reason, scratch),
             _ => {}
         }
     }

@@ -73,7 +73,7 @@ impl Scratch {
 #[derive(Debug)]
 pub(crate) struct WebSocket {
     peer: SocketAddr,
-    tls: Option<Box<Session>>,
+    pub(super) tls: Option<Box<Session>>,
     reader: FrameReader,
     deflates: bool,
     /// This end is the client, and masks what it sends.
