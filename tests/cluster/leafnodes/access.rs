@@ -168,3 +168,21 @@ fn an_account_has_room_for_so_many_leafnodes() {
         sync(&mut second.client(), &mut hub.user("a"));
     });
 }
+
+#[test]
+fn a_lower_limit_closes_only_the_excess() {
+    let account = |max| format!("accounts {{ A {{ limits {{ max_leafnodes: {max} }} }} }}");
+    let hub = Site::hub(Leat(2), "authorization { account: A }", &account(3));
+    let _peers = [(); 3].map(|()| {
+        let mut peer = hub.dial();
+        peer.send("CONNECT {}\r\n");
+        assert_eq!(peer.next_info()["remote_account"], "A");
+        peer
+    });
+    hub.await_links(3);
+    hub.reload("authorization { account: A }", &account(2));
+    hub.await_links(2);
+    hub.reload("authorization { account: A, user: l, password: l }", &account(2));
+    hub.await_links(0);
+    assert_eq!(hub.server.stderr().matches("closed: Maximum Account Connections").count(), 1);
+}

@@ -76,6 +76,23 @@ fn a_cluster_of_leafnodes_at_a_cluster_of_hubs() {
 }
 
 #[test]
+fn leafnodes_on_both_sides_of_a_gateway() {
+    in_each_role(|one, other| {
+        let ports = [free_port(), free_port()];
+        let hubs = [(one, ports[0], ports[1]), (other, ports[1], ports[0])].map(|(kind, own, far)| {
+            let remote = format!("{{name: G{far}, url: \"nats://127.0.0.1:{far}\"}}");
+            let gateway = format!("gateway {{ name: G{own}, listen: \"127.0.0.1:{own}\", gateways: [{remote}] }}");
+            Site::hub(kind, "", &format!("{gateway}\naccounts {{ SYS {{}} }}, system_account: SYS"))
+        });
+        let leaves = [(other, &hubs[0]), (one, &hubs[1])].map(|(kind, hub)| Site::leaf(kind, &hub.url(""), "", ""));
+        for workers in [&[1][..], &[3], &[2, 3]] {
+            everything_arrives_once(&[&hubs[0], &hubs[1], &leaves[0], &leaves[1]], workers);
+        }
+        talk(leaves[0].client(), leaves[1].client());
+    });
+}
+
+#[test]
 fn isolated_leafnodes_know_nothing_of_each_other() {
     in_each_role(|hub, leaf| {
         for (hub_keys, leaf_keys) in [("isolate: true", ""), ("", "request_isolation: true")] {

@@ -146,6 +146,24 @@ fn websockets() {
     });
 }
 
+/// While the hub is stopped, the socket fills up in the middle of a record, a frame of S2 and one of WebSocket.
+#[test]
+fn output_that_had_to_wait_passes_all_layers() {
+    let authority = Authority::new();
+    let hub = Site::hub(Reference, "", &websocket(&tls(&authority, "server", "")));
+    let leaf =
+        Site::leaf(Leat(1), &format!("wss://{}", hub.server.websocket_addr()), &tls(&authority, "client", ""), "");
+    let (mut publisher, mut subscriber) = (leaf.client(), hub.client());
+    subscriber.subscribe("bulk", "1");
+    sync(&mut publisher, &mut subscriber);
+    let payload: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(100_003).collect();
+    hub.server.signal(libc::SIGSTOP);
+    (0..100).for_each(|skipped| publisher.publish("bulk", &payload[skipped..]));
+    publisher.fence();
+    hub.server.signal(libc::SIGCONT);
+    assert!((0..100).all(|skipped| subscriber.next_msg().payload == payload[skipped..]));
+}
+
 /// Nobody listens at the address of the remote: only the proxy knows the way to the hub.
 #[test]
 fn an_http_proxy() {
