@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-use crate::config::access::permissions::Permissions;
+use crate::auth::rights::permissions::Permissions;
 use crate::jetstream::advisories::new_id;
 use crate::monitor::go_json::{self, is_default};
 use crate::monitor::pages::accstatz::{AccountStat, Amount};
@@ -210,11 +210,12 @@ struct Responses {
 impl<'a> UserDocument<'a> {
     pub(super) fn new(conn: &'a ConnSnapshot) -> Self {
         let nanos = |time: std::time::Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
-        let rights = |Permissions { publish, subscribe, responses }: &Permissions| Rights {
-            publish: publish.into(),
-            subscribe: subscribe.into(),
-            responses: responses
-                .map(|may| Responses { max: may.messages.map_or(-1, i64::from), ttl: may.expires.map_or(-1, nanos) }),
+        let rights = |rules: &Permissions| {
+            let [publish, subscribe] = rules.listed().each_ref().map(Rules::from);
+            let responses = rules
+                .responses
+                .map(|may| Responses { max: may.messages.map_or(-1, i64::from), ttl: may.expires.map_or(-1, nanos) });
+            Rights { publish, subscribe, responses }
         };
         let user = conn.token_user.as_deref();
         Self {
@@ -222,7 +223,7 @@ impl<'a> UserDocument<'a> {
             account: &conn.account,
             account_name: &conn.name_tag,
             user_name: user.map_or("", |user| &user.name),
-            permissions: conn.permissions.as_ref().map(|rules| rights(&rules.written)),
+            permissions: conn.permissions.as_deref().map(rights),
             expires: user.and_then(|user| user.expires?.duration_since(SystemTime::now()).ok()).map_or(0, nanos),
         }
     }

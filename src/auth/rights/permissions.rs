@@ -16,11 +16,9 @@ use crate::subject::{has_wildcard, is_same};
 #[derive(Debug)]
 pub(crate) struct Permissions {
     id: PermissionsId,
-    /// As they were given, for the user to see.
-    pub(crate) written: config::Permissions,
     publish: Directed,
     subscribe: Directed,
-    responses: Option<config::ResponsePermission>,
+    pub(crate) responses: Option<config::ResponsePermission>,
 }
 
 /// Names one [`Permissions`]. No other one of this process has it, before or after, so whoever keeps a verdict together
@@ -63,13 +61,7 @@ impl Permissions {
             publish.allow = Some(Rules::default());
         }
         let id = PermissionsId::next();
-        Self {
-            id,
-            written: config.clone(),
-            publish,
-            subscribe: Directed::new(&config.subscribe),
-            responses: config.responses,
-        }
+        Self { id, publish, subscribe: Directed::new(&config.subscribe), responses: config.responses }
     }
 
     /// What tells these rules from all others.
