@@ -120,7 +120,7 @@ fn keys_to_options() {
         (&["encryption_cipher: chacha"], |o| o.encryption_cipher = Some(Cipher::ChaCha)),
         (&["encryption_key: \"hidden\""], |o| o.encryption_key = Some(Secret::new("hidden"))),
         (&["ns: \"nats://h:1\"", "nats_server: \"nats://h:1\"", "nats_server_url: \"nats://h:1\""], |o| {
-            o.outer.urls = outer::urls("h:1").unwrap();
+            o.outer.urls = super::outer::urls("h:1").unwrap();
         }),
         (&["ft_group: g", "ft_group_name: g"], |o| o.ft_group = Some("g".into())),
         (&["cluster {}", "cluster { log_cache_size: 5, raft_lease_timeout: \"1s\" }"], |o| {

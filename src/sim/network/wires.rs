@@ -212,7 +212,7 @@ impl Network {
         let want = Want { neighbour_subscriptions: true, ..Want::default() };
         let shards = self.nodes.iter().flat_map(|node| &node.shards);
         let accounts = shards.flat_map(|(shard, _)| shard.neighbour_snapshots(&want)).flat_map(|of| of.interest);
-        accounts.flat_map(|account| account.subscriptions).map(|(subject, _)| subject).collect()
+        accounts.flat_map(|account| account.subscriptions).map(|sub| sub.subject).collect()
     }
 }
 
