@@ -180,17 +180,25 @@
 //! same however many there are. A request to an imported service carries a reply subject that names this shard, which
 //! remembers where the answer belongs.
 //!
-//! # Clusters
+//! # Other servers
 //!
-//! Another server is a connection of one shard ([`shard::neighbours`]), which the threads of `server/cluster.rs` make or
-//! accept. What its clients want stands in the accounts' indexes under queue groups that no client can name, and
-//! travels between shards like other interest. So a route knows the servers that want a message, too; each gets it
-//! once, from the shard that is connected to it, with the queue groups that are to have it there. A group with members
-//! here needs none elsewhere. What comes from another server goes to clients only.
+//! Routes, gateways and leafnode connections are made on a thread of their own ([`topology`]): it listens, dials, shakes
+//! hands and gossips, and hands each finished connection to a shard with the *terms* that were agreed on. There the other
+//! server is a *neighbour* ([`shard::neighbours`]), a connection with the same buffers and stall gate as a client's.
 //!
-//! What clients here want is summed up over all shards, and told to the other servers at the end of a turn, or before a
-//! message goes there: an answer finds the subscription that waits for it. Which servers are there, and where their
-//! clients connect, is known to all shards together, and looked at only when a server comes or goes.
+//! What a neighbour wants stands in the accounts' indexes of all shards, together with the connection that it came by.
+//! So the publisher's shard decides alone which servers get a message: each once, with the queue groups that are to have
+//! it there, and only where it may go from where it came ([`shard::neighbours::card::Side`]). A group with a member here
+//! needs none elsewhere; then come the own cluster, leafnodes and hubs, and the nearest other cluster. The shard that has
+//! the connection only writes.
+//!
+//! Each shard tells its own neighbours what is wanted here, from a journal of its indexes: at the end of a turn, or before
+//! a message goes there, so that an answer finds the subscription that waits for it. Between clusters interest and
+//! messages take different connections, and reply subjects carry their way back instead
+//! ([`shard::neighbours::replies`]). A server that ends waits for a PONG behind its last message to each neighbour.
+//!
+//! NATS Streaming beside another server (`-ns`) uses the same: to the shard that server is a neighbour, and a thread
+//! between the two turns interest and messages into what a client says (`topology/outer`).
 //!
 //! # Slow consumers
 //!
@@ -300,18 +308,22 @@
 //! values back, and makes JSON of them where no message waits for it. *Log lines* are queued for a thread that writes
 //! them; when that queue is full lines are dropped and counted, and nobody waits ([`logging`]).
 //!
+//! The *system account* has a thread too ([`system`]). Shards hand it the requests to `$SYS.REQ`, and events if anybody
+//! listens; it makes the same documents as monitoring, and a shard publishes them.
+//!
 //! # Modules
 //!
 //! Lower layers do not know upper ones. From the bottom, with four places where two are one layer: `config` and `host`
 //! (the default of `--cores` is asked of the machine, and the checks of the machine read the options), `config` and the
-//! options of `streaming`, `io` and `disk`, which wait on one poller, `monitor` and the values that `streaming` and
-//! `jetstream` report.
+//! options of `streaming`, `io` and `disk`, which wait on one poller, `monitor` and the values that `shard`,
+//! `topology`, `streaming` and `jetstream` report.
 //!
 //! | Module | Is about |
 //! |---|---|
 //! | [`clock`], [`version`], `compact` | monotonic time and timestamps; version numbers; small collections |
 //! | [`subject`] | tokens, wildcards, the subscription index |
-//! | [`wire`] | the client protocol: bytes to values and back; CONNECT and INFO; error texts |
+//! | [`wire`] | the protocols of clients and between servers: bytes to values and back; CONNECT and INFO; error texts |
+//! | `s2` | the framing of S2, for connections between servers and for snapshots |
 //! | [`websocket`] | the request that becomes a WebSocket, and frames |
 //! | [`ring`] | single-producer single-consumer rings and the agreement on doorbells |
 //! | [`config`] | options as plain values, their notations, rules and defaults; the configuration file |
@@ -322,7 +334,7 @@
 //! | [`logging`] | log lines in the reference's format |
 //! | [`monitor`] | the values that shards report, and the HTTP endpoints made of them |
 //! | [`log`] | the segmented log of stored messages: format, group commit, faults, checkpoints, cleaning, recovery |
-//! | [`shard`] | one core's share: turns, connections, routes, delivery, links to other shards, the service inside |
+//! | [`shard`] | one core's share: turns, connections, routes, delivery, links to other shards, neighbours, the service inside |
 //! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |
 //! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
 //! | [`store`] | log, streams and consumers together: all that a service sees of storage |
@@ -331,15 +343,15 @@
 //! | [`streaming`] | NATS Streaming, on a shard's stores; and its options, which `config` reads |
 //! | [`jetstream`] | JetStream, likewise |
 //! | [`persistence`] | the service in each shard that has the stores, and the protocols that share them |
+//! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes |
+//! | [`system`] | events and services of the system account |
 //! | [`server`] | shards on their threads, and the handle to steer them |
 //! | [`server::control`] | start, signals, drain, lame duck, reload |
 //! | [`cli`] | arguments and file to options: the table of flags, help |
 //! | [`store_tool`] | looking at a stopped store: inspect, verify, dump; import from nats-server |
 //! | [`manual`] | the pages for those who run a broker, as `leat manual` prints them |
 //! | [`launch`] | from arguments to exit code |
-//! | `sim` | simulated clocks, sockets and disks, under which tests run shards and stores |
-//!
-//! Still to come are gateways and leafnodes.
+//! | `sim` | simulated clocks, sockets, networks and disks, under which tests run shards and stores |
 
 #![deny(unsafe_code)]
 #![allow(
