@@ -186,8 +186,7 @@ fn one_server_has_the_streams(shards: usize) {
         let subject = format!("S{place}");
         wait_until("the streams are reached", PATIENCE, || {
             api.0.send("PUB $JS.API.INFO _JS 0\r\n\r\n");
-            let answers = api.0.next_msg_within(std::time::Duration::from_millis(200));
-            answers.is_some_and(|answer| answer.headers.is_none())
+            api.0.next_msg().headers.is_none()
         });
         assert_eq!(api.create_stream(&subject, &json!({}))["error"], json!(null));
         api.store(&subject, 3);
