@@ -180,6 +180,24 @@ fn an_unreachable_route_is_reported_at_the_configured_interval() {
     early.talks_to(&Site::start_at(Leat(1), port, &cluster("", &[])));
 }
 
+/// Both keep their routes to the first server, so nobody tells of either again.
+#[test]
+fn a_server_that_was_learnt_of_is_sought_beyond_its_retries() {
+    let first = Site::start(Leat(1), &cluster("", &[]));
+    let open = cluster("", &[first.route]);
+    let second = Site::start(Leat(1), &open);
+    second.await_routes(USUAL);
+    let third = Site::start(Leat(1), &open);
+    second.await_routes(2 * USUAL);
+    third.reload(&cluster("authorization { user: u, password: p }", &[first.route]));
+    second.await_routes(USUAL);
+    let refusals = || third.server.stderr().matches("authentication error").count();
+    let before = refusals();
+    wait_until("it is dialled in vain twice", PATIENCE, || refusals() >= before + 2);
+    third.reload(&open);
+    assert_mesh(&[first, second, third]);
+}
+
 #[test]
 fn gossip_names_the_advertised_address() {
     in_each_role(|seed, joining| {
