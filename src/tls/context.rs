@@ -31,7 +31,7 @@ pub(crate) struct Context {
 
 /// The context of a listener, which a reload replaces.
 #[derive(Clone, Debug)]
-pub struct Current(Arc<RwLock<Arc<Context>>>);
+pub(crate) struct Current(Arc<RwLock<Arc<Context>>>);
 
 impl Current {
     /// Begins with this one.
