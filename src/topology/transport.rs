@@ -1,7 +1,7 @@
 //! A connection to another server during its handshake.
 //!
-//! It reads and writes through the same [`Link`] that a shard gets afterwards, so whatever TLS, WebSocket or compression
-//! have buffered goes to the shard with them. Only waiting for the socket is added here.
+//! It reads and writes through the same [`Link`] that a shard gets afterwards, so whatever TLS, WebSocket or
+//! compression have buffered goes to the shard with them. Only waiting for the socket is added here.
 
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpStream};

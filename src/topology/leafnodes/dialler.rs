@@ -103,7 +103,8 @@ impl Dialler {
         let silent = |_| {
             Failure::logged(
                 "Read Error",
-                "No INFO within first_info_timeout; the hub is slow, or waits for TLS (handshake_first) or for WebSocket",
+                "No INFO within first_info_timeout; the hub is slow, or waits for TLS (handshake_first) \
+                 or for WebSocket",
             )
         };
         let deflates = url.is_websocket && timeout_at(deadline, attempt.upgrade(greeting)).await.map_err(silent)??;

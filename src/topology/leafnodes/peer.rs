@@ -64,7 +64,8 @@ impl Peer {
             tracing::info!("{label} - JetStream using domains: local {local:?}, remote {remote:?}");
         } else if !local.is_empty() {
             tracing::warn!(
-                "{label} - Both sides have the JetStream domain {local:?}, but each keeps its own streams; give them different domains to reach the other's"
+                "{label} - Both sides have the JetStream domain {local:?}, but each keeps its own streams; \
+                 give them different domains to reach the other's"
             );
         }
         let terms = self.terms(&settings);
