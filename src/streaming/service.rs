@@ -467,7 +467,8 @@ impl Streaming {
         }
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out));
-            deadline = [deadline, next].into_iter().flatten().min();
+            let admission = home.admit_newcomers(context!(self, now, log, out), interest);
+            deadline = [deadline, next, admission].into_iter().flatten().min();
         }
         deadline
     }

@@ -240,7 +240,7 @@ fn one_server_serves_the_clients_of_those_that_it_is_linked_to() {
         let service = Node::builder(Kind::Leat(2)).args(&["--streaming", "-c", second.path()]).start();
         await_service(&other);
         if blocks == gateway {
-            // First messages may be ahead of the interest in them. This case waits until they come again.
+            // It ends with replays, whose requests are often ahead of the interest in their inboxes.
             return run_case_with(&mut in_node("outage", &other.url(), &service), |_| ());
         }
         run_case(&mut c_script("streaming", "durable", &other.url()), &mut other);

@@ -12,6 +12,7 @@ mod imported;
 mod log_lines;
 mod members;
 mod named;
+mod newcomers;
 mod outlet;
 mod publish;
 mod recover;
@@ -244,6 +245,8 @@ pub(super) struct Home {
     acks: PubAcks,
     /// Subscriptions whose first message is being looked for.
     searches: Vec<StartSearch>,
+    /// Oldest first.
+    newcomers: Vec<newcomers::Newcomer>,
     /// Channels that may have been idle for long: when to look.
     idle: BTreeSet<(Tick, usize)>,
     /// Channels that have come and gone, for JetStream.

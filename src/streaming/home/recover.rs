@@ -102,6 +102,7 @@ impl Home {
             answers: Waiting::default(),
             acks: PubAcks::default(),
             searches: Vec::new(),
+            newcomers: Vec::new(),
             idle: std::collections::BTreeSet::new(),
             changes: Vec::new(),
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::log_lines::{self, Begins};
+use super::newcomers::Newcomer;
 use super::{Channel, Group, Home, HomeContext, Member, NoChannel, PendingAnswer, Recipient, respond};
 use crate::clock::{Clock, Time};
 use crate::compact::First as _;
@@ -255,6 +256,9 @@ impl Home {
         let channel = self.channels[group.channel].name.clone();
         if let Some(recipient) = Recipient::new(&record.inbox, channel) {
             self.recipients.insert((key, id), recipient);
+            if self.has_other_servers && context.options.outer.urls.is_empty() {
+                self.newcomers.push(Newcomer::new(context, number, &record.inbox));
+            }
         }
     }
 }
