@@ -162,7 +162,16 @@ impl Arguments {
                     };
                     // The last value counts; those before it must be usable all the same.
                     overridden.iter().try_for_each(|given| apply(given, &mut options.clone()))?;
+                    let had_streaming = options.streaming.is_some();
                     apply(last, &mut options)?;
+                    if !had_streaming
+                        && SECURING_STREAMING.iter().any(|name| last.name.trim_start_matches('-').starts_with(name))
+                    {
+                        options.streaming = None;
+                        if is_on(*place, &last.value) {
+                            warnings.push(format!("flag {} has no effect: it is for the connection of -ns", last.name));
+                        }
+                    }
                 }
                 Effect::Ignored(reason) if is_on(*place, &last.value) => {
                     warnings.push(format!("flag {} has no effect: {reason}", last.name));
@@ -173,6 +182,9 @@ impl Arguments {
         Ok((options.with_defaults_for_zeroes(), warnings))
     }
 }
+
+/// Begin the names of the only settings of NATS Streaming that do not switch it on.
+const SECURING_STREAMING: [&str; 2] = ["secure", "tls_client_"];
 
 /// True if a flag that was given with this value is no boolean that was switched off.
 fn is_on(place: usize, value: &str) -> bool {

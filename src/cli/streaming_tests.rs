@@ -107,7 +107,12 @@ fn flags_without_effect() {
             "flag --sql_driver has no effect: there is no store in a database",
         ]
     );
-    let (_, warnings) = run(&["-secure"]).unwrap();
+    for (flag, name) in [("-secure", "-secure"), ("--tls_client_cacert=ca.pem", "--tls_client_cacert")] {
+        let (options, warnings) = run(&[flag]).unwrap();
+        assert_eq!(options.streaming, None);
+        assert_eq!(warnings, [format!("flag {name} has no effect: it is for the connection of -ns")]);
+    }
+    let (_, warnings) = run(&["-cid", "x", "-secure"]).unwrap();
     assert_eq!(warnings, ["streaming: credentials and TLS of the service have no effect without nats_server"]);
 }
 
