@@ -262,8 +262,9 @@ impl Shard {
     fn audience_of(&self, audiences: &mut Vec<Audience>, account: AccountNo, view: View) -> usize {
         audiences.iter().position(|audience| audience.view == view).unwrap_or_else(|| {
             let mut audience = Audience { view, members: Vec::new(), tally: Tally::default() };
+            audience.tally.is_being_filled = true;
             self.count_all(&mut audience, account);
-            audience.tally.take_changes(drop);
+            audience.tally.is_being_filled = false;
             audiences.push(audience);
             audiences.len() - 1
         })

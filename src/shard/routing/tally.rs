@@ -38,6 +38,8 @@ pub(crate) struct InterestChange {
 pub(crate) struct Tally {
     counts: HashMap<Box<[u8]>, Count, RandomState>,
     changed: Vec<Box<[u8]>>,
+    /// While this is so, what is added counts as told.
+    pub(crate) is_being_filled: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,7 +70,9 @@ impl Tally {
             None => self.counts.entry(key.into()).or_insert(Count { is_weighed, ..Count::default() }),
         };
         count.now = count.now.checked_add_signed(by).expect("each removal follows its addition");
-        if count.enlist() {
+        if self.is_being_filled {
+            count.told = count.weight();
+        } else if count.enlist() {
             self.changed.push(key.into());
         }
     }
