@@ -431,7 +431,6 @@ pub(crate) fn close_code(reason: CloseReason) -> u16 {
         | CloseReason::WriteError
         | CloseReason::StaleConnection
         | CloseReason::ServerShutdown
-        | CloseReason::DuplicateRoute
         | CloseReason::DuplicateLeafnode
         | CloseReason::RouteRemoved
         | CloseReason::LoopDetected => 1001,

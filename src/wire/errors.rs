@@ -49,8 +49,6 @@ pub enum CloseReason {
     Kicked,
     /// The server stops.
     ServerShutdown,
-    /// There is another connection to the same server, or the server is this one.
-    DuplicateRoute,
     /// A reload has taken a route away, or wants it made anew.
     RouteRemoved,
     /// The same leafnode has connected again.
@@ -127,7 +125,6 @@ impl CloseReason {
             Self::TlsHandshakeFailure => "TLS Handshake Failure",
             Self::Kicked => "Kicked",
             Self::ServerShutdown => "Server Shutdown",
-            Self::DuplicateRoute => "Duplicate Route",
             Self::DuplicateLeafnode => "Duplicate Remote LeafNode Connection",
             Self::RouteRemoved => "Route Removed",
         }

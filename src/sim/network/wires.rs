@@ -122,7 +122,7 @@ impl Network {
         match &mut self.wires[number].ends[self.rng.usize(..2)] {
             end @ End::Coming => *end = End::Closed,
             &mut End::Open(Place { node, shard, .. }, id, _) if self.rng.bool() => {
-                let close = Instruction::Close(CloseReason::DuplicateRoute);
+                let close = Instruction::Close(CloseReason::DuplicateLeafnode);
                 self.with(node, shard, |shard, world| shard.instruct(world, id, close));
             }
             End::Open(..) | End::Closed => {}
