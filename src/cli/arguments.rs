@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use super::CliError;
 use super::flags::{self, Flag};
 use crate::config::values;
+use crate::wire::connect::REDACTED;
 
 /// The arguments of a server.
 #[derive(Debug, Default, PartialEq)]
@@ -65,7 +66,9 @@ impl Arguments {
 impl FlagValue {
     /// The error about a value that cannot be used.
     pub(super) fn unusable(&self, reason: &str) -> CliError {
-        CliError::new(format!("unusable value \"{}\" for flag {}: {reason}", self.value.escape_debug(), self.name))
+        // URLs may hold passwords.
+        let shown = self.value.rsplit_once('@').map_or(self.value.clone(), |(_, rest)| format!("{REDACTED}@{rest}"));
+        CliError::new(format!("unusable value \"{}\" for flag {}: {reason}", shown.escape_debug(), self.name))
     }
 }
 

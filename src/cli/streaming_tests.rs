@@ -145,3 +145,9 @@ fn files() {
     let error = parse(["-t", "-c", &server, "-sc", &flat].map(OsString::from)).unwrap_err();
     assert_eq!(error.reason(), format!("{flat}:1:1: unknown field \"server_name\""));
 }
+
+#[test]
+fn a_refused_url_keeps_its_password() {
+    let error = run(&["-ns", "http://joe:secret@host"]).unwrap_err().to_string();
+    assert!(error.contains("@host") && !error.contains("secret"), "{error}");
+}
