@@ -65,7 +65,8 @@ impl Body {
             let wanted: String = self.get(filter)?;
             passes &= wanted.is_empty() || if is_exact { own == wanted } else { own.contains(&wanted) };
         }
-        Ok(passes)
+        // A server with JetStream leads its own streams.
+        Ok(passes && (facts.options.jetstream.is_some() || !self.get::<bool>("leader_only")?))
     }
 
     /// The options as parameters. An `account` counts whatever they say.
