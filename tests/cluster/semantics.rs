@@ -145,6 +145,7 @@ fn a_member_elsewhere_steps_in_until_its_limit(pair: &Pair, here: usize, there: 
     publisher.publish("old", "end");
     (0..20).for_each(|number| assert_eq!(next(&mut member).0, format!("{job} {number}")));
     assert_eq!(next(&mut member).0, "new end");
+    publisher.send("UNSUB 1\r\n");
     await_interest(&mut publisher, &job, false);
     drop(member);
     await_interest(&mut publisher, "new", false);
