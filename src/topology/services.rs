@@ -12,6 +12,9 @@ const JETSTREAM_API: &str = "$JS.API.>";
 pub(super) fn announce(settings: &Settings) {
     let Settings { options, info, .. } = settings;
     if options.routing().is_none() && options.gateway.is_none() {
+        if let Some(domain) = &info.domain {
+            tracing::info!("JetStream has the domain {domain:?}");
+        }
         return;
     }
     if info.jetstream {
@@ -37,22 +40,21 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
         "" => tracing::info!("JetStream is served by {name:?}"),
         domain => tracing::info!("JetStream of domain {domain:?} is served by {name:?}"),
     }
-    // nats-servers agree among themselves on who answers.
-    if let Some(other) = others.find(|other| stores(other) && (other.has_streams || joined.has_streams))
+    if let Some(other) = others.find(|other| both_answer(other, joined))
         && !stores(own)
     {
         tracing::warn!(
-            "Both {:?} and {name:?} answer requests to JetStream that name no domain: each needs its own domain, and \
+            "Both {:?} and {name:?} answer requests to JetStream that name no domain: \
              clients of this server have to name one",
             other.server_name
         );
     }
 }
 
-/// Refuses a server whose services could not be told from this one's.
+/// Refuses a server whose services could not be told from those of this one, or of another member of its cluster.
 pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
     let both = format!("Servers {:?} and {:?} both have", own.server_name, theirs.server_name);
-    let text = if stores(own) && stores(theirs) && own.domain == theirs.domain {
+    let text = if both_answer(own, theirs) && own.domain == theirs.domain {
         format!(
             "{both} JetStream, and streams are not replicated: switch it off on one, or give each its own domain with \
              jetstream {{ domain: ... }}"
@@ -72,18 +74,25 @@ pub(super) fn kept_apart(own: &Info, theirs: &Info) -> Option<SubjectRules> {
 
 /// The subjects on which the services of this server take requests, where no other server's should.
 pub(super) fn subjects(server: &Info) -> Vec<String> {
-    let mut subjects = Vec::from_iter(server.has_streams.then(|| JETSTREAM_API.to_owned()));
+    server.has_streams.then(|| JETSTREAM_API.to_owned()).into_iter().chain(streaming_subjects(server)).collect()
+}
+
+/// Those of NATS Streaming alone.
+pub(super) fn streaming_subjects(server: &Info) -> Vec<String> {
     let id = &server.streaming_id;
-    if !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')) {
-        subjects.extend([format!("_STAN.*.{id}"), format!("_STAN.*.{id}.>")]);
-    }
-    subjects
+    let is_token = !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+    if is_token { vec![format!("_STAN.*.{id}"), format!("_STAN.*.{id}.>")] } else { Vec::new() }
 }
 
 /// Rules that deny these subjects, if there are any.
 pub(super) fn denied(subjects: impl IntoIterator<Item = String>) -> Option<SubjectRules> {
     let deny: Vec<_> = subjects.into_iter().map(|subject| SubjectRule { subject, queue: None }).collect();
     (!deny.is_empty()).then_some(SubjectRules { allow: None, deny })
+}
+
+/// nats-servers agree among themselves on who answers.
+fn both_answer(one: &Info, other: &Info) -> bool {
+    stores(one) && stores(other) && (one.has_streams || other.has_streams)
 }
 
 fn stores(server: &Info) -> bool {

@@ -8,8 +8,10 @@ use crate::auth::{AccountNo, UserLimits};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
 use crate::shard::neighbours::terms::{Event, Instruction, LeafTerms, Role, Terms};
+use crate::topology::documents::Info;
 use crate::topology::greeting::Greeting;
 use crate::topology::node::{Adopted, Node};
+use crate::topology::services;
 use crate::topology::settings::Settings;
 use crate::wire::errors::CloseReason;
 
@@ -77,7 +79,10 @@ impl Peer {
         let options = &settings.options;
         let (link, limits) = (&options.leafnodes.link, settings.access.account(self.account).limits);
         let least = |limits: [Option<usize>; 3]| limits.into_iter().flatten().min();
-        let streams = stream_subjects(settings, self.account);
+        let mut streams = stream_subjects(settings, self.account);
+        if self.account == AccountNo::DEFAULT {
+            streams.exports.extend(services::streaming_subjects(&Info::of(settings)));
+        }
         let rules = |permitted: &SubjectRules, denied: &[String], streams: &[String]| {
             let deny =
                 denied.iter().chain(streams).map(|subject| SubjectRule { subject: subject.clone(), queue: None });

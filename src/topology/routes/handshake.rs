@@ -176,7 +176,10 @@ impl Routes {
             let size = theirs.route_pool_size;
             return Err(Failure::violation(format!("Route pool size {size} is more than {POOL_SIZE_MAX}")));
         }
-        services::check(own, theirs)
+        let members = self.members.borrow();
+        let others =
+            members.values().map(|member| &member.info).filter(|other| other.server_name != theirs.server_name);
+        std::iter::once(own).chain(others).try_for_each(|known| services::check(known, theirs))
     }
 
     fn check_name(&self, name: &str, is_dynamic: bool) -> Result<(), Failure> {
