@@ -356,7 +356,7 @@ impl AccessTable {
     pub(crate) fn system_service(&self, account: AccountNo, subject: &[u8]) -> Option<ServiceCrossing> {
         // The system account asks about all accounts under the other subjects.
         let system = self.system.filter(|system| *system != account || subject == b"$SYS.REQ.USER.INFO")?;
-        ServiceCrossing::of_system(system, &self.account(account).name, subject)
+        ServiceCrossing::of_system(system, self.account(account), subject)
     }
 
     /// Tells tables that follow each other apart.

@@ -26,7 +26,7 @@ const LINE_BYTES_MAX: usize = 63 << 10;
 /// Largest payload that any server can be told to take, and room for the header fields that servers add.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 65 << 20;
 /// Begins the reply subjects of messages that a consumer has sent.
-const ACKS: &[u8] = b"$JS.ACK.";
+pub(crate) const ACKS: &[u8] = b"$JS.ACK.";
 /// Least number of dots in such a subject.
 const ACK_DOTS_MIN: usize = 8;
 

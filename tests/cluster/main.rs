@@ -4,6 +4,7 @@
 mod c_programs;
 mod failures;
 mod gateways;
+mod jetstream;
 mod leafnodes;
 mod load;
 #[path = "../support/node_scripts.rs"]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::mapping::{Mappings, Transform};
 use crate::auth::AccountNo;
+use crate::auth::access_table::AccountFacts;
 use crate::config::access::accounts::Account;
 use crate::config::access::exports::{ExportKind, Import, ImportKind, ResponseType, Service};
 use crate::subject::{PatternMap, intersection, is_subset};
@@ -14,6 +15,8 @@ use crate::subject::{PatternMap, intersection, is_subset};
 const RESPONSE_TIME: Duration = Duration::from_secs(120);
 /// Begins the subjects of the services that every account imports from the system account.
 pub(crate) const SYSTEM_REQUESTS: &[u8] = b"$SYS.REQ.";
+/// Begins requests to JetStream, which nats-servers take from other servers in the system account.
+pub(crate) const JETSTREAM_REQUESTS: &[u8] = b"$JS.API.";
 
 /// Where messages that clients of one account publish go beside the account itself.
 #[derive(Debug, Default)]
@@ -155,17 +158,26 @@ impl StreamImport {
 }
 
 impl ServiceCrossing {
-    /// The service of the `system` account that tells the clients of an `account` about themselves under this subject.
+    /// The service of the `system` account that the clients of an `account` reach under this subject.
     #[must_use]
-    pub(crate) fn of_system(system: AccountNo, account: &str, subject: &[u8]) -> Option<Self> {
-        let (of, what, response) = match subject.strip_prefix(SYSTEM_REQUESTS)? {
-            b"USER.INFO" => ("USER", "INFO", ResponseType::Single),
-            b"ACCOUNT.PING.CONNZ" | b"SERVER.PING.CONNZ" => ("ACCOUNT", "CONNZ", ResponseType::Stream),
-            b"ACCOUNT.PING.STATZ" => ("ACCOUNT", "STATZ", ResponseType::Stream),
+    pub(crate) fn of_system(system: AccountNo, account: &AccountFacts, subject: &[u8]) -> Option<Self> {
+        let name = &account.name;
+        let (there, response) = match std::str::from_utf8(subject).ok()? {
+            "$SYS.REQ.USER.INFO" => (format!("$SYS.REQ.USER.{name}.INFO"), ResponseType::Single),
+            "$SYS.REQ.ACCOUNT.PING.CONNZ" | "$SYS.REQ.SERVER.PING.CONNZ" => {
+                (format!("$SYS.REQ.ACCOUNT.{name}.CONNZ"), ResponseType::Stream)
+            }
+            "$SYS.REQ.ACCOUNT.PING.STATZ" => (format!("$SYS.REQ.ACCOUNT.{name}.STATZ"), ResponseType::Stream),
+            // Streams and consumers listen to these in their own account.
+            call if call.starts_with("$JS.API.DIRECT.GET.") || call.starts_with("$JS.API.CONSUMER.MSG.NEXT.") => {
+                return None;
+            }
+            call if subject.starts_with(JETSTREAM_REQUESTS) && account.storage.is_some() => {
+                (call.to_owned(), ResponseType::Single)
+            }
             _ => return None,
         };
-        let there = format!("$SYS.REQ.{of}.{account}.{what}");
-        let (pattern, local) = (subject.into(), Some(Transform::from_literal(&there)));
+        let (pattern, local) = (subject.into(), (there.as_bytes() != subject).then(|| Transform::from_literal(&there)));
         Some(Self {
             to: system,
             exported: there.into(),

@@ -5,11 +5,10 @@ use bytes::Bytes;
 use super::conn::Sub;
 use super::permission::Permission;
 use super::trace;
-use crate::auth::accounts::crossings::SYSTEM_REQUESTS;
 use crate::auth::{AccountNo, Receives};
 use crate::shard::Shard;
 use crate::shard::io::Io;
-use crate::shard::neighbours::delivery::PASSED_ON;
+use crate::shard::neighbours::delivery::GROUPS_ONLY;
 use crate::shard::routing::deliver::count_publish;
 use crate::shard::routing::traced;
 use crate::shard::routing::traced::Wish;
@@ -142,7 +141,7 @@ impl Shard {
             argument_bytes,
             tail,
         };
-        if subject.starts_with(SYSTEM_REQUESTS) {
+        if self.may_be_built_in(subject) {
             let publisher = self.count_publisher(slot, &message);
             self.publish_rarely(io, slot, &publisher, &message, rules);
         } else {
@@ -184,7 +183,7 @@ impl Shard {
     fn subscribe(&mut self, slot: ConnSlot, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
         let conn = &self.local.conns[slot];
         if let Some(queue) = queue
-            && (queue == RESERVED_QUEUE || queue == PASSED_ON || queue.len() > QUEUE_NAME_MAX)
+            && (queue == RESERVED_QUEUE || queue == GROUPS_ONLY || queue.len() > QUEUE_NAME_MAX)
         {
             return self.violation(slot, &Violation::SubscribeQueue(subject, queue, sid));
         }

@@ -177,8 +177,8 @@ pub(crate) struct Passage<'a> {
     pub(crate) reply_prefix: &'a [u8],
     /// A stream has brought it from another account. Routes and gateways get it in that one.
     pub(crate) is_imported: bool,
-    /// It has been passed on for its queue groups: all others have had it.
-    pub(crate) is_passed_on: bool,
+    /// Nobody outside of its queue groups is to get it.
+    pub(crate) is_for_groups_only: bool,
 }
 
 impl Passage<'_> {
@@ -190,7 +190,7 @@ impl Passage<'_> {
         queues: None,
         reply_prefix: b"",
         is_imported: false,
-        is_passed_on: false,
+        is_for_groups_only: false,
     };
 
     pub(crate) fn is_for(&self, group: &[u8]) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::card::{Card, Passage, Side};
-use super::delivery::PASSED_ON;
+use super::delivery::GROUPS_ONLY;
 use super::replies::{split_prefix, without_prefix};
 use super::terms::{Event, Role, RouteAccounts, RouteTerms};
 use crate::auth::AccountNo;
@@ -152,8 +152,9 @@ impl Shard {
         };
         let message =
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
-        let is_passed_on = routed.queues.contains(&PASSED_ON);
-        let mut passage = Passage { queues: Some(&routed.queues), reply_prefix, is_passed_on, ..passage_from(&card) };
+        let is_for_groups_only = routed.queues.contains(&GROUPS_ONLY);
+        let mut passage =
+            Passage { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..passage_from(&card) };
         if !routed.origin.is_empty() {
             passage.origin = routed.origin;
         }

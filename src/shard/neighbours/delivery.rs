@@ -26,7 +26,7 @@ pub(crate) const PENDING_FACTOR: usize = 4;
 const NAMES_MAX: usize = 1 << 14;
 
 /// Stands among the queue groups of a message that is for them alone. To the reference it is a group without members.
-pub(crate) const PASSED_ON: &[u8] = b"_passed_on_";
+pub(crate) const GROUPS_ONLY: &[u8] = b"_groups_only_";
 
 type Names<'a> = SmallVec<[&'a [u8]; 4]>;
 
@@ -72,7 +72,7 @@ impl Shard {
         let Some(group) = route.abroad.as_ref().and_then(|abroad| abroad.group(name)) else { return false };
         let chosen = group.choose_in_cluster(&mut self.rng);
         self.tell_neighbours();
-        let passage = Passage { reply_prefix, is_passed_on: true, ..Passage::OWN };
+        let passage = Passage { reply_prefix, is_for_groups_only: true, ..Passage::OWN };
         self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())
     }
 
@@ -116,8 +116,8 @@ impl Shard {
             if recipients.peek().is_some_and(|(next, _)| next.address == card.address) {
                 continue;
             }
-            if passage.is_passed_on {
-                queues.push(PASSED_ON);
+            if passage.is_for_groups_only {
+                queues.push(GROUPS_ONLY);
             }
             if let Some(pos) = self.peers.find(card.shard) {
                 let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);

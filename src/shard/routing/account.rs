@@ -77,7 +77,7 @@ impl Route {
         !self.is_wanted_here() && self.abroad.is_some()
     }
 
-    fn is_wanted_here(&self) -> bool {
+    pub(crate) fn is_wanted_here(&self) -> bool {
         !self.plain.is_empty() || !self.peers.is_empty() || !self.queues.is_empty()
     }
 

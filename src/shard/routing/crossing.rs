@@ -23,7 +23,7 @@ use smallvec::{SmallVec, smallvec};
 use super::account::Route;
 use super::deliver::{Publisher, Spread, Status, pick};
 use crate::auth::AccountNo;
-use crate::auth::accounts::crossings::ServiceCrossing;
+use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, ServiceCrossing};
 use crate::config::access::exports::ResponseType;
 use crate::shard::Shard;
 use crate::shard::io::Io;
@@ -32,6 +32,7 @@ use crate::shard::neighbours::card::{Passage, Side};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Source;
+use crate::wire::cluster::ACKS;
 use crate::wire::message::{self, Message, Tail};
 
 /// Answers that a shard waits for at once; the oldest requests are forgotten beyond that.
@@ -256,11 +257,11 @@ impl Shard {
                 legs.push(self.leg(stream.to, stream.carry(message.destination())));
             }
         }
-        for leg in legs.iter_mut().filter(|_| passage.is_passed_on) {
+        for leg in legs.iter_mut().filter(|_| passage.is_for_groups_only) {
             leg.route = Rc::new(leg.route.groups_only());
         }
         let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
-        if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_passed_on {
+        if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_for_groups_only {
             spread += self.ask_services(account, publisher, &message, status, Caller::Client, 0);
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
@@ -373,11 +374,10 @@ impl Shard {
         let mut spread = Spread::default();
         let imported = facts.crossings.as_ref().map(|crossings| crossings.services.matching(message.destination()));
         let imported = imported.unwrap_or_default();
-        // The other end of a leafnode connection has a system account of its own.
-        let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));
-        let is_client = matches!(caller, Caller::Client) && conn.is_some_and(|conn| conn.neighbour.is_none());
-        let built_in =
-            (is_client && imported.is_empty()).then(|| access.system_service(account, message.destination())).flatten();
+        let built_in = imported
+            .is_empty()
+            .then(|| self.built_in_service(account, publisher, message.destination(), caller))
+            .flatten();
         for service in imported.iter().copied().chain(&built_in).filter(|_| depth < CHAIN_MAX) {
             let asker = match caller {
                 // It would ask itself.
@@ -400,7 +400,8 @@ impl Shard {
                     // Where only a later service may see who asks, it is told the server.
                     let server = service.share.then(|| self.config.info.server_name.clone());
                     let server = server.or_else(|| first.server.clone());
-                    Asker { svc: Some(facts.name.to_string()), server, ..first.clone() }
+                    let cluster = self.cluster.name.clone().filter(|_| server.is_some());
+                    Asker { svc: Some(facts.name.to_string()), server, cluster, ..first.clone() }
                 }
                 Caller::Client => self.asker(publisher, facts.name.to_string(), service.share),
             };
@@ -419,11 +420,39 @@ impl Shard {
         spread
     }
 
-    /// The reply subject for a request that is passed on, if it has one.
+    /// Whether a subject may be that of a service which accounts have without importing it.
+    #[inline]
+    pub(crate) fn may_be_built_in(&self, subject: &[u8]) -> bool {
+        subject.starts_with(SYSTEM_REQUESTS) || !self.config.info.jetstream && subject.starts_with(JETSTREAM_REQUESTS)
+    }
+
+    fn built_in_service(
+        &mut self,
+        account: AccountNo,
+        publisher: &Publisher,
+        subject: &[u8],
+        caller: Caller<'_>,
+    ) -> Option<ServiceCrossing> {
+        let service = self.may_be_built_in(subject).then(|| self.config.access.system_service(account, subject))??;
+        let is_served = if subject.starts_with(JETSTREAM_REQUESTS) {
+            self.accounts[service.to.index()].route(subject).abroad.is_some()
+        } else {
+            // The other end of a leafnode connection has a system account of its own.
+            let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));
+            matches!(caller, Caller::Client) && conn.is_some_and(|conn| conn.neighbour.is_none())
+        };
+        is_served.then_some(service)
+    }
+
+    /// The reply subject for a request that is passed on, if it has one. That of a consumer's message stays, here and
+    /// in answers: clients read it, and use it more than once.
     fn await_answer(&mut self, asking: AccountNo, service: &ServiceCrossing, reply: &[u8]) -> (u64, Option<Vec<u8>>) {
         let id = self.request_id(asking, reply);
         if reply.is_empty() {
             return (id, None);
+        }
+        if reply.starts_with(ACKS) {
+            return (id, Some(reply.to_vec()));
         }
         let expires = self.now.saturating_add(u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX));
         let (answering, response) = (service.to, service.response);
@@ -527,6 +556,9 @@ impl Shard {
         }
         // An answer may ask back; that answer comes the other way.
         let back = (!message.reply().is_empty()).then(|| {
+            if message.reply().starts_with(ACKS) {
+                return message.reply().to_vec();
+            }
             let expires = now.saturating_add(BACK_TIME);
             let (answering, reply) = (asking, message.reply().into());
             let (response, service) = (ResponseType::Single, Asked::default());

@@ -135,7 +135,7 @@ impl Shard {
         passage: &Passage<'_>,
     ) -> Spread {
         let account = &mut self.accounts[number.index()];
-        if account.crosses || passage.is_passed_on {
+        if account.crosses || passage.is_for_groups_only {
             return self.publish_across(io, number, publisher, message, passage, Status::Unwanted);
         }
         let route = account.route(message.destination());

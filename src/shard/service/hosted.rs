@@ -102,17 +102,19 @@ struct Listeners<'a> {
 }
 
 impl Listeners<'_> {
-    fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8]) -> bool {
+    /// Where a stream has carried the subject, routes and gateways do not count: they get it in the exporting account.
+    fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8], is_imported: bool) -> bool {
         let Some(account) = self.accounts.get_mut(account.index()) else { return false };
         let route = account.route(subject);
-        let is_abroad = || route.abroad.as_ref().is_some_and(|abroad| abroad.group(group).is_some());
-        if group.is_empty() { !route.is_empty() } else { route.queue(group).is_some() || is_abroad() }
+        let is_here = if group.is_empty() { route.is_wanted_here() } else { route.queue(group).is_some() };
+        is_here
+            || route.abroad.as_ref().is_some_and(|abroad| abroad.wants(group, &Passage { is_imported, ..Passage::OWN }))
     }
 }
 
 impl Interest for Listeners<'_> {
     fn is_wanted(&mut self, account: AccountNo, subject: &[u8], group: &[u8]) -> bool {
-        if self.has_any(account, subject, group) {
+        if self.has_any(account, subject, group, false) {
             return true;
         }
         if !self.accounts.get(account.index()).is_some_and(|account| account.crosses) {
@@ -120,14 +122,17 @@ impl Interest for Listeners<'_> {
         }
         // Whoever waits for an answer there is known to the shard that the subject names.
         subject.starts_with(ANSWER_PREFIX)
-            || carried(self.access, account, subject).any(|(account, subject)| self.has_any(account, &subject, group))
+            || carried(self.access, account, subject)
+                .any(|(account, subject)| self.has_any(account, &subject, group, true))
     }
 
     fn is_named(&mut self, account: AccountNo, subject: &[u8]) -> bool {
         let names = |account: AccountNo, subject: &[u8]| {
             self.accounts.get(account.index()).is_some_and(|account| account.is_named(subject))
         };
-        names(account, subject) || carried(self.access, account, subject).any(|(to, subject)| names(to, &subject))
+        let is_named =
+            names(account, subject) || carried(self.access, account, subject).any(|(to, subject)| names(to, &subject));
+        is_named && self.is_wanted(account, subject, b"")
     }
 }
 
@@ -455,7 +460,10 @@ impl Shard {
         subject: &[u8],
         reply: &[u8],
     ) {
-        if reply.is_empty() {
+        // Another account or another server may have what this service has not.
+        let crossings = self.config.access.accounts().get(account.index()).and_then(|facts| facts.crossings.as_ref());
+        let is_imported = crossings.is_some_and(|crossings| !crossings.services.matching(subject).is_empty());
+        if reply.is_empty() || is_imported || self.accounts[account.index()].route(subject).abroad.is_some() {
         } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account.index()].route(reply).is_only_abroad() {
             let mut tail = Vec::new();
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
@@ -477,17 +485,15 @@ impl Shard {
         let origin = Source { cid: flow, ..Source::of_service(self.id()) };
         let publisher = Publisher { origin, here: None, echo: true };
         if group.is_empty() {
-            return self.publish_for(io, account, &publisher, message);
+            return self.publish_for(io, account, &publisher, message, &Passage::OWN);
         }
-        let route = self.accounts[account.index()].route(message.destination());
-        let is_taken = match (route.queue(group), &route.abroad) {
-            (Some(queue), _) => self.publish_to_group(io, queue, &publisher, message, account),
-            (None, Some(abroad)) => {
-                let chosen = abroad.group(group).and_then(|group| group.choose(&Passage::OWN, &mut self.rng));
-                self.send_to_neighbours(account, &publisher, message, &Passage::OWN, chosen.into_iter())
-            }
-            (None, None) => return false,
+        let of_account = &mut self.accounts[account.index()];
+        let route = of_account.route(message.destination());
+        let Some(queue) = route.queue(group).filter(|_| !of_account.crosses) else {
+            let passage = Passage { queues: Some(&[group]), is_for_groups_only: true, ..Passage::OWN };
+            return self.publish_for(io, account, &publisher, message, &passage);
         };
+        let is_taken = self.publish_to_group(io, queue, &publisher, message, account);
         self.after_deliveries();
         if !self.local.large.is_empty() {
             self.flush_large(io);
@@ -498,7 +504,7 @@ impl Shard {
     /// Sends a message that comes from no client to everybody in an account who wants it. `false` if nobody does.
     pub(crate) fn publish_unasked<I: Io>(&mut self, io: &mut I, number: AccountNo, message: &Message<'_>) -> bool {
         let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
-        self.publish_for(io, number, &publisher, message)
+        self.publish_for(io, number, &publisher, message, &Passage::OWN)
     }
 
     fn publish_for<I: Io>(
@@ -507,8 +513,9 @@ impl Shard {
         number: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
+        passage: &Passage<'_>,
     ) -> bool {
-        let spread = self.publish_from(io, number, publisher, message, &Passage::OWN);
+        let spread = self.publish_from(io, number, publisher, message, passage);
         self.after_deliveries();
         if !self.local.large.is_empty() {
             self.flush_large(io);

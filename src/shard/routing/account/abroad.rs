@@ -33,6 +33,15 @@ pub(crate) struct GroupAbroad {
 }
 
 impl Abroad {
+    /// Whether a message reaches a member of a queue group there, or anybody if the name is empty.
+    pub(crate) fn wants(&self, name: &[u8], passage: &Passage<'_>) -> bool {
+        let plain = self.plain.iter().chain(&self.way_back).filter(|_| name.is_empty());
+        let groups = self.groups.iter().filter(|group| name.is_empty() || *group.name == *name);
+        plain
+            .chain(groups.flat_map(|group| &group.holders).map(|(holder, _)| holder))
+            .any(|holder| passage.may_reach(holder))
+    }
+
     pub(crate) fn group(&self, name: &[u8]) -> Option<&GroupAbroad> {
         self.groups.iter().find(|group| *group.name == *name)
     }
