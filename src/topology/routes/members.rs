@@ -226,7 +226,7 @@ impl Routes {
         let in_force = self.in_force();
         let cluster = &in_force.cluster;
         let has_lost_slot = match slot {
-            Slot::Single => in_force.pool_with(&basis.theirs).is_some(),
+            Slot::Single => cluster.pool_size.is_some() && basis.pool_size.is_none(),
             Slot::Pool(_) => cluster.pool_size != basis.pool_size,
             Slot::Account(name) => cluster.pool_size.is_none() || !self.dedicated.borrow().contains(name),
         };

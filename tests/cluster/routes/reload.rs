@@ -1,5 +1,6 @@
 //! A reload changes routes under clients that stay connected.
 
+use crate::nodes::Kind;
 use crate::nodes::Kind::{Leat, Reference};
 use crate::sites::{ACCOUNTS, Site, cluster, in_each_role, passing, talk};
 use crate::support::{Client, PATIENCE, free_port, side_by_side, wait_until};
@@ -78,6 +79,16 @@ fn compression_and_pool_size_change() {
         first.reload(&cluster("pool_size: -1, compression: off", &[]));
         expect(1, "off");
     });
+}
+
+#[test]
+fn both_servers_begin_to_pool() {
+    let first = Site::start(Kind::Leat(1), &cluster("pool_size: -1", &[]));
+    let second = Site::start(Kind::Leat(2), &cluster("pool_size: -1", &[first.route]));
+    first.talks_to(&second);
+    first.reload(&cluster("", &[]));
+    second.reload(&cluster("", &[first.route]));
+    first.await_routes(4);
 }
 
 /// Subscriptions move with it, so that nothing comes twice.
