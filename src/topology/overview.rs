@@ -27,6 +27,8 @@ pub(crate) struct Overview {
     /// The other clusters by name, configured or learnt of.
     pub(crate) gateways: BTreeMap<String, RemoteGateway>,
     pub(crate) is_lame_duck: bool,
+    /// Clients may know of other servers. They keep those if they are told an empty list.
+    pub(super) has_had_members: bool,
 }
 
 /// Where one server is reached.
@@ -90,7 +92,7 @@ impl Overview {
     pub(crate) fn notice(&self) -> ClusterNotice {
         let urls = |of: fn(&Urls) -> &[String]| {
             let others = distinct(self.members.values().flat_map(of));
-            if others.is_empty() || self.is_lame_duck { others } else { self.of_all(of) }
+            if !self.has_had_members || self.is_lame_duck { others } else { self.of_all(of) }
         };
         ClusterNotice {
             name: self.cluster_name.clone(),

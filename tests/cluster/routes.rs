@@ -141,7 +141,7 @@ fn a_server_that_ends_is_missed_and_comes_back(shards: usize) {
         here.messages_to_fence().iter().any(|message| message.headers.is_some())
     });
     wait_until("clients are not sent there any more", PATIENCE, || {
-        nodes[0].server.connect().info()["connect_urls"].is_null()
+        nodes[0].server.connect().info()["connect_urls"] == json!([nodes[0].server.addr()])
     });
     nodes.pop();
     let second = Node::start(Kind::Leat(shards), nodes.first());

@@ -212,6 +212,7 @@ impl Routes {
         self.node.update(|overview| {
             let urls = |member: &Member| member.urls(in_force.cluster.no_advertise);
             overview.members = members.iter().map(|(id, member)| (id.clone(), urls(member))).collect();
+            overview.has_had_members |= !members.is_empty();
             overview.member_names = members.values().map(|member| member.info.server_name.clone()).collect();
             if overview.served.len() > SERVED_MAX {
                 overview.served.clear();
