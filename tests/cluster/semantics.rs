@@ -104,8 +104,8 @@ fn next(client: &mut Client) -> (String, String) {
 
 fn streams_cross(pair: &Pair, here: usize, there: usize) {
     let (mut publisher, mut reader) = (pair.client(here, "a"), pair.client(there, "b"));
-    reader.send(format!("SUB a.*.plain{here} 1\r\nSUB a.x.queued{here} workers 2\r\n"));
-    for topic in ["plain", "queued"].map(|topic| format!("{topic}{here}")) {
+    reader.send(format!("SUB a.*.plain{here}{there} 1\r\nSUB a.x.queued{here}{there} workers 2\r\n"));
+    for topic in ["plain", "queued"].map(|topic| format!("{topic}{here}{there}")) {
         await_interest(&mut publisher, &format!("news.{topic}.x"), true);
         for text in ["one", "two"] {
             publisher.publish(&format!("news.{topic}.x"), text);
@@ -113,7 +113,7 @@ fn streams_cross(pair: &Pair, here: usize, there: usize) {
         }
     }
     drop(reader);
-    await_interest(&mut publisher, &format!("news.plain{here}.x"), false);
+    await_interest(&mut publisher, &format!("news.plain{here}{there}.x"), false);
 }
 
 fn services_cross(pair: &Pair, here: usize, there: usize) {
@@ -155,6 +155,9 @@ fn behave_as_one(link: Link) {
     let mixes = [[Kind::Leat(1), Kind::Leat(2)], [Kind::Leat(2), Kind::Reference], [Kind::Reference, Kind::Leat(2)]];
     side_by_side(mixes, |kinds| {
         let pair = Pair::start(link, kinds, SHARING);
+        if link == Link::Leafnode {
+            streams_cross(&pair, 1, 1);
+        }
         for (here, there) in [(0, 1), (1, 0)] {
             streams_cross(&pair, here, there);
             services_cross(&pair, here, there);

@@ -200,9 +200,13 @@ impl Passage<'_> {
     #[inline]
     pub(crate) fn may_reach(&self, holder: &Holder) -> bool {
         let card = &holder.card;
+        // In another account it is another message, which the leafnodes that have sent it cannot make themselves.
+        // What a hub has sent does not go up again, where an import in the other direction would close a circle.
+        if self.is_imported && (card.side != Side::Hub || self.from == Side::Hub) {
+            return card.side == Side::Spoke;
+        }
         self.from.forwards_to(card.side)
             && (self.id != card.address.id() || !card.side.is_leaf())
             && (self.origin.is_empty() || self.origin != holder.origin() || broken(Rule::OriginIgnored))
-            && (!self.is_imported || card.side.is_leaf())
     }
 }

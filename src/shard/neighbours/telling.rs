@@ -16,7 +16,7 @@ use crate::auth::accounts::crossings::StreamImport;
 use crate::shard::Shard;
 use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
-use crate::shard::routing::tally::{Tally, join_key, split_key};
+use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
 use crate::shard::slots::ConnSlot;
 use crate::wire::cluster::{Interest, ModeSwitch};
 
@@ -110,12 +110,13 @@ pub(super) fn is_between_servers(pattern: &[u8]) -> bool {
 
 /// What interest in an account means in one from which it imports a stream. Other servers of the cluster and of other
 /// clusters know the import themselves; leafnodes and hubs have other accounts.
-fn upstream_key(import: &StreamImport, holder: Option<&Holder>, key: &[u8]) -> Option<Box<[u8]>> {
+/// That of a spoke becomes this server's own, since the same leafnodes may publish in the other account.
+fn upstream<'a>(import: &StreamImport, holder: Option<&'a Holder>, key: &[u8]) -> Option<(Option<&'a Holder>, Key)> {
     let (pattern, queue) = split_key(key);
     if holder.is_some_and(|holder| !holder.card.side.is_leaf()) || is_between_servers(pattern) {
         return None;
     }
-    Some(join_key(&import.upstream(pattern)?, queue)[..].into())
+    Some((holder.filter(|holder| holder.card.side == Side::Hub), join_key(&import.upstream(pattern)?, queue)))
 }
 
 /// The line that tells a key of an audience's tally.
@@ -170,7 +171,7 @@ impl Shard {
             let holder = holder.as_deref();
             self.count_for_all(account, holder, key, *by);
             for import in imports.clone() {
-                if let Some(key) = upstream_key(import, holder, key) {
+                if let Some((holder, key)) = upstream(import, holder, key) {
                     self.count_for_all(import.from, holder, &key, *by);
                 }
             }
@@ -298,7 +299,7 @@ impl Shard {
         let facts = self.config.access.account(account);
         for stream in facts.crossings.iter().flat_map(|crossings| crossings.streams.values()) {
             self.accounts[stream.to.index()].each_interest(|holder, key, weight| {
-                if let Some(key) = upstream_key(&stream.import, holder, key) {
+                if let Some((holder, key)) = upstream(&stream.import, holder, key) {
                     audience.count(holder, &key, weight);
                 }
             });

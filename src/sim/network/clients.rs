@@ -67,8 +67,8 @@ impl Clients {
         let (clients, subs, requests, last_read, inboxes, transcript) = Default::default();
         let mut all = Self { clients, subs, requests, last_read, inboxes, transcript, rng };
         for (number, node) in layout.nodes.iter().enumerate() {
-            for account in ACCOUNTS.map(|account| node.account.unwrap_or(account)) {
-                let cluster = node.account.is_none().then(|| node.cluster.clone());
+            for account in ACCOUNTS {
+                let cluster = (!node.is_leafnode).then(|| node.cluster.clone());
                 all.clients.push(Client { place: network.connect_client(number), account, cluster });
                 let options = r#""pass":"x","verbose":false,"pedantic":false,"headers":true,"no_responders":true"#;
                 all.send(network, all.clients.len() - 1, &format!("CONNECT {{{options},\"user\":\"{account}\"}}\r\n"));

@@ -10,6 +10,7 @@ use crate::shard::neighbours::terms::{LeafTerms, Role, RouteAccounts, RouteTerms
 pub(super) const ACCOUNTS: [&str; 2] = ["A", "ACC"];
 pub(super) const SERVICE: &str = "service.of.a";
 
+const APART: &str = "accounts { A { users: [{user: A, password: x}] }, ACC { users: [{user: ACC, password: x}] } }";
 const SHARING: &str = r#"accounts {
     A { users: [{user: A, password: x}], exports: [{stream: "s.>"}, {service: "service.of.a"}] }
     ACC { users: [{user: ACC, password: x}], imports: [
@@ -21,19 +22,13 @@ const SHARING: &str = r#"accounts {
 pub(super) struct Node {
     pub(super) cluster: String,
     pub(super) shards: usize,
-    /// The only account of a leafnode; `None` for the servers at the top, which have both, and gateways.
-    pub(super) account: Option<&'static str>,
+    /// Otherwise it is at the top, with gateways and with the imports.
+    pub(super) is_leafnode: bool,
 }
 
 impl Node {
-    pub(super) fn configuration(&self) -> String {
-        self.account.map_or(SHARING.to_owned(), |name| {
-            format!("accounts {{ {name} {{ users: [{{user: {name}, password: x}}] }} }}")
-        })
-    }
-
-    fn number_of(&self, account: &str) -> AccountNo {
-        AccountNo(if self.account.is_none() && account == ACCOUNTS[1] { 2 } else { 1 })
+    pub(super) fn configuration(&self) -> &'static str {
+        if self.is_leafnode { APART } else { SHARING }
     }
 }
 
@@ -49,7 +44,7 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) fn random(rng: &mut fastrand::Rng) -> Self {
         let mut layout = Self::default();
-        let mut clusters: Vec<_> = (0..rng.usize(1..=3)).map(|_| layout.add_cluster(rng, None)).collect();
+        let mut clusters: Vec<_> = (0..rng.usize(1..=3)).map(|_| layout.add_cluster(rng, false)).collect();
         for from in 0..layout.nodes.len() {
             for other in clusters.iter().filter(|other| !other.contains(&from)) {
                 layout.add_gateway(from, rng.usize(other.clone()));
@@ -57,20 +52,21 @@ impl Layout {
         }
         for _ in 0..rng.usize(..=3) {
             let hubs = clusters[rng.usize(..clusters.len())].clone();
-            let account = layout.nodes[hubs.start].account.unwrap_or(ACCOUNTS[rng.usize(..2)]);
-            let spokes = layout.add_cluster(rng, Some(account));
+            let spokes = layout.add_cluster(rng, true);
             for spoke in spokes.clone() {
-                layout.add_leafnode(spoke, rng.usize(hubs.clone()), account);
+                for account in [AccountNo(1), AccountNo(2)] {
+                    layout.add_leafnode(spoke, rng.usize(hubs.clone()), account);
+                }
             }
             clusters.push(spokes);
         }
         layout
     }
 
-    fn add_cluster(&mut self, rng: &mut fastrand::Rng, account: Option<&'static str>) -> Range<usize> {
+    fn add_cluster(&mut self, rng: &mut fastrand::Rng, is_leafnode: bool) -> Range<usize> {
         let nodes = self.nodes.len()..self.nodes.len() + rng.usize(1..=3);
         for node in nodes.clone() {
-            self.nodes.push(Node { cluster: format!("C{}", nodes.start), shards: rng.usize(1..=3), account });
+            self.nodes.push(Node { cluster: format!("C{}", nodes.start), shards: rng.usize(1..=3), is_leafnode });
             for other in nodes.start..node {
                 for accounts in pool(rng) {
                     let role = Role::Route(RouteTerms { accounts, has_origins: true, has_origins_in_unsub: true });
@@ -87,10 +83,10 @@ impl Layout {
         self.connections.push([(from, outbound), (to, inbound)]);
     }
 
-    fn add_leafnode(&mut self, spoke: usize, hub: usize, account: &str) {
+    fn add_leafnode(&mut self, spoke: usize, hub: usize, account: AccountNo) {
         let end = |here: usize, there: usize| {
             let terms = LeafTerms {
-                account: self.nodes[here].number_of(account),
+                account,
                 cluster: self.nodes[there].cluster.clone(),
                 is_spoke: here == spoke,
                 is_isolated: false,

@@ -55,8 +55,8 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(layout: &Layout, mut rng: fastrand::Rng) -> Self {
         let nodes = layout.nodes.iter().enumerate().map(|(number, node)| {
-            let mut rig = Rig::named(&format!("N{number}"), &options(&node.configuration()), node.shards, 2);
-            rig.config.gateway = node.account.is_none().then(|| node.cluster.as_str().into());
+            let mut rig = Rig::named(&format!("N{number}"), &options(node.configuration()), node.shards, 2);
+            rig.config.gateway = (!node.is_leafnode).then(|| node.cluster.as_str().into());
             for (shard, world) in &mut rig.shards {
                 shard.reload(world, &rig.config);
             }
