@@ -127,7 +127,9 @@ fn line_of<'a>(account: &'a str, key: &'a [u8], weight: u32) -> Interest<'a> {
 }
 
 fn may_tell(imports: &Filter, side: Side, line: &Interest<'_>) -> bool {
-    imports.lets_interest(line.subject, line.queue, side.is_leaf())
+    let lets = |queue| imports.lets_interest(line.subject, queue, side.is_leaf());
+    // The reference, as a hub, hangs up on a subject that is allowed for some groups only.
+    lets(line.queue) && (side != Side::Hub || lets(None))
         || side.is_leaf() && (is_between_servers(line.subject) || line.subject.starts_with(ANSWER_PREFIX))
 }
 
