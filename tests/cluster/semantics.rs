@@ -4,6 +4,7 @@
 use serde_json::json;
 
 use crate::nodes::{Kind, Node, cluster};
+use crate::sites::{self, Site};
 use crate::support::config::Config;
 use crate::support::{Client, PATIENCE, Server, free_port, side_by_side, wait_until};
 
@@ -197,6 +198,24 @@ fn a_member_that_leaves_loses_no_message_of_its_group() {
         got.sort_unstable();
         assert_eq!(got, (0..400).map(|twice| format!("job {:03}", twice / 2)).collect::<Vec<_>>());
     });
+}
+
+/// The server that has the gateway does not keep the work of another cluster to its own members.
+#[test]
+fn all_servers_of_a_cluster_share_what_comes_over_a_gateway() {
+    let text = |routes: &[u16]| sites::cluster("", routes) + "gateway { name: C, listen: %gateway% }";
+    let first = Site::start(Kind::Leat(1), &text(&[]));
+    let second = Site::start(Kind::Leat(2), &text(&[first.route]));
+    let known = format!("{{name: C, url: \"nats://127.0.0.1:{}\"}}", first.gateway);
+    let far = Site::start(Kind::Reference, &format!("gateway {{ name: D, listen: %gateway%, gateways: [{known}] }}"));
+    let [mut publisher, mut members @ ..] = [&far, &first, &second].map(|site| site.server.client());
+    members.iter_mut().for_each(|member| member.subscribe("job workers", "1"));
+    for member in &mut members {
+        wait_until("this member gets some", PATIENCE, || {
+            publisher.publish("job", "");
+            !member.messages_to_fence().is_empty()
+        });
+    }
 }
 
 /// Servers are reloaded one after the other: what clients of the first one subscribe to meanwhile is not lost.

@@ -193,6 +193,13 @@ impl Passage<'_> {
         is_for_groups_only: false,
     };
 
+    /// Whether it enters the cluster here for queue groups, whose members on this server are no nearer to its publisher
+    /// than the others.
+    #[inline]
+    pub(crate) fn is_for_whole_cluster(&self) -> bool {
+        matches!(self.from, Side::Gateway | Side::Spoke) && self.queues.is_none_or(|queues| !queues.is_empty())
+    }
+
     pub(crate) fn is_for(&self, group: &[u8]) -> bool {
         self.queues.is_none_or(|queues| queues.contains(&group))
     }

@@ -56,10 +56,11 @@ impl Shard {
         self.send_to_neighbours(account, publisher, message, passage, all.into_iter())
     }
 
-    /// The members of a group on this server have left while a message was on its way to them: one on another server of
-    /// the cluster gets it. `false` if there is none.
+    /// The members of a group on this server have left while a message was on its way to them: one on another server
+    /// gets it. `false` if there is none.
     ///
-    /// That server hears of their leaving first, so the message does not come back.
+    /// That server hears of their leaving first, so the message does not come back. It would where members are
+    /// still there but may not have it.
     #[cold]
     pub(crate) fn pass_on(
         &mut self,
@@ -67,10 +68,12 @@ impl Shard {
         name: &[u8],
         publisher: &Publisher,
         message: &Message<'_>,
-        reply_prefix: &[u8],
+        &Passage { origin, reply_prefix, .. }: &Passage<'_>,
     ) -> bool {
-        let Some(group) = route.abroad.as_ref().and_then(|abroad| abroad.group(name)) else { return false };
-        let chosen = group.choose_in_cluster(&mut self.rng);
+        let Some(abroad) = &route.abroad else { return false };
+        let group =
+            abroad.group(name).filter(|_| !self.accounts[account.index()].withholds(message.destination(), name));
+        let chosen = group.and_then(|group| group.choose_heir(&abroad.plain, origin, &mut self.rng));
         self.tell_neighbours();
         let passage = Passage { reply_prefix, is_for_groups_only: true, ..Passage::OWN };
         self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())

@@ -309,7 +309,7 @@ impl Shard {
                 let is_taken = self.publish_abroad(abroad, &groups.abroad, *account, publisher, &message, &passage);
                 spread.taken += usize::from(is_taken);
                 for name in &groups.deserted {
-                    self.pass_on((*account, route), name, publisher, &message, passage.reply_prefix);
+                    self.pass_on((*account, route), name, publisher, &message, &passage);
                 }
             }
             spread.taken += self.local.deliver_to_all(&route.plain, &message, publisher);
@@ -321,7 +321,7 @@ impl Shard {
     }
 
     /// Members of a queue group in several accounts that share a stream are one group: one of them gets the message, on
-    /// this server if any here takes it.
+    /// this server if any here takes it, unless it is for the whole cluster.
     fn assign_groups<'a>(
         &mut self,
         legs: &'a [Leg],
@@ -341,8 +341,11 @@ impl Shard {
                 Some((n, queue.local.len() as u32 + queue.peer_weight))
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
-            let all: u32 = members.iter().map(|(_, weight)| weight).sum();
-            if let Some(n) = pick(members, self.rng.u32(..all.max(1)).into()) {
+            let rivals = legs[0].route.abroad.as_ref().and_then(|abroad| abroad.group(name));
+            let rivals =
+                rivals.filter(|_| passage.is_for_whole_cluster()).map_or(0, |group| group.members_in_cluster());
+            let all = rivals + members.iter().map(|(_, weight)| u64::from(*weight)).sum::<u64>();
+            if let Some(n) = pick(members, self.rng.u64(..all.max(1))) {
                 assigned[n].here.push(name);
                 continue;
             }
@@ -352,7 +355,11 @@ impl Shard {
             });
             if let Some((n, recipient)) = abroad {
                 assigned[n].abroad.push(recipient);
-            } else if legs.iter().all(|leg| leg.route.queue(name).is_none()) {
+            } else if passage.queues.is_some()
+                && legs.iter().all(|leg| {
+                    leg.route.queue(name).is_none() && !self.accounts[leg.account.index()].withholds(&leg.subject, name)
+                })
+            {
                 assigned[0].deserted.push(name);
             }
         }

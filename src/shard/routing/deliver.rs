@@ -135,7 +135,7 @@ impl Shard {
         passage: &Passage<'_>,
     ) -> Spread {
         let account = &mut self.accounts[number.index()];
-        if account.crosses || passage.is_for_groups_only {
+        if account.crosses || passage.is_for_groups_only || passage.is_for_whole_cluster() {
             return self.publish_across(io, number, publisher, message, passage, Status::Unwanted);
         }
         let route = account.route(message.destination());
@@ -216,8 +216,8 @@ impl Shard {
             }
             if let Some(recipient) = group.choose(passage, &mut self.rng) {
                 chosen.push(recipient);
-            } else if here.is_none() {
-                self.pass_on((account, route), &group.name, publisher, message, passage.reply_prefix);
+            } else if here.is_none() && passage.queues.is_some() {
+                self.pass_on((account, route), &group.name, publisher, message, passage);
             }
         }
         ControlFlow::Continue(self.publish_abroad(abroad, &chosen, account, publisher, message, passage))

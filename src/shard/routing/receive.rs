@@ -12,6 +12,7 @@ use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
 use crate::shard::links::masks::PeerPos;
+use crate::shard::neighbours::card::Passage;
 use crate::shard::reload::know_account;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
@@ -80,13 +81,9 @@ impl Shard {
         let mut left: SmallVec<[(&QueueRoute, Trail); 2]> = SmallVec::new();
         for name in queues {
             let Some(group) = route.queue(name) else {
-                taken += usize::from(self.pass_on(
-                    (account, &route),
-                    name,
-                    &Publisher { here: None, ..publisher },
-                    message,
-                    b"",
-                ));
+                // Its connection, if it is one of this shard, may have gone.
+                let publisher = Publisher { here: None, ..publisher };
+                taken += usize::from(self.pass_on((account, &route), name, &publisher, message, &Passage::OWN));
                 continue;
             };
             let members = &group.local;

@@ -24,8 +24,9 @@ pub(super) enum Weather {
 struct Client {
     place: Place,
     account: &'static str,
-    /// `None` for one of leafnodes.
-    cluster: Option<String>,
+    /// Of its node.
+    root: usize,
+    is_on_leafnode: bool,
 }
 
 /// A subscription; its sid is its place in the list.
@@ -68,8 +69,12 @@ impl Clients {
         let mut all = Self { clients, subs, requests, last_read, inboxes, transcript, rng };
         for (number, node) in layout.nodes.iter().enumerate() {
             for account in ACCOUNTS {
-                let cluster = (!node.is_leafnode).then(|| node.cluster.clone());
-                all.clients.push(Client { place: network.connect_client(number), account, cluster });
+                all.clients.push(Client {
+                    place: network.connect_client(number),
+                    account,
+                    root: node.root,
+                    is_on_leafnode: node.is_leafnode,
+                });
                 let options = r#""pass":"x","verbose":false,"pedantic":false,"headers":true,"no_responders":true"#;
                 all.send(network, all.clients.len() - 1, &format!("CONNECT {{{options},\"user\":\"{account}\"}}\r\n"));
             }
@@ -205,13 +210,13 @@ impl Clients {
                 let is_mate = |other: &Sub| sub.queue.is_some() && other.queue == sub.queue;
                 let is_served = request.takers.iter().any(|taker| *taker == sid || is_mate(&self.subs[*taker]));
                 let to = &self.clients[sub.client];
-                // What was on its way to a member that has left goes to another one in the same cluster.
-                let is_near = |other: &Client| {
-                    to.cluster.is_some() && (&other.cluster, other.account) == (&to.cluster, to.account)
-                };
+                // What was on its way to a member that has left goes to another one on the same side of the gateways.
+                let is_near = |other: &Client| (other.root, other.account) == (to.root, to.account);
                 let mut left =
                     listening.clone().filter(|(_, other)| is_mate(other) && other.has_changed && !other.is_live);
-                let has_lost_member = left.any(|(_, other)| !is_near(&self.clients[other.client]));
+                // It does not return to leafnodes that have sent it up.
+                let may_have_passed = to.is_on_leafnode && (from.is_on_leafnode || left.clone().count() > 1);
+                let has_lost_member = left.any(|(_, other)| may_have_passed || !is_near(&self.clients[other.client]));
                 assert!(is_served || has_lost_member, "{request:?} of {from:?} is missing at {sub:?} of {to:?}");
             }
             assert_eq!(request.answers, usize::from(request.subject == SERVICE), "answers to {request:?} of {from:?}");

@@ -24,6 +24,8 @@ pub(super) struct Node {
     pub(super) shards: usize,
     /// Otherwise it is at the top, with gateways and with the imports.
     pub(super) is_leafnode: bool,
+    /// The first node of the cluster at the top of its tree.
+    pub(super) root: usize,
 }
 
 impl Node {
@@ -44,7 +46,7 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) fn random(rng: &mut fastrand::Rng) -> Self {
         let mut layout = Self::default();
-        let mut clusters: Vec<_> = (0..rng.usize(1..=3)).map(|_| layout.add_cluster(rng, false)).collect();
+        let mut clusters: Vec<_> = (0..rng.usize(1..=3)).map(|_| layout.add_cluster(rng, None)).collect();
         for from in 0..layout.nodes.len() {
             for other in clusters.iter().filter(|other| !other.contains(&from)) {
                 layout.add_gateway(from, rng.usize(other.clone()));
@@ -52,7 +54,7 @@ impl Layout {
         }
         for _ in 0..rng.usize(..=3) {
             let hubs = clusters[rng.usize(..clusters.len())].clone();
-            let spokes = layout.add_cluster(rng, true);
+            let spokes = layout.add_cluster(rng, Some(layout.nodes[hubs.start].root));
             for spoke in spokes.clone() {
                 for account in [AccountNo(1), AccountNo(2)] {
                     layout.add_leafnode(spoke, rng.usize(hubs.clone()), account);
@@ -63,10 +65,15 @@ impl Layout {
         layout
     }
 
-    fn add_cluster(&mut self, rng: &mut fastrand::Rng, is_leafnode: bool) -> Range<usize> {
+    fn add_cluster(&mut self, rng: &mut fastrand::Rng, root: Option<usize>) -> Range<usize> {
         let nodes = self.nodes.len()..self.nodes.len() + rng.usize(1..=3);
         for node in nodes.clone() {
-            self.nodes.push(Node { cluster: format!("C{}", nodes.start), shards: rng.usize(1..=3), is_leafnode });
+            self.nodes.push(Node {
+                cluster: format!("C{}", nodes.start),
+                shards: rng.usize(1..=3),
+                is_leafnode: root.is_some(),
+                root: root.unwrap_or(nodes.start),
+            });
             for other in nodes.start..node {
                 for accounts in pool(rng) {
                     let role = Role::Route(RouteTerms { accounts, has_origins: true, has_origins_in_unsub: true });

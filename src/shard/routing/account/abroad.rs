@@ -53,9 +53,29 @@ impl GroupAbroad {
         self.choose_among(|holder| passage.may_reach(holder), rng)
     }
 
-    /// The same among the clients of the other servers of this cluster.
-    pub(crate) fn choose_in_cluster(&self, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
-        self.choose_among(|holder| distance(holder) == 0, rng)
+    /// The same for a message that is passed on: in any direction but to other clusters, and to the leafnodes of its
+    /// `origin`. The reference gives it to the subscribers outside of groups once more, so servers without those come
+    /// first.
+    pub(crate) fn choose_heir(
+        &self,
+        plain: &[Arc<Holder>],
+        origin: &[u8],
+        rng: &mut fastrand::Rng,
+    ) -> Option<Recipient<'_>> {
+        let is_near = |holder: &Holder| match holder.card.side {
+            Side::Gateway => false,
+            Side::Hub => true,
+            _ => origin.is_empty() || holder.origin() != origin,
+        };
+        let has_plain =
+            |holder: &Holder| plain.binary_search_by_key(&holder.card.address, |plain| plain.card.address).is_ok();
+        self.choose_among(|holder| is_near(holder) && !has_plain(holder), rng)
+            .or_else(|| self.choose_among(is_near, rng))
+    }
+
+    /// Members on the other servers of this cluster.
+    pub(crate) fn members_in_cluster(&self) -> u64 {
+        self.holders.iter().filter(|(holder, _)| distance(holder) == 0).map(|(_, weight)| u64::from(*weight)).sum()
     }
 
     fn choose_among(&self, is_reached: impl Fn(&Holder) -> bool, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
@@ -151,6 +171,17 @@ impl Account {
                 visit(holder, &join_key(pattern, queue), weight.into());
             }
         });
+    }
+
+    /// Whether a group has members on other servers to which `subject` may not go.
+    pub(crate) fn withholds(&self, subject: &[u8], group: &[u8]) -> bool {
+        let mut matches = subject::Matches::default();
+        self.index.matches(subject, &mut matches);
+        let mut members = matches.queues.iter().filter(|queue| *queue.name == *group).flat_map(|queue| &queue.members);
+        members.any(|member| match member {
+            Target::Neighbour { holder, .. } => !self.holders[holder].0.card.exports.lets_message(subject, Some(group)),
+            Target::Sub(_) | Target::Peer { .. } => false,
+        })
     }
 
     /// The other servers among the matches of `subject`, as far as it may go to them.
