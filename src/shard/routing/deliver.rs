@@ -266,8 +266,10 @@ impl Shard {
     /// Notes that a publisher of this shard has something in the open batches of the peers of `mask`.
     #[inline]
     pub(crate) fn feed(&mut self, publisher: &Publisher, mask: PeerMask) {
-        if let Some(slot) = publisher.here {
-            let conn = &mut self.local.conns[slot];
+        // A message that has been to another shard may outlive its connection.
+        if let Some(slot) = publisher.here
+            && let Some(conn) = self.local.conns.get_mut(slot)
+        {
             let fresh = mask - conn.fed;
             if !fresh.is_empty() {
                 conn.fed |= fresh;

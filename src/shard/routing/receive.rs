@@ -81,8 +81,6 @@ impl Shard {
         let mut left: SmallVec<[(&QueueRoute, Trail); 2]> = SmallVec::new();
         for name in queues {
             let Some(group) = route.queue(name) else {
-                // Its connection, if it is one of this shard, may have gone.
-                let publisher = Publisher { here: None, ..publisher };
                 taken += usize::from(self.pass_on((account, &route), name, &publisher, message, &Passage::OWN));
                 continue;
             };
