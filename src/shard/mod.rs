@@ -259,6 +259,8 @@ struct Local {
     gate_bytes: usize,
     /// A connection is written to whenever its queue passes a multiple of two to the power of this.
     flush_shift: u32,
+    /// The same for a connection to another server.
+    neighbour_flush_shift: u32,
     drops_at_gate: bool,
     /// Time of this turn.
     now: u64,
@@ -338,6 +340,7 @@ impl Shard {
             pending_max: config.max_pending,
             gate_bytes: config.max_pending / 4 * 3,
             flush_shift: routing::deliver::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
+            neighbour_flush_shift: neighbours::delivery::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
             drops_at_gate: config.no_fast_producer_stall,
             now: 0,
         };

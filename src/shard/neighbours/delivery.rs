@@ -21,6 +21,9 @@ use crate::wire::message::Message;
 
 /// A connection to another server is cut off where so many times `max_pending` wait for it.
 pub(crate) const PENDING_FACTOR: usize = 4;
+/// With this much queued it is written to before the turn ends. That is more than one publisher brings in a turn: fewer
+/// writes leave fewer short segments.
+pub(crate) const FLUSH_BYTES: usize = 4 * crate::shard::routing::deliver::FLUSH_BYTES;
 /// An itinerary that has so many names takes no further connection, and one connection no further group: a ring item
 /// counts its names in 16 bits.
 const NAMES_MAX: usize = 1 << 14;
@@ -206,7 +209,7 @@ impl Shard {
             local.dirty.push(slot);
         }
         let pending_now = conn.out.pending();
-        if pending_now >> local.flush_shift != pending >> local.flush_shift {
+        if pending_now >> local.neighbour_flush_shift != pending >> local.neighbour_flush_shift {
             local.large.push(slot);
         }
         local.gate(pending, publisher);
