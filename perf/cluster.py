@@ -130,7 +130,7 @@ def messages(programs: list[str], link: str) -> None:
         theirs = f"--compare {c.url} --compare-sub-url {d.url} --compare-pid {c.pid},{d.pid}"
         for work in WORK[link]:
             print(f"\n## {link}: {work}", flush=True)
-            arguments = f"{work} {ours} {theirs} --pin 1 --rounds 5 -d 1s -q".split()
+            arguments = f"{work} {ours} {theirs} --pin 1 --rounds 15 --warmup 200ms -d 500ms -q".split()
             subprocess.run([BUILT / "leat-bench", *arguments], check=True)
 
 
