@@ -43,7 +43,7 @@ pages! {
     jetstream
     /// NATS Streaming: what survives a crash, settings
     streaming
-    /// from nats-streaming-server to JetStream without a stop
+    /// from nats-streaming-server to JetStream, one application at a time
     moving
     /// several servers that serve the same clients
     cluster

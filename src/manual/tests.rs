@@ -58,6 +58,29 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     inline.chain(defined)
 }
 
+/// Labels of reference links, `[label]` or `[text][label]`, that the page does not define.
+fn undefined_labels(text: &str) -> Vec<String> {
+    let prose = text.split("\n```").step_by(2).flat_map(|part| part.split('`').step_by(2));
+    let prose = prose.collect::<String>().to_lowercase();
+    let bracketed = prose.split('[').skip(1).filter_map(|rest| rest.split_once(']'));
+    // Nothing is left after the text of `[text][label]`. Figures in brackets are not links.
+    let labels = bracketed.filter(|(label, after)| label.starts_with(char::is_alphabetic) && !after.is_empty());
+    labels
+        .filter(|(label, after)| !after.starts_with('(') && !prose.contains(&format!("\n[{label}]: ")))
+        .map(|(label, _)| label.to_owned())
+        .collect()
+}
+
+#[test]
+fn reference_links_have_targets() {
+    assert_eq!(undefined_labels("[a], [b], [c](c.md), [d][e], `[f]`, [5 ms]\n\n[a]: a.md\n"), ["b", "e"]);
+    let mut all = Vec::new();
+    documents(root(), &mut all);
+    for Document { path, text } in &all {
+        assert_eq!(undefined_labels(text), [""; 0], "{}", path.display());
+    }
+}
+
 #[test]
 fn links_lead_somewhere() {
     let mut all = Vec::new();
