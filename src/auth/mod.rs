@@ -4,6 +4,17 @@
 //! there when it takes over (`review`), [`rights`] single subjects, and [`verify`] does what takes too long for a
 //! shard. Users that an operator's accounts vouch for are judged by their tokens (`user_token`), and those by the
 //! accounts that are trusted (`trust`).
+//!
+//! An account is a subject space: the shards have an index for each. A CONNECT is judged by the
+//! [`crate::auth::AccessTable`], which is made of the configuration, shared by all shards and replaced by a reload.
+//! Password hashes and signatures cost too much for a shard and go to threads of their own
+//! ([`crate::io::net::logins`]); the connection is not read until the verdict is back. A verdict of a table that has
+//! been replaced meanwhile does not count. What a user may publish and subscribe to is decided by
+//! [`crate::auth::rights::permissions`], whose verdicts a connection remembers.
+//!
+//! Where operators vouch for accounts, these come from signed tokens ([`crate::jwt`]) instead of the file, and become
+//! the same values; a user is what its token says, in an account that knows who has signed it. When a token begins or
+//! ceases to be in force the control thread makes a new access table, as for a reload.
 
 pub(crate) mod access_table;
 pub(crate) mod accounts;

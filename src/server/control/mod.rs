@@ -2,6 +2,15 @@
 //!
 //! [`run`] starts everything in the reference's order, then waits for signals: stop, drain, lame duck, log reopening,
 //! reload of the configuration. It talks to shards by orders and gets plain values back; nothing here runs on a shard.
+//!
+//! # Reload
+//!
+//! When the configuration is read again, the tables of keys tell what has changed ([`crate::config::diff`]); one key
+//! that needs a restart refuses the whole. The control thread then gives every shard its new [`crate::shard::Config`],
+//! with a new [`crate::auth::AccessTable`], which the shard takes between two turns ([`crate::shard::Shard::reload`]).
+//! Shards do so one after the other, and messages go on between them: an account keeps its number for ever, and a shard
+//! that hears of one it does not know yet makes room for it. Clients are looked at one by one: each remembers why it is
+//! what it is ([`crate::auth::Basis`]), and nobody has to log in again.
 
 pub(crate) mod lame_duck;
 pub(crate) mod reload;

@@ -14,6 +14,23 @@
 //! | `telling` | the interest that it is told |
 //! | [`delivery`] | messages to neighbours |
 //! | [`replies`] | answers that cross a gateway ahead of the interest in them |
+//!
+//! # Interest and messages
+//!
+//! What a neighbour wants stands in the accounts' indexes of all shards, together with the connection that it came by.
+//! So the publisher's shard decides alone which servers get a message: each once, with the queue groups that are to
+//! have it there, and only where it may go from where it came ([`crate::shard::neighbours::card::Side`]). A group with
+//! a member here needs none elsewhere; then come the own cluster, leafnodes and hubs, and the nearest other cluster.
+//! The shard that has the connection only writes.
+//!
+//! Each shard tells its own neighbours what is wanted here, from a journal of its indexes: at the end of a turn, or
+//! before a message goes there, so that an answer finds the subscription that waits for it. Between clusters interest
+//! and messages take different connections, and reply subjects carry their way back instead
+//! ([`crate::shard::neighbours::replies`]). A server that ends waits for a PONG behind its last message to each
+//! neighbour.
+//!
+//! NATS Streaming beside another server (`-ns`) uses the same: to the shard that server is a neighbour, and a thread
+//! between the two turns interest and messages into what a client says (`topology/outer`).
 
 pub(crate) mod card;
 mod commands;

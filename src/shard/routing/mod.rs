@@ -1,4 +1,41 @@
 //! From a publish to everybody who wants it, on this shard and through the links on others.
+//!
+//! # Interest and routes
+//!
+//! A shard has one [`crate::subject::Index`] per account. Its own subscriptions and the other shards' interest stand in
+//! it side by side, so that one look-up tells everything: these subscriptions here, those shards, these queue groups
+//! with so many members here and there. Other shards are told transitions only: a pattern is wanted or no longer
+//! wanted, a queue group has so many members now. Ten thousand subscribers to one subject on one shard are one entry
+//! elsewhere.
+//!
+//! The outcome of a look-up is a *route* (not the connection within a cluster that has the same name). Routes are
+//! memoised per literal subject, in a bounded memo that lets a subject in when it is seen for the second time: the
+//! inbox of a single request never enters. A SUB or UNSUB of a literal subject touches only the route of that subject.
+//! One with wildcards raises the account's generation, which voids all routes; they are computed anew when they are
+//! needed. Where a client's permissions have allowed a publish, their id is noted in the route, so that the next
+//! message finds route and verdict in one look-up; another configuration brings other ids.
+//!
+//! # Queue groups and requests without responders
+//!
+//! The publisher's shard chooses among all members of a group on all shards with equal chances. If the choice falls on
+//! a member of its own, it delivers. If it falls on another shard, the message goes there with the name of the group,
+//! and that shard picks one of its members. If its last one left while the message was on its way, or none of them may
+//! have the message, it is passed on to another shard that has members, and so on until one takes it. Shards whose
+//! members do not take it are noted in the message (`shard/links/batch.rs`) and not asked twice.
+//!
+//! A request that nobody takes is answered with status 503, if the client has asked for that. The publisher's shard
+//! knows it from the route. If only one other shard can have takers, the message carries a mark, and that shard sends
+//! word back if it finds none. If several shards or other accounts can, each message carries a share of the request,
+//! and shares come back in the same way; when all are back, nobody has taken it (`shard/routing/inquiries.rs`).
+//!
+//! # Mappings and imports
+//!
+//! An account may map subjects. That comes first: what becomes of the subject is what permissions are asked about, and
+//! what is looked up. Where accounts share streams or services, the publisher's shard does all of it
+//! (`shard/routing/crossing.rs`): it looks the message up in each account that it reaches and sends it on from there,
+//! one hop as ever. Mappings and imports are found by subject ([`crate::subject::PatternMap`]), so that a publish costs
+//! the same however many there are. A request to an imported service carries a reply subject that names this shard,
+//! which remembers where the answer belongs.
 
 pub(crate) mod account;
 pub(crate) mod crossing;

@@ -15,6 +15,31 @@
 //!
 //! The subjects that a service publishes to are not mapped, and what it publishes is nobody's: it is not counted as
 //! received, and but for what it [asks](Outbox::ask) nobody is told if nobody takes it.
+//!
+//! # In the shard
+//!
+//! A service subscribes in the indexes of accounts, beside the clients, so that a publish finds it by the same
+//! look-up. Its connection has the slot `ConnSlot::SERVICE`; a delivery that meets it appends the message to the
+//! shard's *intake* (`shard/service/intake.rs`). Shards without a service pay nothing for that. An instance may take a
+//! subject from the connections of its own shard only; other shards do not hear of it then. A service may also take
+//! subjects in which two tokens are written as one ([`crate::shard::service::Joined`]): where a route is made, such a
+//! subject is looked up a second time with the two apart.
+//!
+//! At the end of a turn (`shard/service/hosted.rs`) the instance gets the intake in order, then a turn of its own, and
+//! leaves an outbox: messages to publish, *relays* to the instances of other shards, connections to be read more
+//! slowly. Relays are items in the ordinary batches. So they come behind whatever the connection that caused them has
+//! sent to that shard, on whatever subjects, and that connection is held if they have to wait for room. The outbox is
+//! carried out before anything leaves, so the two rules of order apply to it too; where large output leaves in
+//! mid-turn, the intake is handed over first. While this shard waits for room in a ring the service is told not to
+//! deliver: responses are bounded by what was read, deliveries are not.
+//!
+//! A service gets a [`crate::clock::Clock`] with each call. Whatever waits counts on the monotonic clock; the calendar
+//! labels messages, and may be set at any time.
+//!
+//! What the stores ask of their files goes to the shard's own poller ([`crate::shard::io::Io::file`]), behind the
+//! turn's work and before its writes to sockets. Outcomes come in at the beginning of a turn, so acknowledgements leave
+//! at its end: one flush of the disk, one turn, one write for each connection. A shard that is told to leave stops its
+//! service first, for at most ten seconds.
 
 pub(crate) mod hosted;
 pub(crate) mod intake;
