@@ -142,7 +142,7 @@ impl JetStream {
     /// Takes a message.
     #[inline]
     pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
-        let ServiceMessage { account, tag, source, subject, reply, headers, payload } = *mail;
+        let ServiceMessage { account, tag, source, subject, reply, headers, payload, .. } = *mail;
         if tag & STREAMS != 0 {
             let place = (tag & !STREAMS & !COPIES) >> LOG_BITS;
             let of = Incarnation::new(tag & ((1 << LOG_BITS) - 1));

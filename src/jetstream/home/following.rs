@@ -436,6 +436,8 @@ impl Home {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
         if let Some((ack, numbers)) = delivery_of(mail) {
+            // A copy keeps the subject that the message has in its origin.
+            let mail = &ServiceMessage { subject: mail.shown.map_or(mail.subject, |shown| shown.0), ..*mail };
             if !entry.waiting.is_empty() || self.take_copy(context, of, mail, &ack, &numbers).is_err() {
                 self.keep_waiting(context, of, &Publish::from(mail), true);
             }
@@ -514,7 +516,9 @@ impl Home {
         let now = context.now.tick();
         let Some(entry) = self.streams.get_mut(&of) else { return Ok(()) };
         let Some(account) = entry.account else { return Ok(()) };
-        let is_its = |follower: &Follower| follower.consumer.as_bytes() == ack.consumer;
+        let is_its = |follower: &Follower| {
+            follower.consumer.as_bytes() == ack.consumer && follower.origin.name.as_bytes() == ack.stream
+        };
         let Some(place) = entry.followers.iter().position(is_its) else { return Ok(()) };
         let follower = &mut entry.followers[place];
         let joins = if follower.acknowledges == Acknowledges::Nothing { Stage::Joining } else { Stage::Resetting };

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::{ServiceMessage, Source, Subscription};
+use super::{ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::shard::slots::SubSlot;
 use crate::wire::message::Message;
@@ -46,7 +46,7 @@ struct IntakeEntry {
 
 #[derive(Debug)]
 enum Kind {
-    Message { account: AccountNo, tag: u64, subject_bytes: u32, reply_bytes: u32, header_bytes: u32 },
+    Message { account: AccountNo, tag: u64, subject_bytes: u32, shown_bytes: u32, reply_bytes: u32, header_bytes: u32 },
     Relay { from: u16 },
     Stall { flow: u64 },
 }
@@ -81,12 +81,14 @@ impl Intake {
         }
         let body = message.body();
         let (headers, payload) = body[..body.len() - 2].split_at(message.header_bytes);
-        let (subject, reply) = (message.subject, message.reply());
-        let [subject_bytes, reply_bytes, header_bytes] = [subject, reply, headers].map(|part| part.len() as u32);
-        let kind = Kind::Message { account, tag, subject_bytes, reply_bytes, header_bytes };
+        let (subject, reply) = (message.destination(), message.reply());
+        let shown = if message.to.is_empty() { b"" } else { message.subject };
+        let [subject_bytes, shown_bytes, reply_bytes, header_bytes] =
+            [subject, shown, reply, headers].map(|part| part.len() as u32);
+        let kind = Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes };
         let Waiting { bytes, entries } = &mut self.waiting;
-        bytes.reserve(subject.len() + reply.len() + body.len());
-        for part in [subject, reply, headers, payload] {
+        bytes.reserve(subject.len() + shown.len() + reply.len() + body.len());
+        for part in [subject, shown, reply, headers, payload] {
             bytes.extend_from_slice(part);
         }
         entries.push(IntakeEntry { source, kind, bytes: payload.len() });
@@ -141,11 +143,12 @@ impl Waiting {
             part
         };
         self.entries.iter().map(move |&IntakeEntry { source, ref kind, bytes }| match *kind {
-            Kind::Message { account, tag, subject_bytes, reply_bytes, header_bytes } => {
-                let [subject, reply, headers] =
-                    [subject_bytes, reply_bytes, header_bytes].map(|bytes| part(bytes as usize));
+            Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes } => {
+                let [subject, shown, reply, headers] =
+                    [subject_bytes, shown_bytes, reply_bytes, header_bytes].map(|bytes| part(bytes as usize));
+                let shown = (!shown.is_empty()).then_some(ShownSubject(shown));
                 let payload = part(bytes);
-                ServiceInput::Message(ServiceMessage { account, tag, source, subject, reply, headers, payload })
+                ServiceInput::Message(ServiceMessage { account, tag, source, subject, shown, reply, headers, payload })
             }
             Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },
             Kind::Stall { flow } => ServiceInput::Stall { flow },

@@ -83,8 +83,10 @@ pub struct ServiceMessage<'a> {
     pub(crate) tag: u64,
     /// Its sender.
     pub(crate) source: Source,
-    /// Its subject.
+    /// The subject that it was routed by, and that permissions were checked for.
     pub subject: &'a [u8],
+    /// For a consumer's delivery, the subject of the stored message.
+    pub(crate) shown: Option<ShownSubject<'a>>,
     /// Its reply subject; empty if there is none.
     pub reply: &'a [u8],
     /// Its block of headers, verbatim; empty if there is none.
@@ -92,6 +94,11 @@ pub struct ServiceMessage<'a> {
     /// Its payload, without headers.
     pub payload: &'a [u8],
 }
+
+/// The subject that subscribers see in place of a message's destination. The sender chooses it freely and no permission
+/// covers it, so it is content: it never decides what a service does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ShownSubject<'a>(pub(crate) &'a [u8]);
 
 /// A subject that a service listens to.
 #[derive(Clone, Debug, PartialEq, Eq)]
