@@ -190,7 +190,7 @@ fn post_as(
     };
     let payload = serde_json::to_vec(&advisory).expect("plain strings and numbers always serialise");
     let subject = format!("$JS.EVENT.{subject}");
-    let letter = Letter { payload_bytes: payload.len(), ..Letter::to(account, subject.as_bytes()) };
+    let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject.as_bytes()) };
     out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
 }
 

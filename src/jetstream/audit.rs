@@ -18,8 +18,8 @@ use crate::shard::service::{Interest, Outbox, Source};
 /// Where audits are published.
 pub(super) const SUBJECT: &[u8] = b"$JS.EVENT.ADVISORY.API";
 
-/// Begins a reply subject with an address before it: no subject of a client has such a byte.
-const ADDRESSED: u8 = 0;
+/// Begins a reply subject with an address before it: a blank, which no subject has.
+const ADDRESSED: u8 = b' ';
 /// Bytes of an address: that one, the shard, and the number of the request.
 const ADDRESS_BYTES: usize = 1 + 2 + 8;
 /// Requests whose answers are waited for. Those of older ones are not audited.

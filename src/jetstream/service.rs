@@ -21,7 +21,7 @@ use crate::log::{Incarnation, LogId};
 use crate::persistence::SharedLog;
 use crate::persistence::places::Places;
 use crate::shard;
-use crate::shard::service::{Due, Letter, Outbox, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
 use crate::store::ConsumerKey;
 
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
@@ -148,17 +148,25 @@ impl JetStream {
             let of = Incarnation::new(tag & ((1 << LOG_BITS) - 1));
             if let (Some(home), Some(of)) = (self.homes.get_mut(place as usize), of) {
                 let context = context!(self, now, logs[place as usize], out);
-                if tag & COPIES == 0 { home.publish(context, of, mail) } else { home.copied(context, of, mail) }
+                if tag & COPIES != 0 {
+                    home.copied(context, of, mail);
+                } else if source.purpose().is_none_or(|purpose| home.stores_from_server(of, purpose, mail)) {
+                    home.publish(context, of, mail);
+                }
             }
+            return;
+        }
+        if !source.may_request() {
             return;
         }
         let passed = Passed { account, subject, reply, headers, payload };
         if tag == REQUESTS {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
             if let Some(call) = of_domain.filter(|call| BUCKETS.iter().any(|bucket| call.starts_with(bucket))) {
-                // A value for a bucket is a publish and no request.
+                // A value for a bucket is a publish and no request, whatever a mirror's API prefix says.
+                let purpose = source.purpose().unwrap_or(Purpose::Publication);
                 let [header_bytes, payload_bytes] = [headers, payload].map(<[u8]>::len);
-                let letter = Letter { reply, header_bytes, payload_bytes, ..Letter::to(account, call) };
+                let letter = Letter { reply, header_bytes, payload_bytes, purpose, ..Letter::to(account, call) };
                 return out.post(&letter, |bytes| bytes.extend([headers, payload].concat()));
             }
             let renamed = of_domain.map(|call| [API, call].concat());

@@ -15,6 +15,10 @@ impl ConnSlot {
     pub(crate) const SERVICE: Self = Self(u32::MAX);
     /// The same for the thread of the system account.
     pub(crate) const SYSTEM: Self = Self(u32::MAX - 1);
+    /// A service as the sender of a [publication](super::service::Purpose::Publication).
+    pub(crate) const SERVICE_PUBLICATION: Self = Self(u32::MAX - 2);
+    /// A service as the sender of a [request](super::service::Purpose::Request).
+    pub(crate) const SERVICE_REQUEST: Self = Self(u32::MAX - 3);
 }
 
 /// Place of a subscription in its shard.

@@ -149,7 +149,7 @@ impl Attached {
     /// Takes a message for the subscription in `slot`, if a connection of this shard has brought it.
     #[cold]
     pub(super) fn take(&self, slot: SubSlot, source: Source, message: &Message<'_>) -> bool {
-        let is_brought = source.shard == self.shard && source.conn != ConnSlot::SERVICE;
+        let is_brought = source.shard == self.shard && source.purpose().is_none();
         let Some(pattern) = self.slots.iter().position(|known| *known == slot).filter(|_| is_brought) else {
             return false;
         };
@@ -178,7 +178,7 @@ impl Shard {
                     if let ServiceAction::Publish(letter) = action
                         && letter.account.index() < self.config.access.accounts().len()
                     {
-                        self.publish_unasked(io, letter.account, &letter.message);
+                        self.post(io, &letter);
                     }
                 }
                 if let Some(system) = &mut self.local.system {

@@ -337,8 +337,7 @@ impl Streaming {
                 clients.answered(context!(self, now, logs[0], out), token);
             }
         } else if token == b"m" {
-            // The instance also hears itself send it.
-            if let Some(reach) = self.reach.as_mut().filter(|_| mail.source.conn != FROM_SERVICE.conn) {
+            if let Some(reach) = &mut self.reach {
                 reach.take_marker(mail.payload);
             }
         } else if let Some(of) = self.homes.get(home) {
@@ -407,6 +406,10 @@ impl Streaming {
     }
 
     pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
+        // No part of the server is a client of NATS Streaming; a marker counts only when it has come back.
+        if mail.source.purpose().is_some() {
+            return;
+        }
         match mail.tag {
             PUBLISH => self.take_publish(now, logs, mail, out),
             SUBSCRIBE => self.take_subscribe(now, logs, mail, out),

@@ -27,7 +27,7 @@ use self::subjects::Topic;
 use self::subscribers::Polls;
 use crate::auth::AccountNo;
 use crate::monitor::{Facts, Reporter};
-use crate::shard::service::{Letter, Outbox};
+use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::shard::system::{ConnEvent, Mailbox, Queue, Task};
 
 /// Longest wait for a shard's answer, and of the control thread for an announcement.
@@ -147,7 +147,7 @@ impl System {
             self.facts = Arc::new(self.reporter.source.facts());
             for ConnEvent { account, subject, conn } in std::iter::from_fn(|| mailbox.events.pop()).take(BATCH_MAX) {
                 let document = documents::text(&ConnDocument::new(self.origin(), &conn));
-                self.post(Letter::to(account, &subject), b"", &document);
+                self.post(Letter::publication(account, &subject), b"", &document);
             }
             match signals.announced.try_recv() {
                 Ok((Announcement::Reloaded, _)) => self.review_audience(),
@@ -214,7 +214,12 @@ impl System {
     /// Publishes in the system account, unless there is no subject: a request need not name one for its answer.
     fn send(&mut self, subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
         if let Some(account) = self.mailbox.account {
-            self.post(Letter { reply, ..Letter::to(account, subject) }, headers, payload);
+            let purpose = match reply {
+                [] if subject.starts_with(b"$SYS.") => Purpose::Publication,
+                [] => Purpose::Reply,
+                _ => Purpose::Request,
+            };
+            self.post(Letter { reply, purpose, ..Letter::to(account, subject) }, headers, payload);
         }
     }
 

@@ -6,7 +6,7 @@ use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::audit;
 use crate::log::{Pending, Waiting};
-use crate::shard::service::{Letter, Outbox};
+use crate::shard::service::{Letter, Outbox, Purpose};
 
 /// Bytes that an empty list keeps.
 const TEXT_KEPT: usize = 256 << 10;
@@ -24,6 +24,7 @@ pub(super) struct Answers {
 #[derive(Clone, Copy, Debug)]
 struct Lengths {
     account: AccountNo,
+    purpose: Purpose,
     reply: u32,
     headers: u32,
     payload: u32,
@@ -31,12 +32,16 @@ struct Lengths {
 
 /// Sends an answer. `body` begins with the headers.
 pub(in crate::jetstream) fn post(out: &mut Outbox, account: AccountNo, reply: &[u8], header_bytes: usize, body: &[u8]) {
-    let reply = audit::destination(out, reply, body);
-    if reply.is_empty() {
+    send(out, &Letter { header_bytes, ..Letter::to(account, reply) }, body);
+}
+
+#[inline]
+fn send(out: &mut Outbox, letter: &Letter<'_>, body: &[u8]) {
+    let to = audit::destination(out, letter.to, body);
+    if to.is_empty() {
         return;
     }
-    let payload_bytes = body.len() - header_bytes;
-    let letter = Letter { header_bytes, payload_bytes, ..Letter::to(account, reply) };
+    let letter = Letter { to, payload_bytes: body.len() - letter.header_bytes, ..*letter };
     out.post(&letter, |bytes| bytes.extend_from_slice(body));
 }
 
@@ -57,7 +62,7 @@ impl Answers {
         if context.is_flushed(pending) {
             return post(context.out, account, reply, 0, payload);
         }
-        self.wait(pending, account, [reply, b"", payload]);
+        self.wait(pending, account, Purpose::Reply, [reply, b"", payload]);
     }
 
     /// Publishes a message with headers when `pending` is flushed.
@@ -65,31 +70,30 @@ impl Answers {
         &mut self,
         context: &mut Context<'_>,
         pending: Pending,
-        account: AccountNo,
-        to: &[u8],
+        letter: &Letter<'_>,
         headers: &[u8],
         payload: &[u8],
     ) {
         if context.is_flushed(pending) {
-            return post(context.out, account, to, headers.len(), &[headers, payload].concat());
+            return send(context.out, &Letter { header_bytes: headers.len(), ..*letter }, &[headers, payload].concat());
         }
-        self.wait(pending, account, [to, headers, payload]);
+        self.wait(pending, letter.account, letter.purpose, [letter.to, headers, payload]);
     }
 
     #[inline]
-    fn wait(&mut self, pending: Pending, account: AccountNo, parts: [&[u8]; 3]) {
+    fn wait(&mut self, pending: Pending, account: AccountNo, purpose: Purpose, parts: [&[u8]; 3]) {
         parts.iter().for_each(|part| self.text.extend_from_slice(part));
         let [reply, headers, payload] = parts.map(|part| part.len() as u32);
-        self.waiting.push(pending, Lengths { account, reply, headers, payload });
+        self.waiting.push(pending, Lengths { account, purpose, reply, headers, payload });
     }
 
     /// Sends what has waited for the flushes that there have been.
     pub(super) fn release(&mut self, context: &mut Context<'_>) {
         let Some(proof) = context.proof.filter(|_| !self.waiting.is_empty()) else { return };
-        for Lengths { account, reply, headers, payload } in self.waiting.release(&proof) {
+        for Lengths { account, purpose, reply, headers, payload } in self.waiting.release(&proof) {
             let (reply, rest) = self.text[self.used..].split_at(reply as usize);
             let body = &rest[..(headers + payload) as usize];
-            post(context.out, account, reply, headers as usize, body);
+            send(context.out, &Letter { header_bytes: headers as usize, purpose, ..Letter::to(account, reply) }, body);
             self.used += reply.len() + body.len();
         }
         if self.waiting.is_empty() {

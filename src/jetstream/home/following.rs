@@ -33,8 +33,9 @@ use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders};
-use crate::jetstream::api::subjects::{AckNumbers, AckSubject};
+use crate::jetstream::api::subjects::{AckNumbers, AckSubject, FLOW_CONTROL};
 use crate::log::{Incarnation, Message, Pending};
+use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
 use crate::store::Got;
 use crate::stream::{Entry, Inbound, RefusalReason, Refused, Rollup};
@@ -218,7 +219,7 @@ impl Follower {
     fn leave(&mut self, context: &mut Context<'_>, account: AccountNo) {
         if std::mem::take(&mut self.has_joined) {
             let subject = format!("{}.CONSUMER.DELETE.{}.{}", self.origin.api(), self.origin.name, self.consumer);
-            context.out.post(&Letter::to(account, subject.as_bytes()), |_| ());
+            context.out.post(&Letter::request(account, subject.as_bytes()), |_| ());
         }
     }
 
@@ -426,6 +427,10 @@ impl Home {
         of: Incarnation,
         mail: &ServiceMessage<'_>,
     ) {
+        let is_for_snapshot = mail.subject.starts_with(ACKS) || self.restores.contains_key(&of);
+        if is_for_snapshot && mail.source.purpose().is_some() {
+            return;
+        }
         if mail.subject.starts_with(ACKS) {
             return self.chunk_taken(context, mail.subject);
         }
@@ -456,7 +461,8 @@ impl Home {
                 // Where accounts do not share the subjects of flow control, the answers do not arrive.
                 follower.error = Some(errors::STALLED);
             }
-            if !mail.reply.is_empty() {
+            // The answer counts as a request, so it goes to no other API than flow control, directly or by an import.
+            if mail.reply.starts_with(FLOW_CONTROL) || mail.reply.starts_with(ANSWER_PREFIX) {
                 follower.asked = Some(mail.reply.to_vec());
                 follower.due = answer_flow(&mut self.answers, context, account, follower);
                 self.timers.insert((follower.due, Timer::Follow(of, place)));
@@ -558,7 +564,9 @@ impl Home {
                 }
                 match follower.acknowledges {
                     Acknowledges::Nothing => {}
-                    Acknowledges::Each => self.answers.push(context, after, account, mail.reply, b"+ACK"),
+                    Acknowledges::Each => {
+                        self.answers.push_message(context, after, &Letter::request(account, mail.reply), b"", b"+ACK");
+                    }
                     Acknowledges::ByFlow => follower.after = follower.after.max(after),
                 }
                 if let Some(Copied { subject, headers, payload, seq, time, before, counter }) = copy {
@@ -729,7 +737,7 @@ fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, u
 fn ask(context: &mut Context<'_>, account: AccountNo, follower: &Follower, call: &str, body: &[u8]) {
     let subject = format!("{}.{call}", follower.origin.api());
     let letter =
-        Letter { reply: &follower.inbox, payload_bytes: body.len(), ..Letter::to(account, subject.as_bytes()) };
+        Letter { reply: &follower.inbox, payload_bytes: body.len(), ..Letter::request(account, subject.as_bytes()) };
     context.out.post(&letter, |bytes| bytes.extend_from_slice(body));
 }
 
@@ -742,7 +750,7 @@ fn answer_flow(answers: &mut Answers, context: &mut Context<'_>, account: Accoun
     if let Some(subject) = follower.asked.take() {
         let Follower { delivered, last, after, .. } = *follower;
         let headers = format!("NATS/1.0\r\nNats-Last-Consumer: {delivered}\r\nNats-Last-Stream: {last}\r\n\r\n");
-        answers.push_message(context, after, account, &subject, headers.as_bytes(), b"");
+        answers.push_message(context, after, &Letter::request(account, &subject), headers.as_bytes(), b"");
     }
     now + PATIENCE_NS
 }

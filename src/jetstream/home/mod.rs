@@ -49,7 +49,7 @@ use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::clock::{Clock, Tick, Time};
 use crate::log::{Durable, Incarnation, LogId, Pending};
-use crate::shard::service::{Outbox, Surroundings};
+use crate::shard::service::{Outbox, Purpose, ServiceMessage, Surroundings};
 use crate::store::{ConsumerKey, Store};
 use crate::stream::Marked;
 
@@ -237,6 +237,15 @@ impl Home {
     pub(super) fn find_consumer(&self, of: Incarnation, name: &[u8]) -> Option<ConsumerKey> {
         let number = *self.streams.get(&of)?.consumers.get(name)?;
         Some(ConsumerKey { stream: of, number })
+    }
+
+    /// Whether a stream stores a message that this server has sent to one of its subjects. Whoever may read one stream
+    /// must not be able to write into another by naming its subject as an inbox.
+    pub(super) fn stores_from_server(&self, of: Incarnation, purpose: Purpose, mail: &ServiceMessage<'_>) -> bool {
+        let Some(config) = self.streams.get(&of).map(|entry| &entry.config) else { return false };
+        let is_literal = || config.subjects.iter().any(|subject| subject.as_bytes() == mail.subject);
+        // A stream without acknowledgements records traffic, replies included.
+        config.no_ack || purpose == Purpose::Publication && (mail.shown.is_none() || is_literal())
     }
 
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.

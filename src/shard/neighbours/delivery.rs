@@ -16,6 +16,7 @@ use crate::shard::routing::account::Route;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
 use crate::shard::rules::{Rule, broken};
+use crate::shard::service::purpose::may_leave;
 use crate::wire::cluster::Envelope;
 use crate::wire::message::Message;
 
@@ -110,6 +111,9 @@ impl Shard {
         passage: &Passage<'a>,
         recipients: impl Iterator<Item = Recipient<'a>>,
     ) -> bool {
+        if !may_leave(publisher.origin, message) {
+            return false;
+        }
         let Passage { origin, reply_prefix, .. } = *passage;
         let mut recipients = recipients.peekable();
         let has_any = recipients.peek().is_some();

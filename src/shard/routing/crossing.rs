@@ -31,7 +31,8 @@ use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags};
 use crate::shard::neighbours::card::{Passage, Side};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
-use crate::shard::service::Source;
+use crate::shard::service::purpose::ApiSubject;
+use crate::shard::service::{Purpose, Source};
 use crate::wire::cluster::ACKS;
 use crate::wire::message::{self, Message, Tail};
 
@@ -575,12 +576,17 @@ impl Shard {
         });
         let answer = Owned::renamed(message, back.as_deref());
         let answer = answer.message(message.subject, message.to).redirected(&reply);
+        // The requester chose the reply subject, and the responder has no rights in that account.
+        let purpose = publisher.origin.purpose().filter(|purpose| *purpose == Purpose::Reply);
+        let conn = purpose.unwrap_or(Purpose::Publication).slot();
+        let unauthorised = &Publisher { origin: Source { shard: self.id(), conn, cid: 0 }, ..*publisher };
+        let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
         let mut spread = self.publish_in(asking, publisher, &answer, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
             spread.taken += self.answer_by(by, asking, publisher, &answer);
         } else {
             let caller = Caller::Answer { by, of: account, service: &service };
-            spread += self.ask_services(asking, publisher, &answer, Status::Unwanted, caller, 0);
+            spread += self.ask_services(asking, unauthorised, &answer, Status::Unwanted, caller, 0);
         }
         self.after_deliveries();
         spread.taken + spread.sent

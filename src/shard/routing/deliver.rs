@@ -17,6 +17,7 @@ use crate::shard::links::masks::{PeerMask, PeerPos};
 use crate::shard::neighbours::card::Passage;
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
+use crate::shard::service::Purpose;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
 use crate::subject::is_same;
@@ -502,7 +503,8 @@ impl Local {
             return false;
         }
         if let Some(permits) = &mut conn.permits {
-            if sub.is_filtered && !permits.may_receive(message.subject, sub.queue.as_deref(), &mut self.looks) {
+            let mut is_denied = |subject| !permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks);
+            if sub.is_filtered && (is_denied(message.subject) || !message.to.is_empty() && is_denied(message.to)) {
                 return false;
             }
             if message.reply_bytes != 0 {
@@ -568,7 +570,7 @@ impl Local {
 
     /// A stall gate asks that a publisher of this shard be read more slowly, or that the service send less.
     pub(crate) fn stall(&mut self, slot: ConnSlot, cid: u64, millis: u8) {
-        if slot == ConnSlot::SERVICE {
+        if Purpose::of(slot).is_some() {
             self.intake.push_stall(cid);
         } else if let Some(conn) = self.conns.get_mut(slot)
             && conn.cid == cid

@@ -439,7 +439,7 @@ impl Shard {
                 }
                 ServiceAction::PublishAbout { account, source, subject, before, behind } => {
                     let payload = [before, &self.described(account, source), behind].concat();
-                    let letter = Letter { payload_bytes: payload.len(), ..Letter::to(account, subject) };
+                    let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject) };
                     hosted.outbox.post(&letter, |bytes| bytes.extend_from_slice(&payload));
                 }
                 ServiceAction::Refuse { account, source, subject, reply } => {
@@ -469,7 +469,8 @@ impl Shard {
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
             let tail = Tail::Joined(&tail);
             let status = Message { subject: reply, to: b"", reply_bytes: 0, header_bytes, argument_bytes, tail };
-            self.publish_unasked(io, account, &status);
+            let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
+            self.publish_for(io, account, &publisher, &status, &Passage::OWN);
         } else if source.shard == self.id() {
             if self.local.conns.get(source.conn).is_some_and(|conn| conn.cid == source.cid) {
                 self.no_responders(account, source.conn, subject, reply);
@@ -480,9 +481,9 @@ impl Shard {
     }
 
     /// Sends a message of the service. `false` if nobody wants it.
-    fn post<I: Io>(&mut self, io: &mut I, letter: &RecordedMessage<'_>) -> bool {
-        let RecordedMessage { account, group, ref message, flow, .. } = *letter;
-        let origin = Source { cid: flow, ..Source::of_service(self.id()) };
+    pub(crate) fn post<I: Io>(&mut self, io: &mut I, letter: &RecordedMessage<'_>) -> bool {
+        let RecordedMessage { account, group, ref message, flow, purpose, .. } = *letter;
+        let origin = Source { shard: self.id(), conn: purpose.slot(), cid: flow };
         let publisher = Publisher { origin, here: None, echo: true };
         if group.is_empty() {
             return self.publish_for(io, account, &publisher, message, &Passage::OWN);
@@ -499,12 +500,6 @@ impl Shard {
             self.flush_large(io);
         }
         is_taken
-    }
-
-    /// Sends a message that comes from no client to everybody in an account who wants it. `false` if nobody does.
-    pub(crate) fn publish_unasked<I: Io>(&mut self, io: &mut I, number: AccountNo, message: &Message<'_>) -> bool {
-        let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
-        self.publish_for(io, number, &publisher, message, &Passage::OWN)
     }
 
     fn publish_for<I: Io>(

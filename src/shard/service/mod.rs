@@ -44,9 +44,11 @@
 pub(crate) mod hosted;
 pub(crate) mod intake;
 mod outbox;
+pub(crate) mod purpose;
 
 pub use outbox::Outbox;
 pub(crate) use outbox::{Letter, ServiceAction};
+pub(crate) use purpose::Purpose;
 
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
@@ -60,7 +62,7 @@ use crate::shard::slots::ConnSlot;
 pub struct Source {
     /// The shard of its connection.
     pub(crate) shard: u16,
-    /// Slot of the connection there; [`ConnSlot::SERVICE`] for a service.
+    /// Slot of the connection there; for a service, [that of its purpose](Purpose::slot).
     pub(crate) conn: ConnSlot,
     /// Id of the connection, since slots are reused; for a service the [flow](Letter::flow) that the message is of.
     pub(crate) cid: u64,

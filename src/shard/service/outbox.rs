@@ -1,6 +1,6 @@
 //! What a service wants to be done.
 
-use super::{Source, Subscription};
+use super::{Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::wire::message::{Message, Tail, push_arguments};
 
@@ -29,6 +29,7 @@ enum RecordedAction {
 struct RecordedLetter {
     account: AccountNo,
     flow: u64,
+    purpose: Purpose,
     number: Option<u64>,
     to_bytes: u32,
     group_bytes: u32,
@@ -84,6 +85,7 @@ pub(crate) struct RecordedMessage<'a> {
     pub(crate) number: Option<u64>,
     /// See [`Letter::flow`].
     pub(crate) flow: u64,
+    pub(crate) purpose: Purpose,
 }
 
 /// Where a message is to go, and how it looks.
@@ -103,12 +105,33 @@ pub(crate) struct Letter<'a> {
     pub(crate) payload_bytes: usize,
     /// Comes back with [`Service::stalled`](super::Service::stalled) if a receiver has much waiting.
     pub(crate) flow: u64,
+    pub(crate) purpose: Purpose,
 }
 
 impl<'a> Letter<'a> {
-    /// A message without headers and payload for all subscribers of a subject.
+    /// A reply without headers and payload for all subscribers of a subject.
     pub(crate) fn to(account: AccountNo, to: &'a [u8]) -> Self {
-        Self { account, to, group: b"", subject: b"", reply: b"", header_bytes: 0, payload_bytes: 0, flow: 0 }
+        Self {
+            account,
+            to,
+            group: b"",
+            subject: b"",
+            reply: b"",
+            header_bytes: 0,
+            payload_bytes: 0,
+            flow: 0,
+            purpose: Purpose::Reply,
+        }
+    }
+
+    /// As [`Letter::to`], but streams may store it.
+    pub(crate) fn publication(account: AccountNo, to: &'a [u8]) -> Self {
+        Self { purpose: Purpose::Publication, ..Self::to(account, to) }
+    }
+
+    /// As [`Letter::to`], but an API acts on it.
+    pub(crate) fn request(account: AccountNo, to: &'a [u8]) -> Self {
+        Self { purpose: Purpose::Request, ..Self::to(account, to) }
     }
 }
 
@@ -149,7 +172,7 @@ impl Outbox {
 
     #[inline]
     fn push(&mut self, letter: &Letter<'_>, number: Option<u64>, write: impl FnOnce(&mut Vec<u8>)) {
-        let Letter { account, to, group, subject, reply, header_bytes, payload_bytes, flow } = *letter;
+        let Letter { account, to, group, subject, reply, header_bytes, payload_bytes, flow, purpose } = *letter;
         let (to, subject) = if subject.is_empty() { (subject, to) } else { (to, subject) };
         let bytes = &mut self.bytes;
         for part in [to, group, subject] {
@@ -167,6 +190,7 @@ impl Outbox {
         self.entries.push(RecordedAction::Publish(RecordedLetter {
             account,
             flow,
+            purpose,
             number,
             to_bytes: to.len() as u32,
             group_bytes: group.len() as u32,
@@ -254,6 +278,7 @@ impl Outbox {
             RecordedAction::Publish(RecordedLetter {
                 account,
                 flow,
+                purpose,
                 number,
                 to_bytes,
                 group_bytes,
@@ -272,7 +297,7 @@ impl Outbox {
                     argument_bytes: argument_bytes as usize,
                     tail: Tail::Joined(part(tail_bytes)),
                 };
-                ServiceAction::Publish(RecordedMessage { account, group, message, number, flow })
+                ServiceAction::Publish(RecordedMessage { account, group, message, number, flow, purpose })
             }
             RecordedAction::Relay { to, source, said_bytes } => {
                 ServiceAction::Relay { to, source, said: part(said_bytes) }

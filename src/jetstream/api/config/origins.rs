@@ -12,6 +12,7 @@ use crate::auth::accounts::mapping::Mappings;
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
 use crate::jetstream::api::errors::{ApiError, fixed};
 use crate::jetstream::api::time::WireTime;
+use crate::shard::service::purpose::ApiSubject;
 use crate::subject::{OverlapSet, intersection, is_valid_literal, is_valid_subscription, overlaps};
 
 /// What becomes of a subject.
@@ -166,6 +167,11 @@ impl StreamSource {
         }
         if api == "$JS.API" {
             return Err(fixed(10021, 400, "stream external api prefix $JS.API must not overlap with $JS.API"));
+        }
+        if ApiSubject::of(format!("{api}.STREAM").as_bytes()) == Some(ApiSubject::Acknowledgement) {
+            return Err(ApiError::stream_config(format!(
+                "stream external api prefix {api:?} is a subject for acknowledgements"
+            )));
         }
         if deliver.is_empty() {
             return Ok(());

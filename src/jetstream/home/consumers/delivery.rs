@@ -10,7 +10,7 @@ use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Home, Timer};
 use crate::log::{Durable, Message};
-use crate::shard::service::{Interest, Letter, Outbox};
+use crate::shard::service::{Interest, Letter, Outbox, Purpose};
 use crate::store::{self, ConsumerKey, Notice, Takes};
 use crate::stream::Marked;
 
@@ -136,6 +136,7 @@ impl Outlet<'_> {
             header_bytes: headers.len(),
             payload_bytes: payload.len(),
             flow: entry.flow,
+            purpose: if entry.push.is_some() { Purpose::Publication } else { Purpose::Reply },
         };
         out.post(&letter, |bytes| {
             bytes.extend_from_slice(headers);

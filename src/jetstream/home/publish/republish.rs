@@ -6,6 +6,7 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Context, Home};
 use crate::log::{Incarnation, Pending};
+use crate::shard::service::Letter;
 use crate::stream::Marked;
 use crate::subject::is_valid_subscription;
 
@@ -73,6 +74,6 @@ impl Home {
             payload = b"";
         }
         let headers = headers::located(headers, &entry.config.name, subject, seq, time, &more);
-        self.answers.push_message(context, after, account, &to, &headers, payload);
+        self.answers.push_message(context, after, &Letter::publication(account, &to), &headers, payload);
     }
 }

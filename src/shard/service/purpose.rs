@@ -1,0 +1,108 @@
+//! Keeps what the server sends from counting as a request to an API.
+//!
+//! Users choose reply subjects, delivery subjects and destinations of republishing, and no publish permission covers
+//! them. So each message of the server carries its [`Purpose`], and services act only on those that are meant for them.
+//! The protocols between servers have no such mark: there, the subject decides ([`ApiSubject`]).
+
+use super::Source;
+use crate::shard::neighbours::replies::without_prefix;
+use crate::shard::slots::ConnSlot;
+use crate::wire::message::Message;
+
+/// Why the server sends a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It goes to an inbox that a request has named.
+    Reply,
+    /// Streams may store it: an advisory, a republished message, a push delivery.
+    Publication,
+    /// The server is the client of an API, as a mirror is.
+    Request,
+}
+
+impl Purpose {
+    /// What stands in place of a connection in the [`Source`] of such a message.
+    pub(crate) fn slot(self) -> ConnSlot {
+        match self {
+            Self::Reply => ConnSlot::SERVICE,
+            Self::Publication => ConnSlot::SERVICE_PUBLICATION,
+            Self::Request => ConnSlot::SERVICE_REQUEST,
+        }
+    }
+
+    /// `None` for the slot of a connection.
+    #[inline]
+    pub(crate) fn of(slot: ConnSlot) -> Option<Self> {
+        [Self::Reply, Self::Publication, Self::Request].into_iter().find(|purpose| purpose.slot() == slot)
+    }
+}
+
+impl Source {
+    /// Why the server has sent the message; `None` if a client or another server has.
+    #[inline]
+    pub(crate) fn purpose(self) -> Option<Purpose> {
+        Purpose::of(self.conn)
+    }
+
+    /// Whether an API may act on the message.
+    #[inline]
+    pub(crate) fn may_request(self) -> bool {
+        matches!(self.purpose(), None | Some(Purpose::Request))
+    }
+}
+
+/// The kinds of subjects on which NATS servers act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ApiSubject {
+    /// Never a legitimate reply subject.
+    Request,
+    /// A reply subject that a server has issued.
+    Acknowledgement,
+}
+
+impl ApiSubject {
+    /// `None` for an ordinary subject.
+    #[inline]
+    pub(crate) fn of(subject: &[u8]) -> Option<Self> {
+        matches!(subject, [b'$', ..] | [b'_', b'S' | b'G', ..]).then(|| Self::of_reserved(subject))?
+    }
+
+    fn of_reserved(subject: &[u8]) -> Option<Self> {
+        let mut tokens = crate::subject::tokens(without_prefix(subject));
+        match [tokens.next()?, tokens.next()?, tokens.next()?] {
+            [b"$JS", b"ACK" | b"FC", _] | [b"$JS", b"SNAPSHOT", b"ACK"] => Some(Self::Acknowledgement),
+            [b"$JS", b"API" | b"SNAPSHOT", _]
+            | [b"$JS", _, b"API"]
+            | [b"$SYS", b"REQ", _]
+            | [b"_STAN", b"discover" | b"pub" | b"sub" | b"unsub" | b"subclose" | b"close", _] => Some(Self::Request),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a message may go to another server: neither it nor the reply to it would pass there as a request that
+/// nobody was authorised to make.
+#[inline]
+pub(crate) fn may_leave(source: Source, message: &Message<'_>) -> bool {
+    (source.may_request() || ApiSubject::of(message.destination()).is_none())
+        && ApiSubject::of(message.reply()) != Some(ApiSubject::Request)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subjects_of_apis_are_told_from_others() {
+        for (kind, subjects) in [
+            (Some(ApiSubject::Request), "$JS.API.INFO $JS.hub.API.INFO $SYS.REQ.USER.INFO _STAN.pub.c.a"),
+            (Some(ApiSubject::Request), "$JS.SNAPSHOT.RESTORE.S.x _GR_.Q9nuOZ.KSy72o.$JS.API.INFO"),
+            (Some(ApiSubject::Acknowledgement), "$JS.ACK.API.c.1 $JS.FC.S.c.x $JS.SNAPSHOT.ACK.S.x"),
+            (None, "a _INBOX.a.b $JS.M.x $JS.EVENT.ADVISORY.API $KV.b.API $SYS._INBOX.x _STAN.acks.x _STAN.raft.c"),
+        ] {
+            for subject in subjects.split(' ') {
+                assert_eq!(ApiSubject::of(subject.as_bytes()), kind, "{subject}");
+            }
+        }
+    }
+}
