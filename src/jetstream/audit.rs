@@ -65,7 +65,7 @@ impl Audits {
     /// Looks whether somebody listens.
     pub(super) fn look(&mut self, interest: &mut dyn Interest) {
         for account in self.touched.drain(..) {
-            if interest.is_wanted(account, SUBJECT, b"") {
+            if interest.is_wanted(account, SUBJECT) {
                 self.listened.insert(account);
             } else {
                 self.listened.remove(&account);

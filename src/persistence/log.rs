@@ -83,7 +83,7 @@ impl SharedLog {
 struct Nobody;
 
 impl Interest for Nobody {
-    fn is_wanted(&mut self, _: AccountNo, _: &[u8], _: &[u8]) -> bool {
+    fn is_wanted(&mut self, _: AccountNo, _: &[u8]) -> bool {
         false
     }
 }

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::Shard;
 use super::connection::conn::Sub;
 use super::io::Io;
-use super::service::hosted::carried;
+use super::service::interest::{carried, imports_service};
 use super::service::{Outbox, ServiceAction, Source};
 use super::slots::{ConnSlot, SubSlot};
 use crate::auth::AccountNo;
@@ -289,6 +289,7 @@ impl Shard {
         let mut is_wanted =
             |account: AccountNo, subject: &[u8]| self.accounts[account.index()].route(subject).is_wanted_beside(slots);
         is_wanted(account, subject)
+            || imports_service(&self.config.access, account, subject)
             || carried(&self.config.access, account, subject).any(|(to, subject)| is_wanted(to, &subject))
     }
 

@@ -55,7 +55,7 @@ impl Instance {
 struct AllBut<'a>(&'a BTreeSet<String>);
 
 impl Interest for AllBut<'_> {
-    fn is_wanted(&mut self, _: AccountNo, subject: &[u8], _: &[u8]) -> bool {
+    fn is_wanted(&mut self, _: AccountNo, subject: &[u8]) -> bool {
         !std::str::from_utf8(subject).is_ok_and(|subject| self.0.contains(subject))
     }
 }

@@ -31,7 +31,7 @@ impl Reach {
         if self.is_connected.is_none() {
             out.watch(AccountNo::DEFAULT, ANY_SUBJECT);
         }
-        let is_connected = interest.is_wanted(AccountNo::DEFAULT, ANY_SUBJECT, b"");
+        let is_connected = interest.is_wanted(AccountNo::DEFAULT, ANY_SUBJECT);
         self.is_connected.replace(is_connected) != Some(is_connected)
     }
 

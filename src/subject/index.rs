@@ -128,10 +128,12 @@ impl<T: Copy + Eq + Hash> Index<T> {
         });
     }
 
-    /// Whether there is a subscription to this very subject, which has no wildcards.
-    pub(crate) fn has_literal(&self, subject: &[u8]) -> bool {
+    /// As [`Index::matches`], without the subscriptions that have wildcards.
+    pub(crate) fn literal_matches(&self, subject: &[u8], out: &mut Matches<T>) {
         let hash = hash_of(subject, &self.hasher);
-        self.literals.find(hash, |literal| literal.is(hash, subject)).is_some()
+        if let Some(literal) = self.literals.find(hash, |literal| literal.is(hash, subject)) {
+            literal.subs.collect(out);
+        }
     }
 
     /// Whether a published subject has any match; cheaper than [`Index::matches`].

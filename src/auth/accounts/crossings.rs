@@ -9,7 +9,7 @@ use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
 use crate::config::access::accounts::Account;
 use crate::config::access::exports::{ExportKind, Import, ImportKind, ResponseType, Service};
-use crate::subject::{PatternMap, intersection, is_subset};
+use crate::subject::{PatternMap, has_wildcard, intersection, is_subset};
 
 /// How long answers of an imported service are waited for, unless the export says otherwise.
 const RESPONSE_TIME: Duration = Duration::from_secs(120);
@@ -149,6 +149,11 @@ impl StreamCrossing {
 }
 
 impl StreamImport {
+    /// Whether it is the import of a single subject.
+    pub(crate) fn is_literal(&self) -> bool {
+        !has_wildcard(&self.pattern)
+    }
+
     /// The pattern in the exporting account of what a subscription to `pattern` gets of the stream, if it gets anything.
     #[must_use]
     pub(crate) fn upstream(&self, pattern: &[u8]) -> Option<Vec<u8>> {

@@ -189,8 +189,8 @@ impl Home {
             let Some(backup) = self.backups.get_mut(&number) else { continue };
             let is_late = backup.heard_at + LISTENER_NS <= now;
             let interest = &mut around.interest;
-            if interest.is_named(backup.account, &backup.to)
-                || is_late && interest.is_wanted(backup.account, &backup.to, b"")
+            if interest.is_named(backup.account, &backup.to, b"")
+                || is_late && interest.is_wanted(backup.account, &backup.to)
             {
                 backup.heard_at = now;
                 self.go_on_with_backup(context, number);

@@ -24,7 +24,7 @@ use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Joined;
 
 use super::tally::{InterestChange, Tally, join_key, split_key};
-use crate::shard::neighbours::card::Holder;
+use crate::shard::neighbours::card::{Holder, Passage, Stake};
 use abroad::{Abroad, JournalEntry, Journalled};
 
 /// A receiver of the messages of a pattern.
@@ -222,9 +222,22 @@ impl Account {
         Self { crosses: facts.crosses(), maps, ..Self::new(&facts.name, has_peers) }
     }
 
-    /// Whether somebody has subscribed to this very subject, here or on another shard.
-    pub(crate) fn is_named(&self, subject: &[u8]) -> bool {
-        self.index.has_literal(subject)
+    /// Whether a message reaches somebody who has subscribed to this very subject, in `group` unless that is empty.
+    pub(crate) fn is_named(&mut self, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {
+        self.matches.clear();
+        self.index.literal_matches(subject, &mut self.matches);
+        let plain = self.matches.plain.iter().filter(|_| group.is_empty());
+        let groups = self.matches.queues.iter().filter(|queue| group.is_empty() || *queue.name == *group);
+        let is_here = |target: &Target| !matches!(target, Target::Neighbour { .. });
+        if plain.chain(groups.flat_map(|queue| &queue.members)).any(is_here)
+            || self.matches_abroad(subject).is_some_and(|abroad| abroad.wants(group, passage))
+        {
+            return true;
+        }
+        // A cluster in optimistic mode does not report plain subscriptions.
+        let is_assumed = |holder: &Arc<Holder>| matches!(holder.stake, Stake::Assumed) && passage.may_reach(holder);
+        group.is_empty()
+            && self.route(subject).abroad.as_ref().is_some_and(|abroad| abroad.plain.iter().any(is_assumed))
     }
 
     /// Where a message on `subject` goes.

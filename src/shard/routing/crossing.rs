@@ -117,6 +117,11 @@ impl Awaited {
         subject
     }
 
+    /// Whether an answer on `subject` goes to a shard of this server.
+    pub(crate) fn is_of_this_server(&self, subject: &[u8]) -> bool {
+        self.address(subject).is_some()
+    }
+
     /// The shard and the id that an answer on `subject` is for.
     fn address(&self, subject: &[u8]) -> Option<(u16, u64)> {
         let rest = subject.strip_prefix(ANSWER_PREFIX)?;

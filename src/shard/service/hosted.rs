@@ -8,15 +8,15 @@
 //! waits.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 
 use super::intake::{ServiceInput, Waiting};
+use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
-use super::{Due, Interest, Letter, Outbox, Service, ServiceAction, Source, Subscription, Surroundings};
-use crate::auth::{AccessTable, AccountNo};
+use super::{Due, Letter, Outbox, Service, ServiceAction, Source, Subscription, Surroundings};
+use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
 use crate::log::{Answer, LogId, Request, RequestId};
 use crate::monitor::{ServiceSnapshot, ServiceWant};
@@ -27,7 +27,6 @@ use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::PeerMask;
 use crate::shard::neighbours::card::Passage;
 use crate::shard::reload::know_account;
-use crate::shard::routing::account::Account;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
@@ -37,8 +36,6 @@ use crate::wire::message::{self, Message, Tail};
 const ROUNDS_MAX: usize = 32;
 /// Where a subscription of the service stands, and whether other shards know of it.
 type ListeningSlot = (SubSlot, bool);
-/// A subject in an account.
-type Place = (AccountNo, Box<[u8]>);
 
 /// A service and what its shard knows of it.
 pub(crate) struct Hosted {
@@ -46,10 +43,7 @@ pub(crate) struct Hosted {
     outbox: Outbox,
     /// Its subscriptions that come and go, by account, tag and pattern.
     subscriptions: HashMap<(AccountNo, u64, Box<[u8]>), ListeningSlot, RandomState>,
-    /// Accounts in which subjects are watched.
-    watching: Vec<AccountNo>,
-    /// Subjects that are watched because streams carry others there, and those others.
-    carried: HashMap<Place, Vec<Place>, RandomState>,
+    watches: Watches,
     /// It has been told the configuration that is in force.
     is_configured: bool,
     /// The messages that it is being given; empty otherwise.
@@ -88,63 +82,11 @@ impl Hosted {
         self.clock.set(now, io.calendar());
     }
 
-    fn turn(&mut self, may_deliver: bool, accounts: &mut Vec<Account>, access: &AccessTable) {
-        let around = &mut Surroundings { may_deliver, interest: &mut Listeners { accounts, access } };
+    fn turn(&mut self, may_deliver: bool, interest: &mut Listeners<'_>) {
+        let around = &mut Surroundings { may_deliver, interest };
         let Due { again, deadline } = self.service.turn(&self.clock, around, &mut self.outbox);
         (self.is_due, self.deadline, self.wants_room) = (again, deadline, !may_deliver);
     }
-}
-
-/// The subscription indexes, for questions of the service.
-struct Listeners<'a> {
-    accounts: &'a mut Vec<Account>,
-    access: &'a AccessTable,
-}
-
-impl Listeners<'_> {
-    /// Where a stream has carried the subject, routes and gateways do not count: they get it in the exporting account.
-    fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8], is_imported: bool) -> bool {
-        let Some(account) = self.accounts.get_mut(account.index()) else { return false };
-        let route = account.route(subject);
-        let is_here = if group.is_empty() { route.is_wanted_here() } else { route.queue(group).is_some() };
-        is_here
-            || route.abroad.as_ref().is_some_and(|abroad| abroad.wants(group, &Passage { is_imported, ..Passage::OWN }))
-    }
-}
-
-impl Interest for Listeners<'_> {
-    fn is_wanted(&mut self, account: AccountNo, subject: &[u8], group: &[u8]) -> bool {
-        if self.has_any(account, subject, group, false) {
-            return true;
-        }
-        if !self.accounts.get(account.index()).is_some_and(|account| account.crosses) {
-            return false;
-        }
-        // Whoever waits for an answer there is known to the shard that the subject names.
-        subject.starts_with(ANSWER_PREFIX)
-            || carried(self.access, account, subject)
-                .any(|(account, subject)| self.has_any(account, &subject, group, true))
-    }
-
-    fn is_named(&mut self, account: AccountNo, subject: &[u8]) -> bool {
-        let names = |account: AccountNo, subject: &[u8]| {
-            self.accounts.get(account.index()).is_some_and(|account| account.is_named(subject))
-        };
-        let is_named =
-            names(account, subject) || carried(self.access, account, subject).any(|(to, subject)| names(to, &subject));
-        is_named && self.is_wanted(account, subject, b"")
-    }
-}
-
-/// Where streams carry the messages of a subject: accounts, and the subject there.
-pub(crate) fn carried<'a>(
-    access: &'a AccessTable,
-    account: AccountNo,
-    subject: &'a [u8],
-) -> impl Iterator<Item = (AccountNo, Vec<u8>)> + 'a {
-    let crossings = access.accounts().get(account.index()).and_then(|facts| facts.crossings.as_ref());
-    let streams = crossings.into_iter().flat_map(|crossings| crossings.streams.matching(subject));
-    streams.map(|stream| (stream.to, stream.carry(subject)))
 }
 
 impl Shard {
@@ -165,8 +107,7 @@ impl Shard {
             service,
             outbox: Outbox::default(),
             subscriptions: HashMap::default(),
-            watching: Vec::new(),
-            carried: HashMap::default(),
+            watches: Watches::default(),
             is_configured: false,
             mail: Waiting::default(),
             answers: Vec::new(),
@@ -245,10 +186,14 @@ impl Shard {
     pub(crate) fn run_service<I: Io>(&mut self, io: &mut I) -> bool {
         let Some(mut hosted) = self.service.take() else { return false };
         if !std::mem::replace(&mut hosted.is_configured, true) {
+            hosted.watches.reload(&mut self.accounts, &self.config.access);
             hosted.service.configured(&hosted.clock, &self.config, &mut hosted.outbox);
             self.carry_out(io, &mut hosted);
         }
-        self.tell_interest(&mut hosted);
+        hosted.watches.take_changes(&mut self.accounts, |account, subject| {
+            hosted.service.interest_changed(account, subject);
+            hosted.is_due = true;
+        });
         let has_room = hosted.wants_room && !self.peers.is_spilled();
         hosted.is_due |= has_room || hosted.deadline.is_some_and(|deadline| deadline <= hosted.clock.tick());
         let mut rounds = 0;
@@ -258,7 +203,12 @@ impl Shard {
             rounds += 1;
             had_turn = self.local.intake.is_empty();
             if had_turn {
-                hosted.turn(!self.peers.is_spilled(), &mut self.accounts, &self.config.access);
+                let interest = &mut Listeners {
+                    accounts: &mut self.accounts,
+                    access: &self.config.access,
+                    awaited: &self.awaited,
+                };
+                hosted.turn(!self.peers.is_spilled(), interest);
                 self.carry_out(io, &mut hosted);
             } else {
                 self.tell(io, &mut hosted);
@@ -278,51 +228,6 @@ impl Shard {
         }
         self.service = Some(hosted);
         rounds > 0
-    }
-
-    /// Tells the service where interest in what it watches may have changed.
-    fn tell_interest(&mut self, hosted: &mut Hosted) {
-        for number in &hosted.watching {
-            for subject in self.accounts[number.index()].take_touched() {
-                hosted.service.interest_changed(*number, &subject);
-                for (account, subject) in hosted.carried.get(&(*number, subject)).into_iter().flatten() {
-                    hosted.service.interest_changed(*account, subject);
-                }
-                hosted.is_due = true;
-            }
-        }
-    }
-
-    /// Begins or ceases to note who listens to a subject, in its own account and where streams carry it.
-    fn watch_for_service(&mut self, hosted: &mut Hosted, account: AccountNo, subject: &[u8], is_on: bool) {
-        let access = Arc::clone(&self.config.access);
-        let origin = (account, Box::from(subject));
-        let elsewhere = carried(&access, account, subject).map(|(account, subject)| (account, Box::from(subject)));
-        for place in elsewhere {
-            let origins = hosted.carried.entry(place.clone()).or_default();
-            // A reload may have brought the import since: then there is nothing to cease.
-            let known = origins.iter().position(|known| *known == origin);
-            if is_on {
-                origins.push(origin.clone());
-            } else if let Some(known) = known {
-                origins.swap_remove(known);
-            }
-            if origins.is_empty() {
-                hosted.carried.remove(&place);
-            }
-            if is_on || known.is_some() {
-                self.watch_in(hosted, place.0, &place.1, is_on);
-            }
-        }
-        self.watch_in(hosted, account, subject, is_on);
-    }
-
-    fn watch_in(&mut self, hosted: &mut Hosted, account: AccountNo, subject: &[u8], is_on: bool) {
-        know_account(&mut self.accounts, account, !self.peers.is_empty());
-        self.accounts[account.index()].watch(subject, is_on);
-        if !hosted.watching.contains(&account) {
-            hosted.watching.push(account);
-        }
     }
 
     /// Tells the service what has come for it, because something is about to leave that may have been published after
@@ -360,9 +265,8 @@ impl Shard {
     /// Whether the service needs another turn at once.
     pub(crate) fn service_goes_on(&self) -> bool {
         self.service.as_ref().is_some_and(|hosted| {
-            let is_touched = || hosted.watching.iter().any(|number| self.accounts[number.index()].is_touched());
             let has_room = hosted.wants_room && !self.peers.is_spilled();
-            hosted.is_due || !self.local.intake.is_empty() || has_room || is_touched()
+            hosted.is_due || !self.local.intake.is_empty() || has_room || hosted.watches.has_changes(&self.accounts)
         })
     }
 
@@ -434,8 +338,12 @@ impl Shard {
                     self.local.intake.ignore(slot);
                     self.local.subs.remove(slot);
                 }
-                ServiceAction::Watch { account, subject, is_on } => {
-                    self.watch_for_service(hosted, account, subject, is_on);
+                ServiceAction::Watch { account, subject, is_on: true } => {
+                    know_account(&mut self.accounts, account, !self.peers.is_empty());
+                    hosted.watches.add(&mut self.accounts, &self.config.access, (account, subject.into()));
+                }
+                ServiceAction::Watch { account, subject, is_on: false } => {
+                    hosted.watches.remove(&mut self.accounts, &(account, subject.into()));
                 }
                 ServiceAction::PublishAbout { account, source, subject, before, behind } => {
                     let payload = [before, &self.described(account, source), behind].concat();
@@ -461,8 +369,7 @@ impl Shard {
         reply: &[u8],
     ) {
         // Another account or another server may have what this service has not.
-        let crossings = self.config.access.accounts().get(account.index()).and_then(|facts| facts.crossings.as_ref());
-        let is_imported = crossings.is_some_and(|crossings| !crossings.services.matching(subject).is_empty());
+        let is_imported = imports_service(&self.config.access, account, subject);
         if reply.is_empty() || is_imported || self.accounts[account.index()].route(subject).abroad.is_some() {
         } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account.index()].route(reply).is_only_abroad() {
             let mut tail = Vec::new();

@@ -43,6 +43,7 @@
 
 pub(crate) mod hosted;
 pub(crate) mod intake;
+pub(crate) mod interest;
 mod outbox;
 pub(crate) mod purpose;
 
@@ -147,13 +148,14 @@ pub struct Due {
 
 /// Who listens to what, as the service's shard knows it.
 pub trait Interest {
-    /// Whether anybody takes messages to a subject: a member of the queue group of this name, or anybody if that is
-    /// empty.
-    fn is_wanted(&mut self, account: AccountNo, subject: &[u8], group: &[u8]) -> bool;
+    /// Whether anybody takes messages to a subject.
+    fn is_wanted(&mut self, account: AccountNo, subject: &[u8]) -> bool;
 
-    /// Whether anybody has subscribed to this very subject, and not to a pattern that it matches.
-    fn is_named(&mut self, account: AccountNo, subject: &[u8]) -> bool {
-        self.is_wanted(account, subject, b"")
+    /// Whether anybody has subscribed to this very subject, and not to a pattern that it matches: a member of the queue
+    /// group of this name, or anybody if that is empty.
+    fn is_named(&mut self, account: AccountNo, subject: &[u8], group: &[u8]) -> bool {
+        let _ = group;
+        self.is_wanted(account, subject)
     }
 }
 

@@ -34,7 +34,7 @@ impl Home {
         interest: &mut dyn Interest,
     ) -> Option<Tick> {
         self.newcomers.retain(|Newcomer { number, inbox, until }| {
-            let waits = *until > context.now.tick() && !interest.is_wanted(AccountNo::DEFAULT, inbox, b"");
+            let waits = *until > context.now.tick() && !interest.is_wanted(AccountNo::DEFAULT, inbox);
             if let Some(member) = self.members.get(number)
                 && let Some(id) = member.joined
             {

@@ -69,7 +69,7 @@ impl Outlet<'_> {
                 if inbox.heard_in == turn {
                     return Takes::Now;
                 }
-                if interest.is_wanted(entry.account, &inbox.reply, b"") {
+                if interest.is_wanted(entry.account, &inbox.reply) {
                     inbox.heard_in = turn;
                     return Takes::Now;
                 }

@@ -147,7 +147,7 @@ impl Home {
         for key in crowded {
             let Some(entry) = self.consumers.get_mut(&key) else { continue };
             let (account, interest) = (entry.account, &mut around.interest);
-            let mut is_deserted = |inbox: &PullInbox| !interest.is_wanted(account, &inbox.reply, b"");
+            let mut is_deserted = |inbox: &PullInbox| !interest.is_wanted(account, &inbox.reply);
             let waiting = entry.requests.iter();
             let deserted = waiting.filter(|(_, inbox)| is_deserted(inbox)).map(|(id, _)| *id).collect::<Vec<_>>();
             for id in deserted {

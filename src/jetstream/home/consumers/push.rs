@@ -154,7 +154,8 @@ impl Home {
             let Some(push) = entry.push.as_mut().filter(|push| push.is_told) else { continue };
             let config = &entry.config;
             let (subject, group) = (config.deliver_subject.as_bytes(), config.deliver_group.as_bytes());
-            let is_wanted = around.interest.is_wanted(entry.account, subject, group);
+            // A wildcard subscriber only looks on, and must not take the messages of a client that is away.
+            let is_wanted = around.interest.is_named(entry.account, subject, group);
             let now = context.now.tick();
             match push.member {
                 None if is_wanted => {
