@@ -2,6 +2,7 @@
 
 use super::directory::{ChannelNews, Command};
 use crate::auth::AccountNo;
+use crate::shard::service::ReturnPath;
 
 /// Their first byte is not below this: NATS Streaming has the others.
 pub(crate) const KINDS: u8 = 64;
@@ -20,6 +21,8 @@ pub(super) struct Passed<'a> {
     pub(super) account: AccountNo,
     pub(super) subject: &'a [u8],
     pub(super) reply: &'a [u8],
+    /// For a request from another account, its [`ReturnPath`] as JSON; otherwise empty.
+    pub(super) path: &'a [u8],
     pub(super) headers: &'a [u8],
     pub(super) payload: &'a [u8],
 }
@@ -109,10 +112,14 @@ impl<'a> RelayMessage<'a> {
 }
 
 impl<'a> Passed<'a> {
+    pub(super) fn return_path(&self) -> Option<Box<ReturnPath>> {
+        (!self.path.is_empty()).then(|| serde_json::from_slice(self.path).expect("a shard has encoded it"))
+    }
+
     fn encode(&self, kind: u8, out: &mut Vec<u8>) {
         out.push(kind);
         out.extend_from_slice(&self.account.0.to_le_bytes());
-        for part in [self.subject, self.reply, self.headers] {
+        for part in [self.subject, self.reply, self.path, self.headers] {
             out.extend_from_slice(&(part.len() as u32).to_le_bytes());
             out.extend_from_slice(part);
         }
@@ -127,8 +134,8 @@ impl<'a> Passed<'a> {
             rest = behind;
             Some(part)
         };
-        let (subject, reply, headers) = (part()?, part()?, part()?);
-        Some(Self { account: AccountNo(u32::from_le_bytes(*account)), subject, reply, headers, payload: rest })
+        let (subject, reply, path, headers) = (part()?, part()?, part()?, part()?);
+        Some(Self { account: AccountNo(u32::from_le_bytes(*account)), subject, reply, path, headers, payload: rest })
     }
 }
 
@@ -138,8 +145,14 @@ mod tests {
 
     #[test]
     fn what_is_said_is_heard() {
-        let passed =
-            Passed { account: AccountNo(7), subject: b"a.b", reply: b"", headers: b"NATS/1.0\r\n\r\n", payload: b"x" };
+        let passed = Passed {
+            account: AccountNo(7),
+            subject: b"a.b",
+            reply: b"",
+            path: b"{}",
+            headers: b"NATS/1.0\r\n\r\n",
+            payload: b"x",
+        };
         let mut bytes = Vec::new();
         RelayMessage::Request(passed).encode(&mut bytes);
         assert!(matches!(RelayMessage::decode(&bytes), Some(RelayMessage::Request(heard)) if heard == passed));

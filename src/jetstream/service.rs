@@ -125,6 +125,7 @@ impl JetStream {
         self.served = self.served.max(config.access.accounts().len());
         for (home, log) in self.homes.iter_mut().zip(logs) {
             home.learn_accounts(context!(self, now, log, out));
+            home.close_revoked_pulls(&config.access);
         }
     }
 
@@ -159,7 +160,10 @@ impl JetStream {
         if !source.may_request() {
             return;
         }
-        let passed = Passed { account, subject, reply, headers, payload };
+        let path = mail
+            .return_path()
+            .map(|path| serde_json::to_vec(&path).expect("plain strings and numbers always serialise"));
+        let passed = Passed { account, subject, reply, path: path.as_deref().unwrap_or_default(), headers, payload };
         if tag == REQUESTS {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
             if let Some(call) = of_domain.filter(|call| BUCKETS.iter().any(|bucket| call.starts_with(bucket))) {
@@ -296,7 +300,7 @@ impl JetStream {
         passed: Passed<'_>,
         out: &mut Outbox,
     ) {
-        let Passed { account, subject, reply, headers, payload } = passed;
+        let Passed { account, subject, reply, headers, payload, .. } = passed;
         // The usual one, which expects no answer.
         if matches!(payload, b"" | b"+ACK")
             && reply.is_empty()
@@ -322,7 +326,7 @@ impl JetStream {
         if flow.is_some() {
             return home.flow_answered(context, consumer, subject, headers);
         }
-        home.acknowledged(context, consumer, source, &ack, reply, payload);
+        home.acknowledged(context, consumer, source, &ack, passed);
         let is_usual = home.consumers.get(&consumer).is_some_and(|entry| entry.is_acknowledged_plainly());
         let head = subject[..ack.head_bytes].into();
         self.last_ack = is_usual.then_some(AckPlace { account, head, home: place, consumer });
@@ -330,7 +334,7 @@ impl JetStream {
 
     /// A request.
     fn request(&mut self, now: &Clock, logs: &mut [SharedLog], source: Source, passed: Passed<'_>, out: &mut Outbox) {
-        let Passed { account, subject, reply, headers, payload } = passed;
+        let Passed { account, subject, reply, headers, payload, .. } = passed;
         let Some(call) = Call::parse(subject) else { return };
         if self.server.accounts.is_answered_elsewhere(account, subject) {
             return;
@@ -400,8 +404,11 @@ impl JetStream {
             Call::UnpinConsumer { stream, name } => home.asked_to_unpin(context, &asker, stream, name, payload),
             Call::Next { stream, name } => {
                 let (subject, reply, body) = (subject.into(), asker.reply, payload.into());
-                let (stream, consumer) = (stream.into(), name.into());
-                home.pull(context, Asked { account, source, subject, reply, stream, consumer, body, has_room: false });
+                let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());
+                home.pull(
+                    context,
+                    Asked { account, source, subject, reply, path, stream, consumer, body, has_room: false },
+                );
             }
             Call::AccountInfo
             | Call::StreamNames

@@ -261,7 +261,17 @@ impl World {
                 Input::Message { tag, source, subject, reply, headers, payload } => {
                     let account = AccountNo::DEFAULT;
                     let (subject, reply, headers, payload) = (&subject[..], &reply[..], &headers[..], &payload[..]);
-                    let mail = ServiceMessage { account, tag, source, subject, shown: None, reply, headers, payload };
+                    let mail = ServiceMessage {
+                        account,
+                        tag,
+                        source,
+                        subject,
+                        shown: None,
+                        reply,
+                        headers,
+                        payload,
+                        awaited: None,
+                    };
                     instance.service.message(&self.clock, &mail, &mut out);
                 }
                 Input::Relay { from, source, said } => {

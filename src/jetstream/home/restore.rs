@@ -265,7 +265,8 @@ impl Home {
             self.answers.push(context, Pending::NONE, account, &reply, &error);
         }
         let subject = format!("$JS.API.STREAM.DELETE.{}", entry.config.name);
-        let request = Passed { account, subject: subject.as_bytes(), reply: b"", headers: b"", payload: b"" };
+        let request =
+            Passed { account, subject: subject.as_bytes(), reply: b"", path: b"", headers: b"", payload: b"" };
         let directory = crate::jetstream::directory::DIRECTORY;
         let source = Source::of_service(directory);
         context.out.relay(Some(directory), source, |bytes| RelayMessage::Request(request).encode(bytes));

@@ -32,7 +32,7 @@ use crate::shard::neighbours::card::{Passage, Side};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::ApiSubject;
-use crate::shard::service::{Purpose, Source};
+use crate::shard::service::{Purpose, ReturnPath, Source, UsedImport};
 use crate::wire::cluster::ACKS;
 use crate::wire::message::{self, Message, Tail};
 
@@ -44,6 +44,8 @@ const EXPIRY_SLACK: usize = 1024;
 const CHAIN_MAX: usize = 16;
 /// Begins the reply subjects of requests to imported services.
 pub(crate) const ANSWER_PREFIX: &[u8] = b"_R_.";
+/// Begins the headers of a status that only says that the answer is still to come.
+const HEARTBEAT: &[u8] = b"NATS/1.0 100";
 /// Characters of a tag: four that name the server and a dot, then two that name the shard.
 const SERVER_BYTES: usize = 5;
 const TAG_BYTES: usize = SERVER_BYTES + 2;
@@ -68,6 +70,8 @@ struct PendingRequest {
     service: Asked,
     /// Nanoseconds of the shared clock.
     expires: u64,
+    /// Each answer that is not the last renews `expires` by so much.
+    timeout_ns: u64,
 }
 
 /// The service that a request was for.
@@ -95,11 +99,14 @@ impl Awaited {
 
     /// Waits for an answer; gives the subject to send it to.
     fn add(&mut self, id: u64, now: u64, request: PendingRequest) -> Vec<u8> {
-        while let Some((expires, oldest)) = self.expiry.front()
-            && (*expires <= now || self.by_id.len() >= AWAITED_MAX)
+        while let Some(&(expires, oldest)) = self.expiry.front()
+            && (expires <= now || self.by_id.len() >= AWAITED_MAX)
         {
-            self.by_id.remove(oldest);
             self.expiry.pop_front();
+            match self.by_id.get(&oldest).filter(|request| request.expires > expires.max(now)) {
+                Some(renewed) => self.expiry.push_back((renewed.expires, oldest)),
+                None => _ = self.by_id.remove(&oldest),
+            }
         }
         // Most have had their answer long before.
         if self.expiry.len() > 2 * self.by_id.len() + EXPIRY_SLACK {
@@ -115,6 +122,24 @@ impl Awaited {
             rest /= 62;
         }
         subject
+    }
+
+    /// Where answers on `reply` end; `None` unless this shard has issued that subject.
+    pub(crate) fn return_path<'a>(&'a self, mut account: AccountNo, mut reply: &'a [u8]) -> Option<ReturnPath> {
+        let (mut imports, mut timeout_ns, mut is_single) = (Vec::new(), u64::MAX, false);
+        while let Some((_, id)) = self.address(reply).filter(|_| imports.len() < CHAIN_MAX)
+            && let Some(request) = self.by_id.get(&id).filter(|request| request.answering == account)
+        {
+            imports.push(UsedImport {
+                importer: request.asking,
+                exporter: account,
+                exported: request.service.exported.to_string(),
+            });
+            timeout_ns = timeout_ns.min(request.timeout_ns);
+            is_single |= request.response == ResponseType::Single;
+            (account, reply) = (request.asking, &request.reply);
+        }
+        (!imports.is_empty()).then(|| ReturnPath { account, inbox: reply.into(), timeout_ns, is_single, imports })
     }
 
     /// Whether an answer on `subject` goes to a shard of this server.
@@ -422,7 +447,7 @@ impl Shard {
             let subject = self.map(service.to, &subject).unwrap_or(subject);
             let (id, reply) = self.await_answer(account, service, message.reply());
             let request = Owned::request(message, reply.as_deref(), &asker);
-            let request = request.message(&subject, b"");
+            let request = request.message(message.subject, message.to).redirected(&subject);
             let mut asked = self.publish_in(service.to, publisher, &request, status);
             asked += self.ask_services(service.to, publisher, &request, status, Caller::Passed(&asker), depth + 1);
             if asked.is_nowhere() {
@@ -467,10 +492,11 @@ impl Shard {
         if reply.starts_with(ACKS) {
             return (id, Some(reply.to_vec()));
         }
-        let expires = self.now.saturating_add(u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX));
+        let timeout_ns = u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX);
+        let expires = self.now.saturating_add(timeout_ns);
         let (answering, response) = (service.to, service.response);
         let service = Asked { exported: service.exported.clone(), share: service.share };
-        let request = PendingRequest { answering, asking, reply: reply.into(), response, service, expires };
+        let request = PendingRequest { answering, asking, reply: reply.into(), response, service, expires, timeout_ns };
         (id, Some(self.awaited.add(id, self.now, request)))
     }
 
@@ -555,15 +581,17 @@ impl Shard {
             return 1;
         }
         let now = self.now;
-        let known = self.awaited.by_id.get(&id);
+        let known = self.awaited.by_id.get_mut(&id);
         let Some(request) = known.filter(|request| request.answering == account && request.expires > now) else {
             return 0;
         };
         let (asking, reply, service) = (request.asking, request.reply.clone(), request.service.clone());
         let is_last = match request.response {
-            ResponseType::Single => true,
-            ResponseType::Stream | ResponseType::Chunked => message.size() == message.header_bytes,
+            ResponseType::Single => !message.body()[..message.header_bytes].starts_with(HEARTBEAT),
+            // A consumer may deliver an empty message, which is no end mark.
+            ResponseType::Stream | ResponseType::Chunked => message.size() == 0 && !message.reply().starts_with(ACKS),
         };
+        request.expires = now.saturating_add(request.timeout_ns);
         if is_last {
             self.awaited.by_id.remove(&id);
         }
@@ -575,7 +603,8 @@ impl Shard {
             let expires = now.saturating_add(BACK_TIME);
             let (answering, reply) = (asking, message.reply().into());
             let (response, service) = (ResponseType::Single, Asked::default());
-            let request = PendingRequest { answering, asking: account, reply, response, service, expires };
+            let request =
+                PendingRequest { answering, asking: account, reply, response, service, expires, timeout_ns: BACK_TIME };
             let id = self.request_id(account, message.reply());
             self.awaited.add(id, now, request)
         });
@@ -698,6 +727,7 @@ mod tests {
                 response: ResponseType::Single,
                 service: Asked::default(),
                 expires: 10,
+                timeout_ns: 10,
             };
             let subject = awaited.add(id, 0, request);
             assert!(subject.starts_with(b"_R_.aB3z.11"), "{subject:?}");
@@ -715,6 +745,7 @@ mod tests {
             response: ResponseType::Single,
             service: Asked::default(),
             expires: 30,
+            timeout_ns: 10,
         };
         awaited.add(7, 20, late);
         assert_eq!(awaited.by_id.len(), 1, "who has waited too long is forgotten");

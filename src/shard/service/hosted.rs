@@ -27,7 +27,7 @@ use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::PeerMask;
 use crate::shard::neighbours::card::Passage;
 use crate::shard::reload::know_account;
-use crate::shard::routing::crossing::ANSWER_PREFIX;
+use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::wire::message::{self, Message, Tail};
@@ -64,9 +64,9 @@ pub(crate) struct Hosted {
 
 impl Hosted {
     /// Tells it everything that has come, unless it is being stopped.
-    fn hear(&mut self) {
+    fn hear(&mut self, awaited: &Awaited) {
         let (service, outbox, now) = (&mut self.service, &mut self.outbox, &self.clock);
-        for item in self.mail.items().filter(|_| !self.is_stopping) {
+        for item in self.mail.items(awaited).filter(|_| !self.is_stopping) {
             match item {
                 ServiceInput::Message(mail) => service.message(now, &mail, outbox),
                 ServiceInput::Relay { from, source, said } => service.relayed(now, from, source, said, outbox),
@@ -250,7 +250,7 @@ impl Shard {
     /// Tells the service what waits. Nothing leaves before all that follows from it is in the open batches.
     fn tell<I: Io>(&mut self, io: &mut I, hosted: &mut Hosted) {
         self.local.intake.swap(&mut hosted.mail);
-        hosted.hear();
+        hosted.hear(&self.awaited);
         let withheld = std::mem::replace(&mut self.withholds, true);
         self.carry_out(io, hosted);
         self.withholds = withheld;

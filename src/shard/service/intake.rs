@@ -7,6 +7,7 @@ use foldhash::fast::RandomState;
 
 use super::{ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
+use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::SubSlot;
 use crate::wire::message::Message;
 
@@ -135,7 +136,7 @@ impl Intake {
 
 impl Waiting {
     /// All of it, in order.
-    pub(crate) fn items(&self) -> impl Iterator<Item = ServiceInput<'_>> {
+    pub(crate) fn items<'a>(&'a self, awaited: &'a Awaited) -> impl Iterator<Item = ServiceInput<'a>> {
         let mut rest = &self.bytes[..];
         let mut part = move |bytes| {
             let (part, after) = rest.split_at(bytes);
@@ -148,7 +149,17 @@ impl Waiting {
                     [subject_bytes, shown_bytes, reply_bytes, header_bytes].map(|bytes| part(bytes as usize));
                 let shown = (!shown.is_empty()).then_some(ShownSubject(shown));
                 let payload = part(bytes);
-                ServiceInput::Message(ServiceMessage { account, tag, source, subject, shown, reply, headers, payload })
+                ServiceInput::Message(ServiceMessage {
+                    account,
+                    tag,
+                    source,
+                    subject,
+                    shown,
+                    reply,
+                    headers,
+                    payload,
+                    awaited: Some(awaited),
+                })
             }
             Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },
             Kind::Stall { flow } => ServiceInput::Stall { flow },

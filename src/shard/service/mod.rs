@@ -46,16 +46,19 @@ pub(crate) mod intake;
 pub(crate) mod interest;
 mod outbox;
 pub(crate) mod purpose;
+mod return_path;
 
 pub use outbox::Outbox;
 pub(crate) use outbox::{Letter, ServiceAction};
 pub(crate) use purpose::Purpose;
+pub(crate) use return_path::{ReturnPath, UsedImport};
 
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
 use crate::log::{LogId, Outcome, Request, RequestId};
 use crate::monitor::{ServiceSnapshot, ServiceWant};
 use crate::shard::Config;
+use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::ConnSlot;
 
 /// The sender of a message.
@@ -96,6 +99,15 @@ pub struct ServiceMessage<'a> {
     pub(crate) headers: &'a [u8],
     /// Its payload, without headers.
     pub payload: &'a [u8],
+    /// The requests that this shard has passed through imports.
+    pub(crate) awaited: Option<&'a Awaited>,
+}
+
+impl ServiceMessage<'_> {
+    /// Where replies end, if the message has come from a connection of this shard through service imports.
+    pub(crate) fn return_path(&self) -> Option<ReturnPath> {
+        self.awaited?.return_path(self.account, self.reply)
+    }
 }
 
 /// The subject that subscribers see in place of a message's destination. The sender chooses it freely and no permission

@@ -11,6 +11,7 @@ use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::api::subjects::AckSubject;
 use crate::jetstream::home::{Context, Home};
+use crate::jetstream::relay::Passed;
 use crate::shard::service::Source;
 use crate::store::ConsumerKey;
 
@@ -71,9 +72,9 @@ impl Home {
         key: ConsumerKey,
         source: Source,
         ack: &AckSubject<'_>,
-        reply: &[u8],
-        payload: &[u8],
+        passed: Passed<'_>,
     ) {
+        let Passed { reply, payload, .. } = passed;
         // Where flow control acknowledges, nothing else does.
         let by_flow = |entry: &ConsumerEntry| entry.config.ack_policy == AckPolicy::FlowControl;
         let Some(entry) = self.consumers.get(&key).filter(|entry| !by_flow(entry)) else { return };
@@ -105,7 +106,7 @@ impl Home {
             }
         }
         match verdict {
-            Verdict::Next(body) => self.next_after(context, account, source, ack, reply, body),
+            Verdict::Next(body) => self.next_after(context, account, source, ack, passed, body),
             _ if reply.is_empty() || outcome == Reply::Ignored => {}
             _ => self.confirm(context, account, key, reply),
         }
@@ -125,13 +126,13 @@ impl Home {
         account: AccountNo,
         source: Source,
         ack: &AckSubject<'_>,
-        reply: &[u8],
+        passed: Passed<'_>,
         body: &[u8],
     ) {
         let name = |name: &[u8]| Arc::<str>::from(String::from_utf8_lossy(name));
         let (stream, consumer) = (name(ack.stream), name(ack.consumer));
-        let (subject, reply, body) = (Box::default(), reply.into(), body.into());
-        self.pull(context, Asked { account, source, subject, reply, stream, consumer, body, has_room: false });
+        let (subject, reply, path, body) = (Box::default(), passed.reply.into(), passed.return_path(), body.into());
+        self.pull(context, Asked { account, source, subject, reply, path, stream, consumer, body, has_room: false });
     }
 }
 

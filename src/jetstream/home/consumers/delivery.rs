@@ -69,7 +69,7 @@ impl Outlet<'_> {
                 if inbox.heard_in == turn {
                     return Takes::Now;
                 }
-                if interest.is_wanted(entry.account, &inbox.reply) {
+                if inbox.is_reachable(interest, entry.account, self.now.tick()) {
                     inbox.heard_in = turn;
                     return Takes::Now;
                 }

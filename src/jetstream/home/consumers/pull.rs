@@ -3,7 +3,7 @@
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
-use crate::auth::AccountNo;
+use crate::auth::{AccessTable, AccountNo};
 use crate::clock::Tick;
 use crate::config::values::duration;
 use crate::consumer::{Ended, NotAccepted, PullRequest, RequestId};
@@ -11,7 +11,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Task, Timer};
-use crate::shard::service::{Letter, Outbox, Source, Surroundings};
+use crate::shard::service::{Interest, Letter, Outbox, ReturnPath, Source, Surroundings};
 use crate::store::ConsumerKey;
 
 /// A request as it came.
@@ -21,6 +21,7 @@ pub(in crate::jetstream) struct Asked {
     pub(in crate::jetstream) source: Source,
     pub(in crate::jetstream) subject: Box<[u8]>,
     pub(in crate::jetstream) reply: Box<[u8]>,
+    pub(in crate::jetstream) path: Option<Box<ReturnPath>>,
     pub(in crate::jetstream) stream: Arc<str>,
     pub(in crate::jetstream) consumer: Arc<str>,
     pub(in crate::jetstream) body: Box<[u8]>,
@@ -32,12 +33,34 @@ pub(in crate::jetstream) struct Asked {
 #[derive(Debug)]
 pub(in crate::jetstream::home) struct PullInbox {
     pub(in crate::jetstream::home) reply: Box<[u8]>,
+    /// Where `reply` leads, if the request has come through imports.
+    path: Option<Box<ReturnPath>>,
     /// Whoever waits hears something so often, nanoseconds; zero for not.
     pub(in crate::jetstream::home) beat: i64,
     /// When something was sent last.
     pub(in crate::jetstream::home) active_at: Tick,
     /// The turn in which somebody was known to listen.
     pub(in crate::jetstream::home) heard_in: u64,
+}
+
+impl PullInbox {
+    /// Whether a message would still reach the requester. `account` is the consumer's.
+    pub(in crate::jetstream::home) fn is_reachable(
+        &self,
+        interest: &mut dyn Interest,
+        account: AccountNo,
+        now: Tick,
+    ) -> bool {
+        match &self.path {
+            None => interest.is_wanted(account, &self.reply),
+            Some(path) => !self.is_closed(now) && interest.is_wanted(path.account, &path.inbox),
+        }
+    }
+
+    /// Whether the imports that the request came through pass no more replies.
+    fn is_closed(&self, now: Tick) -> bool {
+        self.path.as_ref().is_some_and(|path| (now - self.active_at).unsigned_abs() >= path.timeout_ns)
+    }
 }
 
 /// Sends a status line, perhaps with more headers (`Name: value\r\n`).
@@ -96,8 +119,10 @@ impl Home {
         }
         let now = context.now.tick();
         let count = |count: i64| u32::try_from(count).ok().and_then(NonZeroU32::new);
+        // An export with single responses would drop the rest of a batch.
+        let is_single = asked.path.as_ref().is_some_and(|path| path.is_single);
         let pull = PullRequest {
-            batch: count(request.batch).unwrap_or(NonZeroU32::MIN),
+            batch: count(request.batch).filter(|_| !is_single).unwrap_or(NonZeroU32::MIN),
             expires: (request.expires > 0).then(|| now + request.expires),
             no_wait: request.no_wait,
             max_bytes: u64::try_from(request.max_bytes).ok().and_then(NonZeroU64::new),
@@ -110,7 +135,7 @@ impl Home {
         match context.store.pull(context.now, key, pull) {
             Ok(Some(id)) => {
                 let beat = request.idle_heartbeat.max(0);
-                let inbox = PullInbox { reply: asked.reply, beat, active_at: now, heard_in: 0 };
+                let inbox = PullInbox { reply: asked.reply, path: asked.path, beat, active_at: now, heard_in: 0 };
                 entry.requests.insert(id.0, inbox);
                 if beat > 0 {
                     self.timers.insert((now + beat, Timer::PullBeat(key, id.0)));
@@ -135,6 +160,14 @@ impl Home {
         }
     }
 
+    /// Closes the requests that came through an import which the configuration no longer has.
+    pub(in crate::jetstream) fn close_revoked_pulls(&mut self, access: &AccessTable) {
+        let inboxes = self.consumers.values_mut().flat_map(|entry| entry.requests.values_mut());
+        for path in inboxes.filter_map(|inbox| inbox.path.as_mut()).filter(|path| !path.is_allowed_by(access)) {
+            path.timeout_ns = 0;
+        }
+    }
+
     /// Drops the requests whose clients have gone, where somebody wants to know how many there are, or needs a place.
     pub(in crate::jetstream::home) fn drop_deserted_pulls(
         &mut self,
@@ -147,7 +180,7 @@ impl Home {
         for key in crowded {
             let Some(entry) = self.consumers.get_mut(&key) else { continue };
             let (account, interest) = (entry.account, &mut around.interest);
-            let mut is_deserted = |inbox: &PullInbox| !interest.is_wanted(account, &inbox.reply);
+            let mut is_deserted = |inbox: &PullInbox| !inbox.is_reachable(*interest, account, context.now.tick());
             let waiting = entry.requests.iter();
             let deserted = waiting.filter(|(_, inbox)| is_deserted(inbox)).map(|(id, _)| *id).collect::<Vec<_>>();
             for id in deserted {
@@ -162,6 +195,9 @@ impl Home {
         let Some(entry) = self.consumers.get_mut(&key) else { return };
         let Some(inbox) = entry.requests.get_mut(&request) else { return };
         let now = context.now.tick();
+        if inbox.is_closed(now) {
+            return;
+        }
         if inbox.active_at + inbox.beat <= now {
             inbox.active_at = now;
             let more = last_delivery(context, key);
