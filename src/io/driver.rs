@@ -67,6 +67,8 @@ pub(crate) enum Order {
     Snapshot(Want, Sender<ShardSnapshot>),
     /// Do something for the system account.
     System(crate::shard::system::Task),
+    /// Begin to accept connections; until then they wait in the listeners' backlogs.
+    StartAccepting,
     /// Accept no more connections; answered when the listener is closed.
     StopListening(Sender<()>),
     /// Send the lame duck INFO to clients.
@@ -171,6 +173,7 @@ pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
         bells,
         drained: Vec::new(),
         epoch,
+        has_started_accepting: false,
         leaving: None,
         _directory: directory,
     };
@@ -191,6 +194,7 @@ struct Driver {
     /// To be answered when the input has been drained.
     drained: Vec<Sender<()>>,
     epoch: Instant,
+    has_started_accepting: bool,
     /// The shard is to leave, at the latest then.
     leaving: Option<Instant>,
     /// The store of the shard's service, kept locked.
@@ -235,11 +239,17 @@ impl Driver {
                     found
                 }
             };
-            let websocket = self.websocket.iter_mut().map(|(acceptor, _)| acceptor);
-            for (number, acceptor) in self.acceptors.iter_mut().chain(websocket) {
-                if found.has(*number) {
-                    acceptor.wake();
-                }
+            if self.has_started_accepting {
+                self.wake_acceptors(|number| found.has(number));
+            }
+        }
+    }
+
+    fn wake_acceptors(&mut self, is_ready: impl Fn(ListenerNumber) -> bool) {
+        let websocket = self.websocket.iter_mut().map(|(acceptor, _)| acceptor);
+        for (number, acceptor) in self.acceptors.iter_mut().chain(websocket) {
+            if is_ready(*number) {
+                acceptor.wake();
             }
         }
     }
@@ -311,6 +321,10 @@ impl Driver {
                 let _ = answer.send(shard.snapshot(sockets, &want));
             }
             Order::System(task) => shard.do_for_system(sockets, task),
+            Order::StartAccepting => {
+                self.has_started_accepting = true;
+                self.wake_acceptors(|_| true);
+            }
             Order::StopListening(done) => {
                 self.stop_listening()?;
                 let _ = done.send(());

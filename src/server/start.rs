@@ -87,7 +87,8 @@ struct ShardParts {
 }
 
 impl Server {
-    /// Binds the client port and starts one shard per entry of `options.cores`. Returns when all of them listen.
+    /// Binds the client port and starts one shard per entry of `options.cores`. Connections wait until
+    /// [`Server::open`].
     ///
     /// # Errors
     /// See [`StartError`]; nothing is left running.
@@ -175,10 +176,23 @@ impl Server {
             ShardParts { orders, listeners, websocket, service }
         });
         server.start_shards(options, parts.collect())?;
-        server.topology.start().map_err(StartError::Thread)?;
         let unserved = |error| StartError::Persistence("STREAM", CannotStart::Io(error));
         server.outer = Outer::start(options, all_shards).map_err(unserved)?;
         Ok(server)
+    }
+
+    /// Lets clients and other servers in. This comes last in a start, so that the first of them finds all streams
+    /// subscribed and has its login reported.
+    ///
+    /// # Errors
+    /// When the thread for other servers cannot be started.
+    pub fn open(&mut self) -> Result<(), StartError> {
+        for (orders, bell) in self.orders.iter().zip(self.bells.iter()) {
+            if orders.send(Order::StartAccepting).is_ok() {
+                bell.ring();
+            }
+        }
+        self.topology.start().map_err(StartError::Thread)
     }
 
     /// Starts the shards, each on a thread of its own, and waits until all serve.

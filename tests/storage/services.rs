@@ -147,7 +147,9 @@ fn start(path: &Path, notices: &Arc<Mutex<Vec<String>>>) -> Server {
     };
     let services = (0..SHARDS).map(plan).collect();
     seccomp::test_here_as_well();
-    Server::start_with(&options, services).expect("the server starts")
+    let mut server = Server::start_with(&options, services).expect("the server starts");
+    server.open().expect("the server accepts");
+    server
 }
 
 /// A client that has published messages to all logs, and listens to the answers.

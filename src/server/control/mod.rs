@@ -125,7 +125,7 @@ fn start(
         tracing::warn!("{problem}");
     }
     let monitoring = Monitoring::bind(&options)?;
-    let server = Server::start(&options).map_err(|error| error.to_string())?;
+    let mut server = Server::start(&options).map_err(|error| error.to_string())?;
     let options = Arc::new(options);
     let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started().label)));
     let monitoring_tls = monitoring.as_ref().and_then(|monitoring| monitoring.tls.clone());
@@ -145,6 +145,7 @@ fn start(
     let (asking, reloads) = bounded(0);
     let system = SystemThread::start(reporter.clone(), Steering { shards: server.monitor(), reloads: asking });
     let system = system.map_err(|error| format!("Error starting the thread of the system account: {error}"))?;
+    server.open().map_err(|error| error.to_string())?;
     let monitor = monitoring.map(|monitoring| monitoring.serve(reporter)).transpose()?;
     for address in &addresses {
         tracing::info!("Listening for client connections on {address}");
