@@ -203,6 +203,8 @@ pub struct StreamingSnapshot {
     pub(crate) out_msgs: u64,
     /// Bytes of the deliveries with them.
     pub(crate) out_bytes: u64,
+    /// The subjects on which the service takes requests; reported by one of the shards only.
+    pub(crate) request_subjects: Vec<String>,
     /// All clients of the service; told by one of the shards only, in no order.
     pub(crate) clients: Vec<StreamingClient>,
     /// The channels that this shard is home to, in no order.

@@ -351,6 +351,21 @@ impl Streaming {
 impl Streaming {
     pub(crate) fn subscriptions(&self) -> Vec<Subscription> {
         let account = AccountNo::DEFAULT;
+        let mut all = self.request_subscriptions();
+        let acks = self.homes.iter().zip(ACKS..);
+        let of_home =
+            |home: &Home, tag| Subscription { account, pattern: home.ack_pattern(), tag, of_own_shard: false };
+        all.extend(acks.map(|(home, tag)| of_home(home, tag)));
+        for (home, tag) in self.homes.iter().zip(ACKS..) {
+            let foreign = home.foreign_acks().map(|inbox| inbox.as_bytes().to_vec());
+            all.extend(foreign.map(|pattern| Subscription { account, pattern, tag, of_own_shard: false }));
+        }
+        all
+    }
+
+    /// The subjects of clients' requests, the same on each shard.
+    fn request_subscriptions(&self) -> Vec<Subscription> {
+        let account = AccountNo::DEFAULT;
         let Options { cluster_id: id, discover_prefix, .. } = &*self.options;
         let own =
             |pattern: String, tag| Subscription { account, pattern: pattern.into_bytes(), tag, of_own_shard: true };
@@ -369,14 +384,6 @@ impl Streaming {
             all.extend(patterns.map(|pattern| own(format!("_STAN.pub.{id}.{pattern}"), PUBLISH)));
         } else {
             all.push(own(format!("_STAN.pub.{id}.>"), PUBLISH));
-        }
-        let acks = self.homes.iter().zip(ACKS..);
-        let of_home =
-            |home: &Home, tag| Subscription { account, pattern: home.ack_pattern(), tag, of_own_shard: false };
-        all.extend(acks.map(|(home, tag)| of_home(home, tag)));
-        for (home, tag) in self.homes.iter().zip(ACKS..) {
-            let foreign = home.foreign_acks().map(|inbox| inbox.as_bytes().to_vec());
-            all.extend(foreign.map(|pattern| Subscription { account, pattern, tag, of_own_shard: false }));
         }
         all
     }
@@ -491,7 +498,9 @@ impl Streaming {
     }
 
     pub(crate) fn snapshot(&self, logs: &[SharedLog]) -> StreamingSnapshot {
+        let requests = self.clients.iter().flat_map(|_| self.request_subscriptions());
         StreamingSnapshot {
+            request_subjects: requests.map(|request| String::from_utf8_lossy(&request.pattern).into_owned()).collect(),
             in_msgs: self.traffic.in_msgs,
             in_bytes: self.traffic.in_bytes,
             out_msgs: self.traffic.out_msgs,

@@ -3,11 +3,12 @@
 use serde_json::{Value, json};
 
 use crate::stan::{CLUSTER, Stan, Subscription, await_pending, channels, sequences, streaming, streaming_on_files};
-use crate::support::{PATIENCE, Server, shard_suite};
+use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     the_documents_have_their_fields,
     the_documents_have_pages,
+    subsz_shows_the_subscriptions_of_the_service,
 });
 
 /// The names of the members of an object.
@@ -28,6 +29,16 @@ fn with_subscriptions(server: &Server) -> (Stan, Subscription, Subscription) {
     assert_eq!(stan.take_messages(&durable, 3).len(), 3);
     assert_eq!(stan.close_subscription(&durable), "");
     (stan, plain, durable)
+}
+
+/// Clients' test suites wait until `/subsz` counts the seven subjects of requests.
+fn subsz_shows_the_subscriptions_of_the_service(shards: usize) {
+    let server = streaming(shards).start();
+    wait_until("only the service subscribes", PATIENCE, || server.get_json("/subsz")["num_subscriptions"] == 7);
+    let (_stan, active, closed) = with_subscriptions(&server);
+    let takers = |subject: &str| server.get_json(&format!("/subsz?subs=1&test={subject}"))["total"].take();
+    let discover = format!("_STAN.discover.{CLUSTER}");
+    assert_eq!([takers(&discover), takers(&active.ack_inbox), takers(&closed.ack_inbox)], [1, 1, 0]);
 }
 
 /// Each document has its fields, under their names, with the values that clients have brought about.

@@ -2,14 +2,18 @@
 //!
 //! Subscriptions may be many, so the shards are asked for some of them at a time, and only what is on the page is kept.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde::Serialize;
 
 use super::connz_params::DEFAULT_LIMIT;
+use crate::auth::access_table::DEFAULT_ACCOUNT;
 use crate::monitor::http::query::Query;
 use crate::monitor::text::timestamp;
-use crate::monitor::{Facts, IndexSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, Want};
+use crate::monitor::{
+    Facts, IndexSnapshot, ListedSubscription, PLACES_AT_ONCE, ServiceWant, ShardSnapshot, SubSnapshot, Want,
+};
 use crate::subject;
 
 /// How long the shards may be asked for further subscriptions.
@@ -136,7 +140,9 @@ impl From<ListedSubscription> for Subscription {
 
 /// Answers a request with what `ask` gets from the shards. `None` if they do not tell all in time.
 pub(crate) fn subsz(facts: &Facts, params: &SubszParams, ask: impl Fn(Want) -> Vec<ShardSnapshot>) -> Option<Subsz> {
-    let first = ask(Want { indexes: true, places_from: params.lists.then_some(0), ..Want::default() });
+    let service = ServiceWant { streaming: facts.options.streaming.is_some(), ..ServiceWant::default() };
+    let mut first = ask(Want { indexes: true, places_from: params.lists.then_some(0), service, ..Want::default() });
+    add_streaming(&mut first);
     let stats = IndexStats::new(
         first.iter().flat_map(|shard| &shard.indexes).filter(|index| params.is_of_account(&index.account)),
     );
@@ -150,6 +156,30 @@ pub(crate) fn subsz(facts: &Facts, params: &SubszParams, ask: impl Fn(Want) -> V
         limit: params.limit,
         subscriptions_list,
     })
+}
+
+/// Shows NATS Streaming as the client that it is in nats-streaming-server: subscribed to the subjects of requests, and
+/// to an inbox for the acknowledgements of each active subscription. Tools wait for these to appear.
+fn add_streaming(shards: &mut [ShardSnapshot]) {
+    let (account, mut sids) = (Arc::<str>::from(DEFAULT_ACCOUNT), 1_u64..);
+    for shard in shards {
+        let Some(streaming) = shard.service.take().and_then(|service| service.streaming) else { continue };
+        let subscriptions = streaming.channels.into_iter().flat_map(|channel| channel.subscriptions);
+        let inboxes = subscriptions.filter(|subscription| !subscription.is_offline).map(|active| active.ack_inbox);
+        let mut index = IndexSnapshot { account: account.to_string(), ..IndexSnapshot::default() };
+        for (subject, sid) in streaming.request_subjects.into_iter().chain(inboxes).zip(&mut sids) {
+            let subscription = SubSnapshot { subject, queue: None, sid: sid.to_string(), msgs: 0, max: None };
+            shard.listed.push(ListedSubscription {
+                account: account.clone(),
+                account_tag: account.clone(),
+                cid: 0,
+                subscription,
+            });
+            index.subscriptions += 1;
+            index.inserts += 1;
+        }
+        shard.indexes.push(index);
+    }
 }
 
 /// Of all shards and accounts together; the largest fan-out is that of one shard.

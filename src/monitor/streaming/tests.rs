@@ -40,8 +40,15 @@ fn shards() -> Vec<ShardSnapshot> {
     let of_b = vec![subscription("c1", 1), subscription("c1", 2)];
     let client = |id: &str| StreamingClient { id: id.into(), hb_inbox: format!("_INBOX.hb.{id}") };
     let part = |clients, channels| {
-        let streaming =
-            StreamingSnapshot { in_msgs: 1, in_bytes: 20, out_msgs: 300, out_bytes: 4000, clients, channels };
+        let streaming = StreamingSnapshot {
+            in_msgs: 1,
+            in_bytes: 20,
+            out_msgs: 300,
+            out_bytes: 4000,
+            clients,
+            channels,
+            ..Default::default()
+        };
         Some(ServiceSnapshot { faults: Vec::new(), streaming: Some(streaming), ..Default::default() })
     };
     let mut shards = vec![shard(0, 0, Vec::new()), shard(1, 0, Vec::new())];
