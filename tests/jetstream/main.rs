@@ -4,7 +4,9 @@ mod answers;
 mod audit;
 mod bad_input;
 mod cases;
+mod chosen_subjects;
 mod differential;
+mod listeners;
 mod restarts;
 #[path = "../support/mod.rs"]
 mod support;

@@ -41,6 +41,12 @@ impl JsApi {
         (number, answer["error"]["description"].as_str().unwrap_or_default().to_owned())
     }
 
+    /// How many messages a stream has; it has to exist.
+    pub(crate) fn messages(&mut self, stream: &str) -> u64 {
+        let info = self.expect(&format!("STREAM.INFO.{stream}"), &Value::Null);
+        info["state"]["messages"].as_u64().expect("a stream counts its messages")
+    }
+
     /// Stores messages on a subject of a stream.
     pub(crate) fn store(&mut self, subject: &str, count: usize) {
         for _ in 0..count {

@@ -452,6 +452,11 @@ impl Server {
         self.connect().login(&json!({"verbose": false, "pedantic": false}))
     }
 
+    /// A client with headers, logged in as a user whose password is `x`.
+    pub(crate) fn user(&self, name: &str) -> Client {
+        self.connect().login(&json!({"verbose": false, "headers": true, "user": name, "pass": "x"}))
+    }
+
     /// Connects a quiet client that can take headers and wants to know of missing responders.
     pub(crate) fn requester(&self) -> Client {
         self.connect().login(&requester_options())

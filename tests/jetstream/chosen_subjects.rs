@@ -1,0 +1,132 @@
+//! A subject that no publish permission covers gives no rights: not a reply subject, a delivery subject, a destination of
+//! republishing, or the subject that a leafnode shows.
+
+use serde_json::{Value, json};
+
+use crate::support::config::Config;
+use crate::support::js_api::{JsApi, error_of};
+use crate::support::{Client, PATIENCE, Server, free_port, shard_suite, wait_until};
+
+shard_suite!(one_shard = 1, two_shards = 2 => {
+    what_the_server_sends_is_no_request,
+    an_answer_from_another_account_is_no_request,
+    an_inbox_does_not_write_into_a_stream,
+    a_leafnode_acts_on_the_subject_that_it_may_publish,
+    what_would_be_a_request_does_not_leave_for_another_server,
+});
+
+const DELETE: &str = "$JS.API.STREAM.DELETE.T";
+
+/// A server whose account has the streams `S` on `s.*` and `T` on `t.*`.
+struct Setup {
+    server: Server,
+    api: JsApi,
+    leaf_port: u16,
+}
+
+impl Setup {
+    fn new(shards: usize) -> Self {
+        let leaf_port = free_port();
+        let config = Config::new(&format!(
+            r#"jetstream {{ store_dir: js, domain: hub }}
+            leafnodes {{ listen: "127.0.0.1:{leaf_port}", compression: off }}
+            accounts {{
+                A {{ jetstream: enabled, imports: [{{service: {{account: B, subject: echo}}}}]
+                     users: [{{user: a, password: x}}
+                             {{user: leaf, password: x, permissions {{ publish: [s.mine, "$JS.hub.API.INFO"] }}}}] }}
+                B {{ users: [{{user: b, password: x}}], exports: [{{service: echo}}] }}
+            }}"#
+        ));
+        let server = config.server().shards(shards).start();
+        let mut api = JsApi::new(server.user("a"));
+        for (name, subject) in [("S", "s.*"), ("T", "t.*")] {
+            assert_eq!(error_of(&api.create_stream(name, &json!({"subjects": [subject], "allow_direct": true}))), 0);
+        }
+        Self { server, api, leaf_port }
+    }
+
+    /// A leafnode connection that has subscribed to `pattern`.
+    fn leafnode(&self, pattern: &str) -> Client {
+        let mut leaf = Client::connect(([127, 0, 0, 1], self.leaf_port).into());
+        let login = json!({"user": "leaf", "pass": "x", "name": "edge", "server_id": "EDGE", "headers": true});
+        leaf.send(format!("CONNECT {login}\r\nLS+ {pattern}\r\n"));
+        leaf.fence();
+        leaf
+    }
+}
+
+fn what_the_server_sends_is_no_request(shards: usize) {
+    let Setup { server, mut api, .. } = Setup::new(shards);
+    api.ask("s.empty", "");
+    for (round, target) in [DELETE, "$JS.hub.API.STREAM.DELETE.T"].into_iter().enumerate() {
+        let mut witness = server.user("a");
+        witness.subscribe(target, "1");
+        witness.fence();
+        api.0.send(format!("PUB $JS.API.DIRECT.GET.S.s.empty {target} 0\r\n\r\n"));
+        api.create_consumer("S", &format!("pull{round}"), &json!({}));
+        api.0.send(format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.pull{round} {target} 0\r\n\r\n"));
+        api.create_consumer("S", &format!("push{round}"), &json!({"deliver_subject": target}));
+        let name = format!("R{round}");
+        api.create_stream(&name, &json!({"republish": {"src": name, "dest": target}}));
+        api.ask(&name, "");
+        witness.next_msgs(4);
+        assert_eq!(api.messages("T"), 0);
+    }
+}
+
+fn an_answer_from_another_account_is_no_request(shards: usize) {
+    let Setup { server, mut api, .. } = Setup::new(shards);
+    let mut responder = server.user("b");
+    responder.subscribe("echo", "1");
+    responder.fence();
+    api.0.send(format!("SUB {DELETE} 1\r\nPUB echo {DELETE} 0\r\n\r\n"));
+    let reply = responder.next_msg().reply.expect("a request has a reply subject");
+    responder.publish(&reply, "");
+    assert_eq!(api.0.next_msg().subject, DELETE);
+    assert_eq!(api.messages("T"), 0);
+}
+
+fn an_inbox_does_not_write_into_a_stream(shards: usize) {
+    let Setup { server, mut api, .. } = Setup::new(shards);
+    let mut witness = server.user("a");
+    witness.subscribe("t.key", "1");
+    witness.fence();
+    api.store("s.mine", 1);
+    api.create_consumer("S", "pull", &json!({}));
+    api.create_consumer("S", "push", &json!({"deliver_subject": "t.key"}));
+    api.0.send("PUB $JS.API.DIRECT.GET.S.s.mine t.key 0\r\n\r\nPUB $JS.API.CONSUMER.MSG.NEXT.S.pull t.key 0\r\n\r\n");
+    witness.next_msgs(3);
+    assert_eq!(api.ask("t.other", "")["seq"], 1);
+
+    // Streams that ask for such messages get them.
+    api.create_stream("TAP", &json!({"no_ack": true}));
+    api.create_stream("LITERAL", &json!({}));
+    api.0.send("PUB $JS.API.INFO TAP 0\r\n\r\n");
+    api.create_consumer("S", "feed", &json!({"deliver_subject": "LITERAL", "ack_policy": "none"}));
+    wait_until("both have stored", PATIENCE, || api.messages("TAP") == 1 && api.messages("LITERAL") == 1);
+}
+
+fn a_leafnode_acts_on_the_subject_that_it_may_publish(shards: usize) {
+    let mut setup = Setup::new(shards);
+    let mut leaf = setup.leafnode("nothing");
+    for (allowed, shown) in [("$JS.hub.API.INFO", DELETE), ("s.mine", "s.theirs")] {
+        leaf.send(format!("LMSG {allowed} $JS.ACK.a.b.1.1.1.1.0@{shown} 0\r\n\r\n"));
+    }
+    let api = &mut setup.api;
+    let mut subject = || api.request("STREAM.MSG.GET.S", &json!({"seq": 1}))["message"]["subject"].take();
+    wait_until("the message is stored", PATIENCE, || subject() != Value::Null);
+    assert_eq!(subject(), "s.mine");
+    assert_eq!(api.messages("T"), 0);
+}
+
+fn what_would_be_a_request_does_not_leave_for_another_server(shards: usize) {
+    let mut setup = Setup::new(shards);
+    let mut leaf = setup.leafnode("$JS.edge.API.>");
+    let (client, target) = (&mut setup.api.0, "$JS.edge.API.STREAM.DELETE.X");
+    client.send(format!("SUB $JS.*.*.*.*.X 1\r\nPUB $JS.API.DIRECT.GET.S.s.none {target} 0\r\n\r\n"));
+    assert_eq!(client.next_msg().subject, target);
+    client.send(format!("PUB $JS.edge.API.INFO {DELETE} 0\r\n\r\nPUB $JS.edge.API.INFO inbox 0\r\n\r\n"));
+    client.fence();
+    let sent = String::from_utf8(leaf.fence()).expect("the protocol is text");
+    assert!(sent.contains("LMSG $JS.edge.API.INFO inbox") && !sent.contains("DELETE"), "{sent}");
+}
