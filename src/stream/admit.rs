@@ -86,11 +86,12 @@ impl Stream {
         self.append(appended.after, seq);
         self.take_numbers(seq - 1);
         self.store(&record, size, appended.record_bytes);
+        self.give_way(before, sink);
         if message.rollup == Rollup::Stream {
             self.replace_all(seq, sink);
         }
         self.replace(replaced, sink);
-        self.enforce_on(message.subject, before, sink);
+        self.enforce_on(message.subject, sink);
         self.enforce_after(sink);
         Ok(Admitted { seq, time, duplicate: false, after: appended.after })
     }
@@ -152,6 +153,9 @@ impl Stream {
             self.append(after, record.seq);
             self.store(record, size, bytes);
         }
+        for before in before {
+            self.give_way(before, sink);
+        }
         if replaces_all {
             self.replace_all(first, sink);
         }
@@ -159,8 +163,8 @@ impl Stream {
         for (seq, _) in (first..).zip(messages).filter(|(_, message)| message.unwanted) {
             self.acknowledged(seq, sink);
         }
-        for (record, before) in records.iter().zip(before) {
-            self.enforce_on(record.subject, before, sink);
+        for record in &records {
+            self.enforce_on(record.subject, sink);
         }
         self.enforce_after(sink);
         Ok(Admitted { seq: self.last, time, duplicate: false, after })

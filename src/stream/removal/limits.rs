@@ -266,17 +266,21 @@ impl Stream {
         self.subjects.last(id).map(|last| known_of(id, last))
     }
 
-    /// After a message has been stored: its subject's limit, and then (see [`Stream::enforce_after`]) the stream's.
-    pub(crate) fn enforce_on(&mut self, subject: &[u8], before: Option<Known>, sink: &mut impl Sink) {
-        if let Some(before) = before {
-            if self.is_live(before.seq) {
-                self.evict(before.seq, Some(before), Cause::Other, sink);
-            } else if self.owed.contains(before.seq) {
-                self.settle_owed(&before, sink);
-            } else if self.is_crowded(before.subject) {
-                self.account_lost(&before, sink);
-            }
+    /// Removes what [`Stream::to_give_way`] has returned, once its successor is stored. This must precede all other
+    /// removals: a message that is neither live nor owed is taken for a lost one here, and would be accounted twice.
+    pub(crate) fn give_way(&mut self, before: Option<Known>, sink: &mut impl Sink) {
+        let Some(before) = before else { return };
+        if self.is_live(before.seq) {
+            self.evict(before.seq, Some(before), Cause::Other, sink);
+        } else if self.owed.contains(before.seq) {
+            self.settle_owed(&before, sink);
+        } else if self.is_crowded(before.subject) {
+            self.account_lost(&before, sink);
         }
+    }
+
+    /// After a message has been stored: its subject's limit, and then (see [`Stream::enforce_after`]) the stream's.
+    pub(crate) fn enforce_on(&mut self, subject: &[u8], sink: &mut impl Sink) {
         let Some(id) = self.subjects.find(subject).filter(|_| self.config.max_per_subject.is_some()) else { return };
         if self.is_crowded(id) {
             self.enforce_subject(id, sink);
