@@ -81,7 +81,9 @@ pub(crate) fn tokens(subject: &[u8]) -> Tokens<'_> {
     Tokens { rest: Some(subject) }
 }
 
-/// Whether a message published to `literal` reaches a subscription to `pattern`. `pattern` is expected to be valid.
+/// Whether a message published to `literal` reaches a subscription to `pattern`.
+///
+/// Filters of requests come here unchecked: a `>` that is not their last token is only a name.
 pub(crate) fn matches(pattern: &[u8], literal: &[u8]) -> bool {
     if tokens(literal).any(<[u8]>::is_empty) {
         return false;
@@ -91,7 +93,7 @@ pub(crate) fn matches(pattern: &[u8], literal: &[u8]) -> bool {
     loop {
         match (wanted.next(), given.next()) {
             (None, None) => return true,
-            (Some(REST), Some(_)) => return true,
+            (Some(REST), Some(_)) if wanted.rest.is_none() => return true,
             (Some(ONE), Some(_)) => {}
             // A published `*` or `>` is only a name, and equal to no literal token of a pattern.
             (Some(name), Some(token)) if name == token => {}

@@ -22,9 +22,9 @@ pub(crate) struct Gather {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// A purge: the filter may be a pattern.
+    /// A purge.
     Purge,
-    /// A message that replaces its subject: the filter is that.
+    /// A message that replaces its subject: the filter is that, wildcards included, as in nats-server.
     Rollup,
 }
 
@@ -34,11 +34,7 @@ impl Gather {
         if seq < self.next || seq > self.upto {
             return;
         }
-        let is_match = match self.purpose {
-            Purpose::Purge => matches(&self.filter, subject),
-            Purpose::Rollup => *self.filter == *subject,
-        };
-        if is_match {
+        if *self.filter == *subject || matches(&self.filter, subject) {
             self.found.insert(seq);
         }
     }
@@ -129,9 +125,8 @@ impl Stream {
         match message.rollup {
             Rollup::Nothing | Rollup::Stream => Ok(Vec::new()),
             Rollup::Subject => {
-                let Some(id) = self.subjects.find(message.subject) else { return Ok(Vec::new()) };
-                if self.subjects.is_listed(id) {
-                    return Ok(self.known_of_subject(id).map(|known| (known.seq, Some(known))).collect());
+                if let Some(victims) = self.listed(message.subject, self.last) {
+                    return Ok(victims);
                 }
                 let found =
                     self.gathered(message.subject, Purpose::Rollup, self.last).ok_or(RefusalReason::Unsettled)?;
@@ -145,8 +140,7 @@ impl Stream {
         let replacing = || messages.iter().filter(|message| message.rollup == Rollup::Subject);
         let mut is_found = true;
         for message in replacing() {
-            let id = self.subjects.find(message.subject);
-            if id.is_some_and(|id| !self.subjects.is_listed(id)) {
+            if self.listed(message.subject, self.last).is_none() {
                 // All are looked for together, and none is taken before all are found.
                 is_found &= self.search_for(message.subject, Purpose::Rollup, self.last).is_some();
             }
