@@ -219,6 +219,9 @@ impl Stream {
             return Err(RefusalReason::ExpiryNotAllowed);
         }
         let seq = self.last + ahead.map_or(0, |ahead| ahead.count) + 1;
+        if seq >= config::SEQ_MAX {
+            return Err(RefusalReason::LastSeq { last: self.last });
+        }
         let size = self.config.accounting.size(&Parts::of(&record_of(message, seq, 0)));
         if message.unwanted {
             return Ok(Passed::Store { size });

@@ -159,7 +159,8 @@ impl Stream {
             return None;
         }
         if self.config.is_memory() {
-            return Some(Block { from, upto: upto.min(from + MEMORY_BLOCK - 1), position: None });
+            let needed = self.next_needed(from).unwrap_or(upto);
+            return Some(Block { from, upto: upto.min(needed + MEMORY_BLOCK - 1), position: None });
         }
         let stretch = self.index.stretch(from)?;
         Some(Block { from, upto: upto.min(stretch.upto), position: Some(stretch.entry.position) })
@@ -173,7 +174,8 @@ impl Stream {
         }
         let upto = upto.min(visible);
         if self.config.is_memory() {
-            return Some(Block { from: from.max(upto.saturating_sub(MEMORY_BLOCK - 1)), upto, position: None });
+            let live = self.deleted.prev_absent(upto);
+            return Some(Block { from: from.max(live.saturating_sub(MEMORY_BLOCK - 1)), upto, position: None });
         }
         let stretch = self.index.stretch(upto)?;
         let from = from.max(stretch.entry.first_seq).min(upto);

@@ -38,7 +38,7 @@ use crate::log::{Incarnation, Message, Pending};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
 use crate::store::Got;
-use crate::stream::{Entry, Inbound, RefusalReason, Refused, Rollup};
+use crate::stream::{Entry, Inbound, Lookup, RefusalReason, Refused, Rollup};
 
 /// Longest silence of an origin.
 const PATIENCE_NS: i64 = 10_000_000_000;
@@ -727,7 +727,10 @@ fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, u
                     (follower.last, follower.life, follower.stage) = (last, life, Stage::Resting);
                     return;
                 }
-                None => seq -= 1,
+                None => match context.store.stream(of).map(|stream| stream.prev(seq - 1)) {
+                    Some(Lookup::Found { seq: before, .. }) => seq = before,
+                    _ => seq = 0,
+                },
             },
         }
     }

@@ -24,6 +24,8 @@ use crate::version;
 
 /// Subjects that one answer tells the numbers of.
 const SUBJECTS_PER_PAGE: usize = 100_000;
+/// Deleted sequence numbers that one answer lists: a gap in a stream may be of any length.
+const DELETED_MAX: usize = 1_000_000;
 
 /// What is to be told of a stream.
 #[derive(Debug, Default)]
@@ -288,7 +290,8 @@ impl Home {
             state.subjects = Some(of_page).filter(|subjects| !subjects.is_empty());
         }
         if request.deleted_details {
-            state.deleted = Some(context.store.stream(of)?.gaps().collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
+            let gaps = context.store.stream(of)?.gaps().take(DELETED_MAX);
+            state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
         }
         let server = context.server;
         let (mirror, sources) = self.origins_of(context, of, entry);

@@ -45,7 +45,7 @@ impl Store {
             while seq < high && stored.is_none() {
                 match self.get(of, seq, |message| stored = Some((message.seq, message.time))) {
                     Ok(Got::Later) => return None,
-                    Ok(_) => seq += 1,
+                    Ok(_) => seq = self.stream(of).and_then(|stream| stream.next_needed(seq + 1)).unwrap_or(high),
                     Err(_) => return Some(next),
                 }
             }

@@ -1,6 +1,11 @@
-//! A set of sequence numbers: compressed bitmaps, one per 2³² numbers.
+//! A set of sequence numbers: compressed bitmaps, one per 2³² numbers, and long ranges beside them.
 //!
-//! A lone number costs 2 bytes, a dense stretch one bit per number, and at most 8 KiB per 65,536 numbers.
+//! A lone number costs 2 bytes, a dense stretch one bit per number, and at most 8 KiB per 65,536 numbers. A long range
+//! that is inserted at once costs the same whatever its length: the numbers of a mirror or of a restored stream may
+//! jump by any distance.
+//!
+//! Encoded, a set is a count of entries, each a number and a byte string: the upper half and its bitmap, or the start of
+//! a long range and no bytes, followed by the distance to its end.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -9,78 +14,129 @@ use roaring::RoaringBitmap;
 
 use crate::log::format::varint::{Reader, put};
 use crate::stream::Flaw;
+use crate::stream::config::SEQ_MAX;
+
+/// A range whose ends are so far apart is not put into bitmaps.
+const LONG: u64 = if cfg!(test) { 16 } else { 1 << 16 };
 
 /// Sequence numbers that are gone, or owed, or otherwise special.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Seqs {
-    /// By the upper half of the numbers; none is empty. `None` if there are none: streams have several sets, most of
-    /// them without anything.
-    #[expect(clippy::box_collection, reason = "a null pointer where there are none")]
-    maps: Option<Box<BTreeMap<u32, RoaringBitmap>>>,
+    /// `None` if there are none: streams have several sets, most of them without anything.
+    parts: Option<Box<Parts>>,
+}
+
+/// No number is in more than one bitmap or range.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Parts {
+    /// By the upper half of the numbers; none is empty.
+    maps: BTreeMap<u32, RoaringBitmap>,
+    /// The first number of each long range, by its last one.
+    long: BTreeMap<u64, u64>,
+}
+
+impl Parts {
+    /// First and last number of the long ranges that end at `seq` or later.
+    fn long_from(&self, seq: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.long.range(seq..).map(|(last, first)| (*first, *last))
+    }
+
+    fn is_in_long(&self, seq: u64) -> bool {
+        !self.long.is_empty() && self.long_from(seq).next().is_some_and(|(first, _)| first <= seq)
+    }
+
+    /// Adds numbers. None may be in a long range, nor in a bitmap if they make a long range themselves.
+    fn add(&mut self, first: u64, last: u64) {
+        if last - first >= LONG {
+            self.long.insert(last, first);
+            return;
+        }
+        for half in high(first)..=high(last) {
+            self.maps.entry(half).or_default().insert_range(within(half, first, last));
+        }
+    }
+
+    fn remove(&mut self, first: u64, last: u64) {
+        let maps = self.maps.range_mut(high(first)..=high(last));
+        let emptied = maps.filter_map(|(half, map)| {
+            map.remove_range(within(*half, first, last));
+            map.is_empty().then_some(*half)
+        });
+        for half in emptied.collect::<Vec<_>>() {
+            self.maps.remove(&half);
+        }
+        for (start, end) in self.long_from(first).take_while(|(start, _)| *start <= last).collect::<Vec<_>>() {
+            self.long.remove(&end);
+            if start < first {
+                self.add(start, first - 1);
+            }
+            if end > last {
+                self.add(last + 1, end);
+            }
+        }
+    }
 }
 
 impl Seqs {
-    fn of(maps: BTreeMap<u32, RoaringBitmap>) -> Self {
-        Self { maps: (!maps.is_empty()).then(|| Box::new(maps)) }
-    }
-
     fn map(&self, half: u32) -> Option<&RoaringBitmap> {
-        self.maps.as_ref()?.get(&half)
+        self.parts.as_ref()?.maps.get(&half)
     }
 
-    /// The map of that half, made if there is none; something has to be put into it.
-    fn map_mut(&mut self, half: u32) -> &mut RoaringBitmap {
-        self.maps.get_or_insert_default().entry(half).or_default()
-    }
-
-    /// Does something with the map of that half, which may empty it.
-    fn reduce<R>(&mut self, half: u32, act: impl FnOnce(&mut RoaringBitmap) -> R) -> Option<R> {
-        let maps = self.maps.as_mut()?;
-        let map = maps.get_mut(&half)?;
-        let result = act(map);
-        if map.is_empty() {
-            maps.remove(&half);
-            self.maps.take_if(|maps| maps.is_empty());
-        }
-        Some(result)
+    fn free_if_empty(&mut self) {
+        self.parts.take_if(|parts| parts.maps.is_empty() && parts.long.is_empty());
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.maps.is_none()
+        self.parts.is_none()
     }
 
     pub(crate) fn len(&self) -> u64 {
-        self.maps.iter().flat_map(|maps| maps.values()).map(RoaringBitmap::len).sum()
+        self.count(0..=u64::MAX)
     }
 
     pub(crate) fn contains(&self, seq: u64) -> bool {
-        self.map(high(seq)).is_some_and(|map| map.contains(low(seq)))
+        let Some(parts) = &self.parts else { return false };
+        parts.maps.get(&high(seq)).is_some_and(|map| map.contains(low(seq))) || parts.is_in_long(seq)
     }
 
     /// Whether it was not there yet.
     pub(crate) fn insert(&mut self, seq: u64) -> bool {
-        self.map_mut(high(seq)).insert(low(seq))
+        let parts = self.parts.get_or_insert_default();
+        !parts.is_in_long(seq) && parts.maps.entry(high(seq)).or_default().insert(low(seq))
     }
 
     pub(crate) fn insert_range(&mut self, range: RangeInclusive<u64>) {
-        if !range.is_empty() {
-            for (half, part) in halves(range) {
-                self.map_mut(half).insert_range(part);
-            }
+        if range.is_empty() {
+            return;
         }
+        let (first, last) = range.into_inner();
+        let parts = self.parts.get_or_insert_default();
+        if last - first >= LONG || parts.is_in_long(first) || parts.is_in_long(last) {
+            parts.remove(first, last);
+        }
+        parts.add(first, last);
     }
 
     /// Whether it was there.
     pub(crate) fn remove(&mut self, seq: u64) -> bool {
-        self.reduce(high(seq), |map| map.remove(low(seq))).unwrap_or(false)
+        let Some(parts) = &mut self.parts else { return false };
+        if parts.is_in_long(seq) {
+            parts.remove(seq, seq);
+            return true;
+        }
+        let Some(map) = parts.maps.get_mut(&high(seq)) else { return false };
+        let was_there = map.remove(low(seq));
+        if map.is_empty() {
+            parts.maps.remove(&high(seq));
+            self.free_if_empty();
+        }
+        was_there
     }
 
     pub(crate) fn remove_range(&mut self, range: RangeInclusive<u64>) {
-        if range.is_empty() {
-            return;
-        }
-        for (half, part) in halves(range) {
-            self.reduce(half, |map| map.remove_range(part));
+        if let Some(parts) = self.parts.as_mut().filter(|_| !range.is_empty()) {
+            parts.remove(*range.start(), *range.end());
+            self.free_if_empty();
         }
     }
 
@@ -93,34 +149,33 @@ impl Seqs {
 
     /// How many of the range are there.
     pub(crate) fn count(&self, range: RangeInclusive<u64>) -> u64 {
-        let Some(maps) = self.maps.as_ref().filter(|_| !range.is_empty()) else { return 0 };
-        let (first, last) = (high(*range.start()), high(*range.end()));
-        maps.range(first..=last)
-            .map(|(half, map)| {
-                let from = if *half == first { low(*range.start()) } else { 0 };
-                let upto = if *half == last { low(*range.end()) } else { u32::MAX };
-                map.range_cardinality(from..=upto)
-            })
-            .sum()
+        let Some(parts) = self.parts.as_ref().filter(|_| !range.is_empty()) else { return 0 };
+        let (first, last) = range.into_inner();
+        let maps = parts.maps.range(high(first)..=high(last));
+        let in_maps = maps.map(|(half, map)| map.range_cardinality(within(*half, first, last)));
+        let long = parts.long_from(first).take_while(|(start, _)| *start <= last);
+        in_maps.chain(long.map(|(start, end)| end.min(last) - start.max(first) + 1)).sum()
     }
 
     pub(crate) fn min(&self) -> Option<u64> {
-        let (half, map) = self.maps.as_ref()?.first_key_value()?;
-        Some(join(*half, map.min()?))
+        let parts = self.parts.as_ref()?;
+        let in_maps = parts.maps.first_key_value().and_then(|(half, map)| Some(join(*half, map.min()?)));
+        in_maps.into_iter().chain(parts.long.values().next().copied()).min()
     }
 
     pub(crate) fn max(&self) -> Option<u64> {
-        let (half, map) = self.maps.as_ref()?.last_key_value()?;
-        Some(join(*half, map.max()?))
+        let parts = self.parts.as_ref()?;
+        let in_maps = parts.maps.last_key_value().and_then(|(half, map)| Some(join(*half, map.max()?)));
+        in_maps.max(parts.long.keys().next_back().copied())
     }
 
     /// The least that is there, from `seq` on.
     pub(crate) fn next_present(&self, seq: u64) -> Option<u64> {
-        let first = high(seq);
-        self.maps.as_ref()?.range(first..).find_map(|(half, map)| {
-            let from = if *half == first { low(seq) } else { 0 };
-            map.range(from..).next().map(|found| join(*half, found))
-        })
+        let parts = self.parts.as_ref()?;
+        let in_maps = parts.maps.range(high(seq)..).find_map(|(half, map)| {
+            map.range(*within(*half, seq, u64::MAX).start()..).next().map(|found| join(*half, found))
+        });
+        in_maps.into_iter().chain(parts.long_from(seq).next().map(|(start, _)| start.max(seq))).min()
     }
 
     /// The least that is not there, from `seq` on.
@@ -163,7 +218,8 @@ impl Seqs {
     }
 
     fn holds(&self, range: RangeInclusive<u64>) -> bool {
-        if high(*range.start()) == high(*range.end()) {
+        let has_long = self.parts.as_ref().is_some_and(|parts| !parts.long.is_empty());
+        if !has_long && high(*range.start()) == high(*range.end()) {
             let (from, upto) = (low(*range.start()), low(*range.end()));
             return self.map(high(*range.start())).is_some_and(|map| map.contains_range(from..=upto));
         }
@@ -181,26 +237,37 @@ impl Seqs {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put(out, self.maps.as_ref().map_or(0, |maps| maps.len()) as u64);
-        for (half, map) in self.maps.iter().flat_map(|maps| maps.iter()) {
+        let Some(parts) = &self.parts else { return put(out, 0) };
+        put(out, (parts.maps.len() + parts.long.len()) as u64);
+        for (half, map) in &parts.maps {
             put(out, u64::from(*half));
             put(out, map.serialized_size() as u64);
             map.serialize_into(&mut *out).expect("a vector takes all");
         }
+        for (first, last) in parts.long_from(0) {
+            for number in [first, 0, last - first] {
+                put(out, number);
+            }
+        }
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
-        let mut maps = BTreeMap::new();
+        let mut seqs = Self::default();
         for _ in 0..reader.number()? {
-            let half = reader.small()?;
-            let bytes = reader.bytes()?;
+            let (key, bytes) = (reader.number()?, reader.bytes()?);
+            if bytes.is_empty() {
+                let last = key.checked_add(reader.number()?).filter(|last| *last < SEQ_MAX);
+                seqs.insert_range(key..=last.ok_or(Flaw("range of numbers"))?);
+                continue;
+            }
+            let half = u32::try_from(key).map_err(|_| Flaw("bitmap"))?;
             let map = RoaringBitmap::deserialize_from(bytes).map_err(|_| Flaw("bitmap"))?;
             if map.is_empty() {
                 return Err(Flaw("empty bitmap"));
             }
-            maps.insert(half, map);
+            seqs.parts.get_or_insert_default().maps.insert(half, map);
         }
-        Ok(Self::of(maps))
+        Ok(seqs)
     }
 }
 
@@ -216,14 +283,11 @@ fn join(half: u32, low: u32) -> u64 {
     u64::from(half) << 32 | u64::from(low)
 }
 
-/// The range, which is not empty, cut where the upper half changes.
-fn halves(range: RangeInclusive<u64>) -> impl Iterator<Item = (u32, RangeInclusive<u32>)> {
-    let (first, last) = (*range.start(), *range.end());
-    (high(first)..=high(last)).map(move |half| {
-        let from = if half == high(first) { low(first) } else { 0 };
-        let upto = if half == high(last) { low(last) } else { u32::MAX };
-        (half, from..=upto)
-    })
+/// The lower halves of those numbers of `first..=last` that have this upper half.
+fn within(half: u32, first: u64, last: u64) -> RangeInclusive<u32> {
+    let from = if half == high(first) { low(first) } else { 0 };
+    let upto = if half == high(last) { low(last) } else { u32::MAX };
+    from..=upto
 }
 
 #[cfg(test)]

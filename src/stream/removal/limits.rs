@@ -374,7 +374,7 @@ impl Stream {
             if self.is_live(at) {
                 self.vanish(at, None, Cause::Other, sink);
             }
-            at += 1;
+            at = self.deleted.next_absent((at + 1).max(self.first));
         }
         self.owed.remove_range(range);
     }
