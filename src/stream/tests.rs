@@ -217,7 +217,7 @@ fn expiry_asks_for_a_timer_only_when_something_expires() {
     world.admit(&Inbound { subject: b"b", expires: Some(expires), ..Inbound::default() }).unwrap();
     world.state();
     let deadline = world.stream.next_deadline(&Clock::at(world.now)).expect("something expires") - Tick::default();
-    assert!(deadline > expires && deadline < expires + 200_000_000);
+    assert!(deadline > expires && deadline < expires + 5_000_000);
     world.now = deadline;
     assert_eq!(world.state().messages, 1);
     assert_eq!(world.stream.next_deadline(&Clock::at(world.now)), None);

@@ -1,8 +1,12 @@
 //! Messages with a time of their own, by when they are due.
 //!
-//! Deadlines are gathered in steps of 134 ms and met at the end of their step. A message costs 8 to 16 bytes while it
+//! Deadlines are gathered in steps of 4.2 ms and met at the end of their step. A message costs 8 to 16 bytes while it
 //! waits, and about 60 more if it is alone in its step. A message that has gone earlier leaves its number behind;
 //! [`Expiry::sweep`] gets rid of those when they are most. Empty, it costs nothing.
+//!
+//! Snapshots list the numbers by *periods* of 32 steps. Within a list, the complement of a step's place in its period,
+//! which is no sequence number, precedes the numbers of that step. Lists without such tags are due when their period
+//! ends.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +15,9 @@ use crate::log::format::varint::{Reader, put, put_signed};
 use crate::stream::Flaw;
 
 /// log₂ of the nanoseconds of a step.
-const STEP_BITS: u32 = 27;
+const STEP_BITS: u32 = 22;
+/// Steps of a period. Part of the format of snapshots: a period has 2²⁷ nanoseconds.
+const PERIOD: i64 = 1 << (27 - STEP_BITS);
 /// Numbers that may wait before a sweep is thought of.
 const SWEEP_MIN: usize = 1024;
 
@@ -31,13 +37,13 @@ impl Expiry {
     /// When the next message is due.
     pub(crate) fn next(&self) -> Option<Time> {
         let (step, _) = self.due.first_key_value()?;
-        Some((step + 1) << STEP_BITS)
+        Some(end_of(*step))
     }
 
     /// Takes one message that is due.
     pub(crate) fn pop(&mut self, now: Time) -> Option<u64> {
         let mut step = self.due.first_entry()?;
-        if (step.key() + 1) << STEP_BITS > now {
+        if end_of(*step.key()) > now {
             return None;
         }
         let seq = step.get_mut().pop();
@@ -65,14 +71,19 @@ impl Expiry {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put(out, self.due.len() as u64);
-        for (step, seqs) in &self.due {
-            put_signed(out, *step);
-            put(out, seqs.len() as u64);
+        let steps: Vec<_> = self.due.iter().collect();
+        let periods = || steps.chunk_by(|(one, _), (next, _)| one.div_euclid(PERIOD) == next.div_euclid(PERIOD));
+        put(out, periods().count() as u64);
+        for steps in periods() {
+            put_signed(out, steps[0].0.div_euclid(PERIOD));
+            put(out, steps.iter().map(|(_, seqs)| 1 + seqs.len() as u64).sum());
             let mut behind = 0;
-            for seq in seqs {
-                put_signed(out, seq.wrapping_sub(behind) as i64);
-                behind = *seq;
+            for (step, seqs) in steps {
+                let tag = !step.rem_euclid(PERIOD);
+                for number in std::iter::once(tag).chain(seqs.iter().map(|seq| *seq as i64)) {
+                    put_signed(out, number.wrapping_sub(behind));
+                    behind = number;
+                }
             }
         }
     }
@@ -80,24 +91,50 @@ impl Expiry {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
         let mut expiry = Self::default();
         for _ in 0..reader.count()? {
-            let step = reader.signed()?;
-            let count = reader.count()?;
-            let mut seqs = Vec::with_capacity(count);
-            let mut behind = 0_u64;
-            for _ in 0..count {
-                behind = behind.wrapping_add(reader.signed()? as u64);
-                seqs.push(behind);
+            let first_step = reader.signed()?.checked_mul(PERIOD).ok_or(Flaw("time of expiry"))?;
+            let (mut place, mut number) = (PERIOD - 1, 0_i64);
+            for _ in 0..reader.count()? {
+                number = number.wrapping_add(reader.signed()?);
+                if let Ok(seq) = u64::try_from(number) {
+                    expiry.due.entry(first_step + place).or_default().push(seq);
+                    expiry.len += 1;
+                } else {
+                    place = !number % PERIOD;
+                }
             }
-            expiry.len += count;
-            expiry.due.insert(step, seqs);
         }
         Ok(expiry)
     }
 }
 
+fn end_of(step: i64) -> Time {
+    step.saturating_add(1).saturating_mul(1 << STEP_BITS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lists_without_tags_are_due_at_the_end_of_their_period() {
+        // One period, number 3, with the messages 5 and 6.
+        let mut expiry = Expiry::decode(&mut Reader::new(&[1, 6, 2, 10, 2])).unwrap();
+        assert_eq!(expiry.next(), Some(4 << 27));
+        assert_eq!([(); 3].map(|()| expiry.pop(4 << 27)), [Some(6), Some(5), None]);
+    }
+
+    #[test]
+    fn deadlines_are_met_within_5_ms_also_after_a_snapshot() {
+        let deadlines = || (1..).zip((0..100).map(|nth| nth * 7_000_000).chain([Time::MAX - 1]));
+        let (mut expiry, mut bytes) = (Expiry::default(), Vec::new());
+        deadlines().for_each(|(seq, deadline)| expiry.insert(seq, deadline));
+        expiry.encode(&mut bytes);
+        let mut expiry = Expiry::decode(&mut Reader::new(&bytes)).unwrap();
+        for (seq, deadline) in deadlines() {
+            assert_eq!(expiry.pop(deadline - 1), None);
+            assert_eq!(expiry.pop(deadline.saturating_add(5_000_000)), Some(seq));
+        }
+    }
 
     #[test]
     fn nothing_is_due_early_and_the_gone_leave() {

@@ -33,7 +33,7 @@ impl Stream {
         let config = Arc::clone(&self.config);
         if let Some(marker) = config.marker.as_deref().filter(|_| self.count_on(&subject, None) == 1) {
             let time = self.time(now);
-            let (headers, expires) = (marker.headers.as_bytes(), Some(time + marker.lifetime));
+            let (headers, expires) = (marker.headers.as_bytes(), Some(time.saturating_add(marker.lifetime)));
             let message = Inbound { subject: &subject, headers, expires, ..Inbound::default() };
             // Where there is no room for one there is none.
             if let Ok(stored) = self.apply(&Entry { seq: self.last + 1, time, message: &message }, sink) {

@@ -14,7 +14,7 @@ use crate::log::Detail;
 
 pub(super) const MS: i64 = 1_000_000;
 /// As in `expiry.rs`.
-const STEP_BITS: u32 = 27;
+const STEP_BITS: u32 = 22;
 const SEGMENT_BYTES: u32 = 6 * 4096;
 const GRAIN: Grain = Grain { head: 4, head_small: 2, kept_per_subject: 3, entry_log_bytes: 3 * 4096 };
 const SUBJECTS: [&str; 6] = ["a", "b", "a.b", "a.c", "b.c.d", "a.b.c"];
