@@ -2,61 +2,78 @@
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 use super::{ONE, REST, tokens};
 
 /// Patterns by their tokens: a look-up costs the tokens of the pattern, however many there are, unless it has wildcards
-/// itself.
+/// itself. The tree is kept flat, so that nothing recurses, however many tokens a pattern has.
 #[derive(Debug, Default)]
 pub(crate) struct OverlapSet {
-    /// By the next token; wildcards are tokens like others here.
-    below: BTreeMap<Box<[u8]>, OverlapSet>,
+    /// By the id of the parent and the token; wildcards are tokens like others here.
+    nodes: BTreeMap<(u64, Token), Node>,
+    last_id: u64,
+}
+
+type Token = SmallVec<[u8; 16]>;
+
+#[derive(Debug)]
+struct Node {
+    id: u64,
+    /// How many patterns end here or below.
+    patterns: usize,
     /// How many patterns end here.
     ends: usize,
 }
 
+const ROOT: u64 = 0;
+
 impl OverlapSet {
     /// Adds a pattern; the same one may come several times.
     pub(crate) fn insert(&mut self, pattern: &[u8]) {
-        let mut node = self;
-        for token in tokens(pattern) {
-            node = node.below.entry(token.into()).or_default();
+        let (mut parent, mut tokens) = (ROOT, tokens(pattern).peekable());
+        while let Some(token) = tokens.next() {
+            self.last_id += 1;
+            let node =
+                self.nodes.entry((parent, token.into())).or_insert(Node { id: self.last_id, patterns: 0, ends: 0 });
+            node.patterns += 1;
+            node.ends += usize::from(tokens.peek().is_none());
+            parent = node.id;
         }
-        node.ends += 1;
     }
 
     /// Takes a pattern away that was added.
     pub(crate) fn remove(&mut self, pattern: &[u8]) {
-        let tokens = tokens(pattern).collect::<Vec<_>>();
-        self.remove_tokens(&tokens);
-    }
-
-    fn remove_tokens(&mut self, tokens: &[&[u8]]) {
-        let Some((token, rest)) = tokens.split_first() else {
-            self.ends = self.ends.saturating_sub(1);
-            return;
-        };
-        if let Some(node) = self.below.get_mut(*token) {
-            node.remove_tokens(rest);
-            if node.ends == 0 && node.below.is_empty() {
-                self.below.remove(*token);
+        let (mut parent, mut tokens) = (ROOT, tokens(pattern).peekable());
+        while let Some(token) = tokens.next() {
+            let key = (parent, token.into());
+            let node = self.nodes.get_mut(&key).expect("the pattern was added");
+            node.patterns -= 1;
+            node.ends -= usize::from(tokens.peek().is_none());
+            parent = node.id;
+            if node.patterns == 0 {
+                self.nodes.remove(&key);
             }
         }
     }
 
     /// Whether any subject matches `pattern` and one of the patterns in the set.
     pub(crate) fn overlaps(&self, pattern: &[u8]) -> bool {
-        self.meets(&tokens(pattern).collect::<Vec<_>>())
-    }
-
-    fn meets(&self, tokens: &[&[u8]]) -> bool {
-        let Some((token, rest)) = tokens.split_first() else { return self.ends > 0 };
-        if self.below.contains_key(REST) || *token == REST {
-            return !self.below.is_empty();
+        let mut reached = vec![&Node { id: ROOT, patterns: 0, ends: 0 }];
+        for token in tokens(pattern) {
+            for Node { id, .. } in std::mem::take(&mut reached) {
+                let child = |token: &[u8]| self.nodes.get(&(*id, token.into()));
+                let children = || self.nodes.range((*id, Token::new())..(id + 1, Token::new())).map(|(_, node)| node);
+                match token {
+                    _ if child(REST).is_some() => return true,
+                    REST if children().next().is_some() => return true,
+                    REST => {}
+                    ONE => reached.extend(children()),
+                    _ => reached.extend([token, ONE].into_iter().filter_map(child)),
+                }
+            }
         }
-        if *token == ONE {
-            return self.below.values().any(|node| node.meets(rest));
-        }
-        [*token, ONE].iter().filter_map(|token| self.below.get(*token)).any(|node| node.meets(rest))
+        reached.iter().any(|node| node.ends > 0)
     }
 }
 
@@ -64,6 +81,17 @@ impl OverlapSet {
 mod tests {
     use super::*;
     use crate::subject::overlaps;
+
+    /// Stores may hold such subjects, although requests with them are refused.
+    #[test]
+    fn the_stack_does_not_grow_with_the_tokens() {
+        let pattern = "a.".repeat(50_000) + "x";
+        let mut set = OverlapSet::default();
+        set.insert(pattern.as_bytes());
+        assert!(set.overlaps(pattern.as_bytes()));
+        set.remove(pattern.as_bytes());
+        assert!(!set.overlaps(b">"));
+    }
 
     /// The set says what the comparison of each pair says.
     #[test]
@@ -85,7 +113,7 @@ mod tests {
             let expected = known.iter().any(|known| overlaps(known.as_bytes(), other.as_bytes()));
             assert_eq!(set.overlaps(other.as_bytes()), expected, "{known:?} and {other}");
             known.iter().for_each(|known| set.remove(known.as_bytes()));
-            assert!(set.below.is_empty() && !set.overlaps(b">"));
+            assert!(set.nodes.is_empty() && !set.overlaps(b">"));
         }
     }
 }
