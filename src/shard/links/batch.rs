@@ -17,7 +17,7 @@
 //! | 44– | share, trail, destination, groups, subject, arguments, body | subject, reply | | share | body |
 //!
 //! A share has 12 bytes and stands in a message that has one; a trail has 9, in a message that was passed on. A group
-//! is `u16` length and name, and so is the destination of a message for subscribers of another subject than its own; an answer to another account has no groups, but may have one entry that says who gives it.
+//! is `u32` length and name, and so is the destination of a message for subscribers of another subject than its own; an answer to another account has no groups, but may have one entry that says who gives it.
 //! The body is not here if it is shared.
 //!
 //! A message for plain subscriptions only, of the same account and origin as the message before it, has a shorter form:
@@ -167,7 +167,7 @@ impl<'a> Iterator for QueueNames<'a> {
 
     fn next(&mut self) -> Option<&'a [u8]> {
         let (len, rest) = self.bytes.split_first_chunk()?;
-        let (name, rest) = rest.split_at(usize::from(u16::from_le_bytes(*len)));
+        let (name, rest) = rest.split_at(u32::from_le_bytes(*len) as usize);
         self.bytes = rest;
         Some(name)
     }
@@ -360,7 +360,7 @@ impl Batch {
     }
 
     fn push_name(&mut self, name: &[u8]) {
-        self.bytes.extend_from_slice(&(name.len() as u16).to_le_bytes());
+        self.bytes.extend_from_slice(&(name.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(name);
     }
 
@@ -456,13 +456,13 @@ impl<'a> Iterator for Items<'a> {
                 let to = if header.flags & ADDRESSED == 0 {
                     &b""[..]
                 } else {
-                    let bytes = number(self.take(2)) as usize;
+                    let bytes = number(self.take(4)) as usize;
                     self.take(bytes)
                 };
                 let mut names_bytes = 0;
                 for _ in 0..header.queues {
                     let at = &self.bytes[names_bytes..];
-                    names_bytes += 2 + usize::from(u16::from_le_bytes([at[0], at[1]]));
+                    names_bytes += 4 + u32::from_le_bytes([at[0], at[1], at[2], at[3]]) as usize;
                 }
                 let queues = QueueNames { bytes: self.take(names_bytes) };
                 let subject = self.take(subject_bytes);
