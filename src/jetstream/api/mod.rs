@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod document;
 pub(crate) mod errors;
 pub(crate) mod headers;
+pub(crate) mod limits;
 pub(crate) mod requests;
 pub(crate) mod schedules;
 pub(crate) mod subjects;

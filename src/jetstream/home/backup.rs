@@ -16,6 +16,7 @@ use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STA
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::limits;
 use crate::jetstream::api::requests::{self, SnapshotRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::log::{Incarnation, Message};
@@ -114,6 +115,8 @@ impl Home {
             if !is_valid_literal(request.deliver_subject.as_bytes()) {
                 return Err(errors::SNAPSHOT_SUBJECT);
             }
+            limits::check_subjects([("deliver subject", &request.deliver_subject)])
+                .map_err(|text| ApiError::snapshot(&text))?;
             if self.backups.len() >= BACKUPS_MAX {
                 return Err(ApiError::snapshot("too many are under way"));
             }

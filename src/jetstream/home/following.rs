@@ -33,6 +33,7 @@ use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders};
+use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::{AckNumbers, AckSubject, FLOW_CONTROL};
 use crate::log::{Incarnation, Message, Pending};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
@@ -244,7 +245,7 @@ impl Follower {
         // One of others has its own place: what was copied before is passed over.
         let request = match self.origin.consumer {
             Some(_) => String::new(),
-            None => json!({ "seq": self.last + 1 }).to_string(),
+            None => json!({ "seq": self.last.saturating_add(1) }).to_string(),
         };
         ask(context, account, self, &subject, request.as_bytes());
     }
@@ -312,7 +313,8 @@ impl Follower {
             config["inactive_threshold"] = json!(PATIENCE_NS);
             if self.last > 0 || start.opt_start_seq > 0 {
                 config["deliver_policy"] = json!("by_start_sequence");
-                config["opt_start_seq"] = json!(if self.last > 0 { self.last + 1 } else { start.opt_start_seq });
+                config["opt_start_seq"] =
+                    json!(if self.last > 0 { self.last.saturating_add(1) } else { start.opt_start_seq });
             } else if !start.opt_start_time.is_none() {
                 config["deliver_policy"] = json!("by_start_time");
                 config["opt_start_time"] = json!(start.opt_start_time);
@@ -621,6 +623,9 @@ impl StreamEntry {
         mail: &ServiceMessage<'_>,
         numbers: &AckNumbers,
     ) -> Result<(Pending, Option<Copied>), Objection> {
+        if numbers.seq > SEQ_MAX {
+            return Err(ApiError::store("its sequence number is too large").into());
+        }
         let (config, follower) = (&*self.config, &self.followers[place]);
         let is_mirror = config.mirror.is_some();
         let renamed = follower.mappings.map(mail.subject, &mut |below| fastrand::u32(..below));
@@ -692,7 +697,7 @@ impl StreamEntry {
 /// A mirror does not give numbers that its origin had and has no message for any more.
 fn skip(context: &mut Context<'_>, of: Incarnation, origin: ToldState) {
     let seq = origin.first_seq.saturating_sub(1);
-    if context.store.stream(of).is_some_and(|stream| stream.last_seq() < seq) {
+    if seq <= SEQ_MAX && context.store.stream(of).is_some_and(|stream| stream.last_seq() < seq) {
         let message = Inbound { unwanted: true, ..Inbound::default() };
         // If the log has no room, the first message brings its number along.
         let _ = context.store.apply(context.now, of, &Entry { seq, time: context.now.time(), message: &message });

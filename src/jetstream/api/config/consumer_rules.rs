@@ -8,6 +8,7 @@ use super::stream_rules::{DESCRIPTION_BYTES_MAX, METADATA_BYTES_MAX, NAME_BYTES_
 use crate::config::values::duration;
 use crate::consumer::{Invalid, LIST_MAX};
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::limits;
 use crate::jetstream::api::time::WireTime;
 use crate::subject::{OverlapSet, has_wildcard, is_subset, is_valid_subscription, matches};
 
@@ -55,6 +56,9 @@ impl ConsumerConfig {
         if self.name.len().max(self.durable_name.len()) > NAME_BYTES_MAX {
             return Err(ApiError::name_too_long(NAME_BYTES_MAX));
         }
+        let delivery = [("deliver subject", &self.deliver_subject), ("deliver group", &self.deliver_group)];
+        let filters = self.filters().map(|filter| ("filter subject", filter));
+        limits::check_subjects(filters.chain(delivery)).map_err(ApiError::consumer)?;
         self.check_replicas(stream)?;
         if self.backoff.iter().any(|wait| *wait < 0) {
             return Err(errors::NEGATIVE_BACKOFF);

@@ -104,7 +104,8 @@ impl StreamConfig {
         if self.subjects.iter().any(|subject| overlaps(subject.as_bytes(), dest.as_bytes())) {
             return Err(ApiError::stream_config("stream configuration for republish destination forms a cycle"));
         }
-        if !dest.is_empty() && transform(src, dest, TransformPurpose::Mapping).is_err() {
+        let is_valid = is_valid_subscription(src.as_bytes()) && transform(src, dest, TransformPurpose::Mapping).is_ok();
+        if !dest.is_empty() && !is_valid {
             let what = format!("with transform from '{src}' to '{dest}' not valid");
             return Err(ApiError::stream_config(format!("stream configuration for republish {what}")));
         }

@@ -16,7 +16,7 @@ use crate::shard::service::purpose::ApiSubject;
 use crate::subject::{OverlapSet, intersection, is_valid_literal, is_valid_subscription, overlaps};
 
 /// What becomes of a subject.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SubjectTransform {
     pub(crate) src: String,
@@ -66,7 +66,8 @@ pub(super) fn mappings<'a>(changes: impl Iterator<Item = &'a SubjectTransform>) 
         let source = if change.src.is_empty() { ">" } else { &change.src };
         let transform = transform(source, &change.dest, TransformPurpose::Mapping).ok()?;
         let destinations = vec![Destination { transform, weight: 100, cluster: None }];
-        Some(Mapping { source: source.to_owned(), destinations })
+        // A stored configuration may have a malformed source, which matches nothing.
+        is_valid_subscription(source.as_bytes()).then(|| Mapping { source: source.to_owned(), destinations })
     });
     Mappings::new(&mappings.collect::<Vec<_>>(), None)
 }
@@ -96,6 +97,8 @@ struct Texts {
     both: ApiError,
     overlap: ApiError,
     consumer: ApiError,
+    /// How the error about a malformed filter names the origin.
+    filter: &'static str,
     /// Codes of what is wrong with the source and with the destination of a transform, and what they begin with.
     transform: (u16, u16, &'static str),
 }
@@ -105,6 +108,7 @@ const OF_MIRROR: Texts = Texts {
     both: fixed(10150, 400, "mirror with multiple subject transforms cannot also have a single subject filter"),
     overlap: fixed(10152, 400, "mirror subject filters can not overlap"),
     consumer: fixed(10213, 400, "stream mirror consumer config is invalid"),
+    filter: "mirror",
     transform: (10151, 10154, "mirror transform"),
 };
 const OF_SOURCE: Texts = Texts {
@@ -112,6 +116,7 @@ const OF_SOURCE: Texts = Texts {
     both: fixed(10144, 400, "source with multiple subject transforms cannot also have a single subject filter"),
     overlap: fixed(10147, 400, "source filters can not overlap"),
     consumer: fixed(10215, 400, "stream source consumer config is invalid"),
+    filter: "source:",
     transform: (10145, 10146, "source transform"),
 };
 
@@ -216,6 +221,10 @@ impl StreamSource {
                 made.map_err(|error| ApiError::with(code, 400, format!("{what}: {error}")))?;
             }
         }
+        if !self.filter_subject.is_empty() && !is_valid_subscription(self.filter_subject.as_bytes()) {
+            let text = format!("subject filter '{}' for the {} invalid subject", self.filter_subject, texts.filter);
+            return Err(ApiError::with(10049, 500, text));
+        }
         let filters = self.filters();
         let mut before = OverlapSet::default();
         for filter in filters {
@@ -267,22 +276,14 @@ impl StreamConfig {
         if !self.sources.is_empty() && self.allow_msg_schedules {
             return Err(fixed(10187, 400, "stream source can not also schedule messages"));
         }
-        for (place, source) in self.sources.iter().enumerate() {
-            let is_same = |other: &StreamSource| {
-                let parts = |of: &StreamSource| {
-                    (of.full_name().into_owned(), of.filter_subject.clone(), of.subject_transforms.clone())
-                };
-                parts(other) == parts(source)
-            };
+        let (mut consumers, mut sources) = (HashSet::new(), HashSet::new());
+        for source in &self.sources {
             source.check(&OF_SOURCE, &self.subjects)?;
-            let uses_same = |other: &StreamSource| {
-                let names = |of: &StreamSource| Some((of.full_name().into_owned(), of.consumer.as_ref()?.name.clone()));
-                names(source).is_some_and(|own| names(other) == Some(own))
-            };
-            if self.sources[..place].iter().any(uses_same) {
+            if source.consumer.as_ref().is_some_and(|consumer| !consumers.insert((source.full_name(), &consumer.name)))
+            {
                 return Err(fixed(10216, 400, "duplicate stream source consumer detected"));
             }
-            if self.sources[..place].iter().any(is_same) {
+            if !sources.insert((source.full_name(), &source.filter_subject, &source.subject_transforms)) {
                 return Err(fixed(10140, 400, "duplicate source configuration detected"));
             }
         }

@@ -5,6 +5,7 @@ use super::stream::{
 };
 use crate::config::values::duration;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::limits;
 use crate::subject::{OverlapSet, is_subset, is_valid_subscription, overlaps};
 
 /// Longest name of a stream or a consumer.
@@ -73,6 +74,7 @@ impl StreamConfig {
         self.check_markers()?;
         self.check_schedules()?;
         self.check_persist_mode()?;
+        self.check_lengths().map_err(ApiError::stream_config)?;
         self.check_origins()?;
         self.check_subjects()?;
         self.check_transforms()?;
@@ -84,6 +86,32 @@ impl StreamConfig {
         self.note_level();
         self.pedantic = false;
         Ok(self)
+    }
+
+    fn check_lengths(&self) -> Result<(), String> {
+        if self.sources.len() > limits::SOURCES_MAX {
+            return Err(format!("too many sources, maximum allowed is {}", limits::SOURCES_MAX));
+        }
+        limits::check_subjects(self.subjects.iter().map(|subject| ("stream subject", subject)))?;
+        if let Some(republish) = &self.republish {
+            limits::check_subjects([("republish source", &republish.src), ("republish destination", &republish.dest)])?;
+        }
+        for transform in self.origins().flat_map(|origin| &origin.subject_transforms).chain(&self.subject_transform) {
+            limits::check_subjects([("transform source", &transform.src), ("transform destination", &transform.dest)])?;
+        }
+        for origin in self.origins() {
+            limits::check_subjects([("source name", &origin.name), ("filter subject", &origin.filter_subject)])?;
+            if let Some(external) = &origin.external {
+                limits::check_subjects([("api prefix", &external.api), ("delivery prefix", &external.deliver)])?;
+            }
+            if let Some(consumer) = &origin.consumer {
+                limits::check_subjects([
+                    ("consumer name", &consumer.name),
+                    ("deliver subject", &consumer.deliver_subject),
+                ])?;
+            }
+        }
+        Ok(())
     }
 
     fn fill_limits(&mut self) -> Result<(), ApiError> {

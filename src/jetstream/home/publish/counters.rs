@@ -15,6 +15,9 @@ use crate::store::Got;
 
 /// Values that are remembered. Others are read when they are needed.
 const KNOWN_MAX: usize = 16 << 10;
+/// Parsing takes quadratic time. Increments, which are headers, have half as many digits at most; payloads of sources
+/// may have any number.
+const DIGITS_MAX: usize = 128 << 10;
 /// Says what other streams had counted when their values were last added.
 pub(in crate::jetstream::home) const SOURCES: &str = "Nats-Counter-Sources";
 
@@ -43,6 +46,9 @@ pub(in crate::jetstream::home) struct Counters {
 }
 
 fn number(text: &[u8]) -> Option<BigInt> {
+    if text.len() > DIGITS_MAX {
+        return None;
+    }
     BigInt::parse_bytes(text.strip_prefix(b"+").unwrap_or(text), 10)
 }
 

@@ -12,6 +12,7 @@ use super::{Objection, Publish, Undecided};
 use crate::clock::Tick;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
+use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Timer};
 use crate::log::{Incarnation, Pending};
@@ -72,7 +73,7 @@ impl<'a> Part<'a> {
             b"4" => Operation::Ping,
             _ => return None,
         };
-        let place = number(tokens.next()?).filter(|place| *place > 0)?;
+        let place = number(tokens.next()?).filter(|place| (1..=SEQ_MAX).contains(place))?;
         let is_strict = match tokens.next()? {
             b"ok" => false,
             b"fail" => true,

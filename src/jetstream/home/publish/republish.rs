@@ -7,7 +7,7 @@ use crate::jetstream::api::headers;
 use crate::jetstream::home::{Context, Home};
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::Letter;
-use crate::stream::Marked;
+use crate::stream::{Marked, SUBJECT_BYTES_MAX};
 use crate::subject::is_valid_subscription;
 
 /// How a stream does it.
@@ -66,7 +66,7 @@ impl Home {
         let Stored { subject, headers, payload, seq, time, before } = *stored;
         let to = republisher.mappings.map(subject, &mut |below| fastrand::u32(..below));
         // What has become no subject is not published; it is stored all the same.
-        let Some(to) = to.filter(|to| is_valid_subscription(to)) else { return };
+        let Some(to) = to.filter(|to| to.len() <= SUBJECT_BYTES_MAX && is_valid_subscription(to)) else { return };
         let mut more = format!("Nats-Last-Sequence: {before}\r\n");
         let mut payload = payload;
         if republisher.headers_only {

@@ -1,0 +1,23 @@
+//! Bounds for values that come from requests, headers, archives and other streams, beside those of nats-server.
+//!
+//! They are checked where a value enters, and never on what is read from the store, which may be older than a bound.
+
+/// Longest subject, filter or queue group in a configuration. Two of them fit into a protocol line between servers
+/// together with the subject of a message.
+pub(crate) const SUBJECT_BYTES_MAX: usize = 15 << 10;
+/// Most sources of a stream.
+pub(crate) const SOURCES_MAX: usize = 10_000;
+/// Highest sequence number that is taken from outside. It is out of reach for a stream that has begun with the highest
+/// `first_seq`, 2⁶² − 1, and leaves as much room below the engine's 2⁶³.
+pub(crate) const SEQ_MAX: u64 = 3 << 61;
+
+/// Checks the lengths of subjects, each given with the name of its field.
+///
+/// # Errors
+/// A text that names the first field that is too long.
+pub(crate) fn check_subjects<'a>(fields: impl IntoIterator<Item = (&'static str, &'a String)>) -> Result<(), String> {
+    match fields.into_iter().find(|(_, subject)| subject.len() > SUBJECT_BYTES_MAX) {
+        Some((field, _)) => Err(format!("{field} is too long, maximum allowed is {SUBJECT_BYTES_MAX}")),
+        None => Ok(()),
+    }
+}
