@@ -80,7 +80,7 @@ pub(crate) struct ConsumerConfig {
     pub(crate) deliver_policy: DeliverPolicy,
     #[serde(skip_serializing_if = "is_zero_seq")]
     pub(crate) opt_start_seq: u64,
-    #[serde(skip_serializing_if = "WireTime::is_none")]
+    #[serde(skip_serializing_if = "WireTime::is_none", deserialize_with = "WireTime::deserialize_given")]
     pub(crate) opt_start_time: WireTime,
     pub(crate) ack_policy: AckPolicy,
     #[serde(skip_serializing_if = "is_zero")]

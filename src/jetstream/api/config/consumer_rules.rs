@@ -182,6 +182,9 @@ impl ConsumerConfig {
         let corrected = |is_wrong: bool, text: &str| {
             if is_pedantic && is_wrong { Err(ApiError::pedantic(text)) } else { Ok(()) }
         };
+        if self.deliver_policy != DeliverPolicy::ByStartTime && self.opt_start_time == WireTime::YEAR_ONE {
+            self.opt_start_time = WireTime(None);
+        }
         corrected(self.max_deliver < -1, "max_deliver must be set to -1")?;
         if self.max_deliver <= 0 {
             self.max_deliver = -1;
