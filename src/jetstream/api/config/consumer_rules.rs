@@ -204,10 +204,16 @@ impl ConsumerConfig {
         if self.max_ack_pending < -1 {
             self.max_ack_pending = -1;
         }
-        if self.max_ack_pending == 0 && self.ack_policy != AckPolicy::None {
+        if self.max_ack_pending == 0 {
             let of_stream = Some(stream.consumer_limits.max_ack_pending).filter(|max| *max > 0);
+            corrected(of_stream.is_some(), "max_ack_pending must be set if it's configured in stream limits")?;
             let ceiling = ceilings.max_ack_pending.filter(|max| *max > 0).unwrap_or(i64::MAX);
-            self.max_ack_pending = of_stream.unwrap_or_else(|| MAX_ACK_PENDING.min(ceiling));
+            self.max_ack_pending = match self.ack_policy {
+                // A push consumer would be refused for the limit, and one that exists without it would differ from itself.
+                AckPolicy::None if self.is_push() || known.is_some_and(|known| known.max_ack_pending == 0) => 0,
+                AckPolicy::None => of_stream.unwrap_or(0),
+                _ => of_stream.unwrap_or_else(|| MAX_ACK_PENDING.min(ceiling)),
+            };
         }
         for (name, value) in [
             ("max_batch", &mut self.max_batch),
@@ -225,9 +231,11 @@ impl ConsumerConfig {
         }
         if !self.is_push() && self.max_batch == 0 {
             self.max_batch = ceilings.max_request_batch.unwrap_or(0).max(0);
+            corrected(self.max_batch > 0, "max_request_batch must be set if it's JetStream limits are set")?;
         }
         if self.inactive_threshold == 0 {
             let of_stream = stream.consumer_limits.inactive_threshold;
+            corrected(of_stream > 0, "inactive_threshold must be set if it's configured in stream limits")?;
             // A consumer that was made to stay does so, although a later request may not call it durable.
             let is_short_lived =
                 known.map_or(!self.is_durable(), |known| !known.is_durable() && known.inactive_threshold > 0);
