@@ -3,6 +3,7 @@
 pub(crate) mod answers;
 pub(crate) mod archive;
 pub(crate) mod config;
+mod cron;
 pub(crate) mod document;
 pub(crate) mod errors;
 pub(crate) mod headers;

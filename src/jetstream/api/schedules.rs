@@ -1,10 +1,8 @@
 //! What a schedule says: when, to which subject, with which content.
 
-use croner::Cron;
-use croner::parser::{CronParser, Seconds};
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use super::cron::Cron;
 use super::errors::{self, ApiError};
 use super::headers::{self, Ttl};
 use crate::clock::Time;
@@ -36,10 +34,10 @@ pub(crate) struct Schedule<'a> {
 
 impl Pattern {
     fn parse(text: &[u8], zone: Option<&[u8]>) -> Result<Self, ApiError> {
+        let zone = zone.map(|name| time_zone(name).ok_or(errors::BAD_TIME_ZONE)).transpose()?;
         let text = std::str::from_utf8(text).map_err(|_| errors::BAD_SCHEDULE)?;
         let fixed = if let Some(time) = text.strip_prefix("@at ") {
-            let time = time.trim().parse::<Timestamp>().ok().and_then(|time| Time::try_from(time.as_nanosecond()).ok());
-            Some(time.map(Self::Once))
+            Some(super::time::parse(time.trim()).ok().map(Self::Once))
         } else if let Some(interval) = text.strip_prefix("@every ") {
             let interval = duration::parse(interval.trim()).ok().and_then(|time| i64::try_from(time.as_nanos()).ok());
             Some(interval.filter(|interval| *interval >= SECOND).map(Self::Every))
@@ -58,55 +56,26 @@ impl Pattern {
             "@hourly" => "0 0 * * * *",
             fields => fields,
         };
-        if !are_plain(fields) {
-            return Err(errors::BAD_SCHEDULE);
-        }
-        let parser = CronParser::builder().seconds(Seconds::Required).sloppy_ranges(true).build();
-        let cron = parser.parse(fields).map_err(|_| errors::BAD_SCHEDULE)?;
-        let zone = match zone.map(std::str::from_utf8) {
-            None => TimeZone::UTC,
-            Some(Ok("Local")) => TimeZone::system(),
-            Some(Ok(name)) if !name.is_empty() => TimeZone::get(name).map_err(|_| errors::BAD_TIME_ZONE)?,
-            Some(_) => return Err(errors::BAD_TIME_ZONE),
-        };
-        Ok(Self::Cron(Box::new(cron), zone))
+        let cron = Cron::parse(fields).ok_or(errors::BAD_SCHEDULE)?;
+        Ok(Self::Cron(Box::new(cron), zone.unwrap_or(TimeZone::UTC)))
     }
 
-    /// The first time behind another one; `None` if there is none.
+    /// The first time behind another one; `None` if there is none. [`Time::MAX`] stands for all beyond it, and never comes.
     pub(crate) fn next(&self, after: Time) -> Option<Time> {
         match self {
             Self::Once(time) => (*time > after).then_some(*time),
-            Self::Every(interval) => Some(after - after.rem_euclid(SECOND) + interval),
-            Self::Cron(cron, zone) => {
-                let after = Timestamp::from_nanosecond(after.into()).ok()?.to_zoned_datetime(zone.clone());
-                let next = cron.find_next_occurrence(&after, false).ok()?;
-                Time::try_from(next.timestamp().as_nanosecond()).ok()
-            }
+            Self::Every(interval) => Some((after - after.rem_euclid(SECOND)).saturating_add(*interval)),
+            Self::Cron(cron, zone) => Some(cron.next(zone, after.div_euclid(SECOND))?.saturating_mul(SECOND)),
         }
     }
 }
 
-/// Whether these are six fields without the extensions that some programs know.
-fn are_plain(fields: &str) -> bool {
-    const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-    const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-    let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
-    let is_plain = |(place, field): (usize, &&str)| {
-        let names: &[&str] = if place == 4 {
-            &MONTHS
-        } else if place == 5 {
-            &DAYS
-        } else {
-            &[]
-        };
-        let mut words = field.split([',', '-', '/']).filter(|word| !matches!(*word, "*" | "?"));
-        words.all(|word| {
-            let number = word.parse::<u32>().ok().filter(|_| word.bytes().all(|byte| byte.is_ascii_digit()));
-            number.is_some_and(|number| place != 5 || number < 7)
-                || names.iter().any(|name| name.eq_ignore_ascii_case(word))
-        })
-    };
-    fields.len() == 6 && fields.iter().enumerate().all(is_plain)
+fn time_zone(name: &[u8]) -> Option<TimeZone> {
+    match std::str::from_utf8(name).ok()? {
+        "" => None,
+        "Local" => Some(TimeZone::system()),
+        name => TimeZone::get(name).ok(),
+    }
 }
 
 impl<'a> Schedule<'a> {
@@ -162,6 +131,8 @@ impl<'a> Schedule<'a> {
 
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+
     use super::*;
 
     fn pattern(text: &str, zone: Option<&str>) -> Result<Pattern, u16> {
