@@ -55,6 +55,8 @@ struct Server {
     /// The server's name, and its id.
     name: String,
     id: String,
+    /// The largest message that clients may publish.
+    max_payload: usize,
     accounts: Accounts,
     /// The clients of NATS Streaming are served too.
     serves_streaming: bool,

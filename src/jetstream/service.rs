@@ -107,6 +107,7 @@ impl JetStream {
     pub(crate) fn configured(&mut self, now: &Clock, logs: &mut [SharedLog], config: &shard::Config, out: &mut Outbox) {
         self.server.name.clone_from(&config.info.server_name);
         self.server.id.clone_from(&config.info.server_id);
+        self.server.max_payload = config.max_payload;
         self.server.accounts.learn(&config.access);
         for (number, facts) in config.access.accounts().iter().enumerate().skip(self.served) {
             if facts.is_system {

@@ -99,6 +99,7 @@ impl<'a> Instances<'a> {
             options: self.options.clone(),
             name: String::new(),
             id: String::new(),
+            max_payload: 0,
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,
         };

@@ -190,6 +190,7 @@ fn is_wildcard(token: &[u8]) -> bool {
     token == ONE || token == REST
 }
 
-fn is_blank(byte: u8) -> bool {
+/// Whether a byte would end a subject in a protocol line.
+pub(crate) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }

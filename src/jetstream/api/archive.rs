@@ -20,7 +20,7 @@ pub(crate) const CONSUMERS: &[u8] = b"consumers/";
 const BLOCK_BYTES: usize = 256 << 10;
 /// The longest parts of an entry that is believed.
 const NAME_BYTES_MAX: u64 = 64 << 10;
-const BODY_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const BODY_BYTES_MAX: u64 = 128 << 20;
 /// Packed bytes that may wait to be looked at.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 

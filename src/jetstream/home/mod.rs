@@ -324,7 +324,8 @@ impl Home {
             let (Some(entry), Some(stream)) = (self.streams.get_mut(&of), context.store.stream(of)) else { continue };
             let bytes = i64::try_from(stream.bytes()).unwrap_or(i64::MAX);
             let grown = bytes - std::mem::replace(&mut entry.charged, bytes);
-            let account = entry.account.and_then(|account| context.server.accounts.get(account));
+            let account = entry.account.or_else(|| self.restores.get(&of).map(|restore| restore.asker.account));
+            let account = account.and_then(|account| context.server.accounts.get(account));
             if let Some(account) = account {
                 account.usage.add_stored(stream.config().is_memory(), grown);
             }

@@ -2,7 +2,11 @@
 //!
 //! While its messages come in nobody is served it, and nobody else gets its name. What is not complete is gone after a
 //! crash.
+//!
+//! An archive is a client's input: its messages keep to the bounds of published ones and count against the account's
+//! storage as they come.
 
+use indexmap::IndexMap;
 use serde::Deserialize;
 use serde::Serialize;
 
@@ -10,31 +14,42 @@ use super::consumers::delivery::Silence;
 use super::publish::Publish;
 use super::streams::InfoWish;
 use super::{Asker, COPIES, Context, Home, StreamEntry, Task, Timer};
+use crate::auth::AccountNo;
 use crate::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::{self, Done};
-use crate::jetstream::api::archive::{ArchiveReader, CONSUMERS, STATE};
+use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, STATE};
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::errors::ApiError;
+use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::StreamRecord;
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::{ServiceMessage, Source, Subscription};
-use crate::stream::{Entry, Inbound, RefusalReason, Refused};
-use crate::subject::is_valid_literal;
+use crate::stream::{Entry, Inbound, RefusalReason, Refused, SUBJECT_BYTES_MAX};
+use crate::subject::is_blank;
 
-/// Entries that are looked at in one turn.
+/// Entries that are looked at in one turn, and their bytes.
 const SLICE: usize = 1024;
-/// Bytes of consumers that one stream brings along.
+const SLICE_BYTES: usize = 4 << 20;
+/// Restores of one log that may be under way: each has buffers of its own.
+const RESTORES_MAX: usize = 64;
+/// Chunks that may wait for their answer.
+const CHUNKS_MAX: usize = 64 << 10;
+/// By how much a stored message may exceed `max_payload`: servers add headers.
+const ADDED_HEADER_BYTES: usize = 64 << 10;
+/// Bytes of consumers that one stream brings along, and what each counts at least.
 const CONSUMER_BYTES_MAX: usize = 256 << 20;
+const CONSUMER_BYTES_MIN: usize = 1 << 10;
 /// How long the next chunk may take.
 const PATIENCE_NS: i64 = 5_000_000_000;
 
 /// A stream that comes in.
 #[derive(Debug)]
 pub(super) struct Restore {
-    asker: Asker,
+    pub(super) asker: Asker,
     /// Where the data comes.
     inbox: String,
     archive: ArchiveReader,
@@ -43,10 +58,12 @@ pub(super) struct Restore {
     /// Who has said that this is all.
     end: Option<Box<[u8]>>,
     /// What the entries of its consumers hold, by their names.
-    consumers: Vec<(String, Vec<u8>)>,
+    consumers: IndexMap<String, Vec<u8>>,
     consumer_bytes: usize,
     /// Why nothing comes of it: told at the end, as clients expect it there.
     failure: Option<String>,
+    /// The directory has been asked to delete the stream. A second request could hit a new one of that name.
+    is_abandoned: bool,
     /// The last number that the stream had given, and when.
     last: (u64, Time),
     bytes: u64,
@@ -82,6 +99,12 @@ impl From<&str> for Halt {
     }
 }
 
+impl From<ApiError> for Halt {
+    fn from(error: ApiError) -> Self {
+        Self::Failed(error.description.into_owned())
+    }
+}
+
 impl Home {
     /// Makes room for a stream whose data will come.
     pub(super) fn begin_restore(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
@@ -108,9 +131,10 @@ impl Home {
             archive: ArchiveReader::default(),
             waiting: Vec::new(),
             end: None,
-            consumers: Vec::new(),
+            consumers: IndexMap::new(),
             consumer_bytes: 0,
-            failure: None,
+            failure: (self.restores.len() >= RESTORES_MAX).then(|| "too many are under way".to_owned()),
+            is_abandoned: false,
             last: (0, created),
             bytes: 0,
             heard_at,
@@ -132,6 +156,9 @@ impl Home {
             restore.end = Some(mail.reply.into());
         } else {
             restore.waiting.push(mail.reply.into());
+            if restore.waiting.len() > CHUNKS_MAX {
+                restore.failure = Some("too many chunks came without waiting for an answer".to_owned());
+            }
             if restore.failure.is_none()
                 && let Err(damage) = restore.archive.push(mail.payload)
             {
@@ -168,43 +195,79 @@ impl Home {
     }
 
     fn take_entries(&mut self, context: &mut Context<'_>, of: Incarnation, restore: &mut Restore) -> Result<(), Halt> {
+        let (account, mut bytes) = (restore.asker.account, 0);
         for _ in 0..SLICE {
-            if !context.store.has_room() {
+            if !context.store.has_room() || bytes > SLICE_BYTES {
                 return Err(Halt::Later);
             }
             let Some(entry) = restore.archive.peek()? else { return Ok(()) };
+            bytes += entry.name.len() + entry.headers.len() + entry.payload.len();
             if entry.seq > 0 {
-                if !is_valid_literal(entry.name) {
-                    return Err("a message has no valid subject".into());
-                }
-                let publish = Publish::stored(restore.asker.account, entry.name, entry.headers, entry.payload);
-                match self.store_restored(context, of, &publish, (entry.seq, entry.time)) {
-                    Ok(()) => {}
-                    Err(Refused { why: RefusalReason::Full | RefusalReason::Unsettled, .. }) => {
-                        return Err(Halt::Later);
-                    }
-                    Err(Refused { why: RefusalReason::LastSeq { .. }, .. }) => {
-                        return Err("messages are not in order".into());
-                    }
-                    Err(_) => return Err("a message cannot be stored".into()),
-                }
+                self.take_message(context, of, account, &entry)?;
             } else if entry.name == STATE {
                 let state: KnownState = serde_json::from_slice(entry.payload).map_err(|_| "its state is damaged")?;
+                if state.last_seq > SEQ_MAX {
+                    return Err("its last sequence number is too large".into());
+                }
                 if let (Some(created), Some(entry)) = (state.created.0, self.streams.get_mut(&of)) {
                     entry.created = created;
                 }
-                restore.last = (state.last_seq, state.last_ts.0.unwrap_or(restore.begun));
+                restore.last = (state.last_seq, state.last_ts.0.filter(|time| *time >= 0).unwrap_or(restore.begun));
             } else if let Some(name) = entry.name.strip_prefix(CONSUMERS) {
-                restore.consumer_bytes += entry.payload.len();
+                restore.consumer_bytes += entry.payload.len().max(CONSUMER_BYTES_MIN);
                 if restore.consumer_bytes > CONSUMER_BYTES_MAX {
                     return Err("it has too many consumers".into());
                 }
-                let name = String::from_utf8_lossy(name).into_owned();
-                restore.consumers.push((name, entry.payload.to_vec()));
+                let limits = context.server.accounts.get(account).and_then(|account| account.limits);
+                if limits.is_some_and(|limits| (1..=restore.consumers.len() as i64).contains(&limits.max_consumers)) {
+                    return Err(errors::MAX_CONSUMERS.into());
+                }
+                let name = String::from_utf8_lossy(name);
+                if !is_valid_name(&name) || name.len() > NAME_BYTES_MAX {
+                    return Err("a consumer has no valid name".into());
+                }
+                if restore.consumers.insert(name.to_string(), entry.payload.to_vec()).is_some() {
+                    return Err(Halt::Failed(format!("consumer {name} comes twice")));
+                }
             }
             restore.archive.pass();
+            // A client that waits for its data to be stored is not silent.
+            restore.heard_at = context.now.tick();
         }
         Err(Halt::Later)
+    }
+
+    fn take_message(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        account: AccountNo,
+        message: &ArchiveEntry<'_>,
+    ) -> Result<(), Halt> {
+        let ArchiveEntry { name: subject, time, seq, headers, payload } = *message;
+        let body_bytes = headers.len() + payload.len();
+        let flaws = [
+            // Wildcards are no flaw: clients may publish them.
+            (subject.iter().copied().any(is_blank), "has no valid subject"),
+            (subject.len() > SUBJECT_BYTES_MAX, "has a subject that is too long"),
+            (seq > SEQ_MAX, "has a sequence number that is too large"),
+            (time < 0, "has a time before 1970"),
+            (body_bytes > context.server.max_payload + ADDED_HEADER_BYTES, "exceeds max_payload"),
+        ];
+        if let Some((_, flaw)) = flaws.iter().find(|(is_there, _)| *is_there) {
+            return Err(Halt::Failed(format!("message {seq} {flaw}")));
+        }
+        if let Some((entry, stream)) = self.streams.get(&of).zip(context.store.stream(of)) {
+            let uncharged = stream.bytes().saturating_sub(entry.charged.unsigned_abs());
+            entry.check_storage(context, account, uncharged as usize, subject.len() + body_bytes)?;
+        }
+        self.note_growth(of);
+        let publish = Publish::stored(account, subject, headers, payload);
+        self.store_restored(context, of, &publish, (seq, time)).map_err(|Refused { why, .. }| match why {
+            RefusalReason::Full | RefusalReason::Unsettled => Halt::Later,
+            RefusalReason::LastSeq { .. } => "messages are not in order".into(),
+            _ => "a message cannot be stored".into(),
+        })
     }
 
     /// The stream is served from now on.
@@ -260,9 +323,13 @@ impl Home {
     fn give_up_restore(&mut self, context: &mut Context<'_>, of: Incarnation, why: Option<&str>) {
         let (Some(restore), Some(entry)) = (self.restores.get_mut(&of), self.streams.get(&of)) else { return };
         let account = restore.asker.account;
-        let error = answers::failure("stream_create_response", &ApiError::restore(why.unwrap_or("it was cancelled")));
+        let why = restore.failure.get_or_insert_with(|| why.unwrap_or("it was cancelled").to_owned());
+        let error = answers::failure("stream_create_response", &ApiError::restore(why));
         for reply in restore.waiting.drain(..).chain(restore.end.take()) {
             self.answers.push(context, Pending::NONE, account, &reply, &error);
+        }
+        if std::mem::replace(&mut restore.is_abandoned, true) {
+            return;
         }
         let subject = format!("$JS.API.STREAM.DELETE.{}", entry.config.name);
         let request =
@@ -286,7 +353,9 @@ impl Home {
         let of = *of;
         self.end_restore(context, of);
         self.forget_schedules(context, of);
-        self.streams.remove(&of);
+        if let Some((entry, account)) = self.streams.remove(&of).zip(context.server.accounts.get(asker.account)) {
+            account.usage.add_stored(entry.config.reservation().1, -entry.charged);
+        }
         let pending = context.store.delete_stream(context.now, of, &mut Silence);
         self.answer(context, pending.unwrap_or(Pending::NONE), asker, &Done { success: true });
         true

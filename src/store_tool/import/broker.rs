@@ -19,6 +19,7 @@ use super::client::Client;
 use crate::auth::access_table::DEFAULT_ACCOUNT;
 use crate::config::Secret;
 use crate::host::sys;
+use crate::jetstream::api::archive::BODY_BYTES_MAX;
 
 /// How often it is looked whether the server is ready.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -133,6 +134,9 @@ fn configuration<'a>(
     let key = key_for(store);
     let mut lines = vec![
         ("listen", json!("127.0.0.1:-1")),
+        // The other server may have allowed any size.
+        ("max_payload", json!(BODY_BYTES_MAX)),
+        ("max_pending", json!(BODY_BYTES_MAX)),
         ("ports_file_dir", json!(directory)),
         // What a later version has written may have members that are not known here.
         ("jetstream", json!({ "store_dir": store, "strict": false, "key": key.as_ref().map_or("", Secret::expose) })),

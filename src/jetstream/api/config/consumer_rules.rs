@@ -56,6 +56,9 @@ impl ConsumerConfig {
         if self.name.len().max(self.durable_name.len()) > NAME_BYTES_MAX {
             return Err(ApiError::name_too_long(NAME_BYTES_MAX));
         }
+        if self.is_durable() && !self.name.is_empty() && self.name != self.durable_name {
+            return Err(errors::DURABLE_NAME_DIFFERS);
+        }
         let delivery = [("deliver subject", &self.deliver_subject), ("deliver group", &self.deliver_group)];
         let filters = self.filters().map(|filter| ("filter subject", filter));
         limits::check_subjects(filters.chain(delivery)).map_err(ApiError::consumer)?;

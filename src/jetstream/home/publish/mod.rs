@@ -556,7 +556,7 @@ impl StreamEntry {
     /// Whether server and account have room for a message of so many bytes, behind others that take `ahead`. The server
     /// takes the one that exceeds its limit, and none after that.
     #[inline]
-    fn check_storage(
+    pub(super) fn check_storage(
         &self,
         context: &Context<'_>,
         account: AccountNo,
