@@ -39,7 +39,9 @@ impl Stream {
         }
         let from = self.head.upto().max(self.first - 1) + 1;
         if self.config.is_memory() {
-            return self.read(from, self.visible());
+            // There is no index to narrow it down: the reader bisects all the rest.
+            let block = Block { from, upto: self.visible(), position: None };
+            return if from <= block.upto { Lookup::Read(block) } else { Lookup::None };
         }
         match self.index.stretch_of_time(time) {
             Some(stretch) => self.read(from.max(stretch.entry.first_seq), self.visible()),
