@@ -1,12 +1,15 @@
 //! JetStream as its clients see it: requests, and what comes back.
 
 mod answers;
+mod archives;
 mod audit;
 mod bad_input;
 mod cases;
 mod chosen_subjects;
 mod differential;
+mod extremes;
 mod listeners;
 mod restarts;
+mod rollups;
 #[path = "../support/mod.rs"]
 mod support;

@@ -16,6 +16,28 @@ impl JsApi {
     /// Publishes with a reply subject and reads what comes back: an acknowledgement, or an answer of the API.
     pub(crate) fn ask(&mut self, subject: &str, payload: &str) -> Value {
         self.0.send(format!("PUB {subject} _JS {}\r\n{payload}\r\n", payload.len()));
+        self.answer(subject)
+    }
+
+    /// The same with headers, each given as its line.
+    pub(crate) fn ask_with(&mut self, subject: &str, headers: &[&str], payload: &str) -> Value {
+        self.send_with(subject, "_JS", headers, payload);
+        self.answer(subject)
+    }
+
+    /// Publishes with headers and does not wait. `reply` may be empty.
+    pub(crate) fn send_with(&mut self, subject: &str, reply: &str, headers: &[&str], payload: &str) {
+        let block = format!("NATS/1.0\r\n{}\r\n\r\n", headers.join("\r\n"));
+        let sizes = format!("{} {}", block.len(), block.len() + payload.len());
+        self.0.send(format!("HPUB {subject} {reply} {sizes}\r\n{block}{payload}\r\n"));
+    }
+
+    /// The member `state` of a stream's information.
+    pub(crate) fn stream_state(&mut self, name: &str) -> Value {
+        self.expect(&format!("STREAM.INFO.{name}"), &Value::Null)["state"].take()
+    }
+
+    fn answer(&mut self, subject: &str) -> Value {
         let answer = self.0.next_msg();
         serde_json::from_str(answer.text()).unwrap_or_else(|error| panic!("{subject}: {error}: {}", answer.text()))
     }

@@ -1,0 +1,101 @@
+//! An archive that no server has written is refused with its flaw and leaves nothing, or gives a stream that works.
+
+use prost::encoding::encode_varint;
+use serde_json::{Value, json};
+
+use crate::support::config::Config;
+use crate::support::js_api::{JsApi, error_of};
+use crate::support::{PATIENCE, shard_suite, wait_until};
+
+shard_suite!(one_shard = 1, two_shards = 2 => { flaws_are_named_and_leave_nothing, gaps_of_any_length_are_passed });
+
+const CONFIG: &str = "
+    jetstream { store_dir: jetstream }
+    max_payload: 200KB
+    accounts { A { jetstream { max_file: 500KB, max_consumers: 2 }, users: [{ user: a, password: x }] } }
+    no_auth_user: a
+";
+
+/// An entry without headers.
+fn entry(name: &str, seq: u64, time: i64, payload: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for number in [name.len() as u64, ((time << 1) ^ (time >> 63)) as u64, seq, 0, payload.len() as u64] {
+        encode_varint(number, &mut bytes);
+    }
+    [&bytes, name.as_bytes(), payload.as_bytes()].concat()
+}
+
+fn consumer(name: &str, durable: &str) -> Vec<u8> {
+    entry(&format!("consumers/{name}"), 0, 0, &json!({"config": {"durable_name": durable}, "state": {}}).to_string())
+}
+
+/// Restores the stream `A` from uncompressed frames of S2, and returns the last answer.
+fn restore(api: &mut JsApi, config: &Value, entries: &[Vec<u8>]) -> Value {
+    let begun = api.expect("STREAM.RESTORE.A", &json!({"config": config}));
+    let subject = begun["deliver_subject"].as_str().expect("a subject");
+    for data in [b"NATSARC1".to_vec(), entries.concat(), entry("", 0, 0, "")].concat().chunks(60_000) {
+        let head = ((data.len() as u32 + 4) << 8) | 1;
+        let checksum = crc32c::crc32c(data).rotate_right(15).wrapping_add(0xa282_ead8);
+        let frames = [&b"\xff\x06\0\0S2sTwO"[..], &head.to_le_bytes(), &checksum.to_le_bytes(), data].concat();
+        api.0.send([format!("PUB {subject} _JS {}\r\n", frames.len()).as_bytes(), &frames, b"\r\n"].concat());
+        assert_eq!(api.0.next_msg().text(), "");
+    }
+    api.ask(subject, "")
+}
+
+fn flaws_are_named_and_leave_nothing(shards: usize) {
+    let server = Config::new(CONFIG).server().shards(shards).start();
+    let mut api = JsApi::new(server.requester());
+    let messages = |count, bytes| (1..=count).map(|seq| entry("a", seq, 1, &"x".repeat(bytes))).collect::<Vec<_>>();
+    let last = i64::MAX as u64 - 1;
+    for (entries, flaw) in [
+        (vec![entry("a\r\nb", 1, 1, "")], "message 1 has no valid subject"),
+        (vec![entry(&"a".repeat(40_000), 1, 1, "")], "message 1 has a subject that is too long"),
+        (vec![entry("a", last, 1, "")], "has a sequence number that is too large"),
+        (vec![entry("state.json", 0, 0, &json!({"last_seq": last}).to_string())], "last sequence number is too large"),
+        (vec![entry("a", 1, i64::MIN, "")], "message 1 has a time before 1970"),
+        (messages(1, 300_000), "message 1 exceeds max_payload"),
+        (messages(60, 10_000), "resource limits exceeded for account"),
+        (vec![consumer("", "")], "a consumer has no valid name"),
+        (vec![consumer("c", "d")], "does not match durable name in request"),
+        (vec![consumer("c", "c"); 2], "consumer c comes twice"),
+        (["c", "d", "e"].map(|name| consumer(name, name)).to_vec(), "maximum consumers limit reached"),
+    ] {
+        let answer = restore(&mut api, &json!({}), &entries);
+        assert!(answer["error"]["description"].as_str().is_some_and(|text| text.ends_with(flaw)), "{flaw}: {answer}");
+        wait_until("nothing is left", PATIENCE, || {
+            let info = api.expect("INFO", &Value::Null);
+            [&info["streams"], &info["storage"], &info["consumers"]] == [0, 0, 0]
+        });
+    }
+    let bytes = restore(&mut api, &json!({}), &messages(45, 10_000))["state"]["bytes"].take();
+    wait_until("the account is charged once", PATIENCE, || api.expect("INFO", &Value::Null)["storage"] == bytes);
+}
+
+fn gaps_of_any_length_are_passed(shards: usize) {
+    const GAP: u64 = 1 << 50;
+    const COUNT: u64 = 300;
+    let server = Config::new(CONFIG).server().shards(shards).start();
+    let mut api = JsApi::new(server.requester());
+    let subjects = ["a.x", "a.y", "a.*"];
+    let message = |nth: u64| entry(subjects[nth as usize % 3], nth * GAP, nth as i64 * 1_000_000_000, "");
+    let entries = (1..=COUNT).map(message).collect::<Vec<_>>();
+    for storage in ["file", "memory"] {
+        let config = json!({"storage": storage, "subjects": ["a.*"]});
+        assert_eq!(error_of(&restore(&mut api, &config, &entries)), 0);
+        for (request, nth) in [
+            (json!({"seq": 3 * GAP + 1, "next_by_subj": "a.x"}), 6),
+            (json!({"start_time": "1970-01-01T00:04:40Z"}), 280),
+        ] {
+            assert_eq!(api.expect("STREAM.MSG.GET.A", &request)["message"]["seq"], nth * GAP, "{storage}: {request}");
+        }
+        api.expect("STREAM.MSG.DELETE.A", &json!({"seq": COUNT * GAP, "no_erase": true}));
+        assert_eq!(api.expect("STREAM.MSG.GET.A", &json!({"last_by_subj": "a.x"}))["message"]["seq"], 297 * GAP);
+        let from = json!({"filter_subject": "a.y", "deliver_policy": "by_start_sequence", "opt_start_seq": GAP + 1});
+        assert_eq!(api.create_consumer("A", "c", &from)["num_pending"], 99);
+        assert_eq!(api.expect("STREAM.PURGE.A", &json!({"filter": "a.x"}))["purged"], 99);
+        assert_eq!(api.expect("STREAM.PURGE.A", &json!({"keep": 10}))["purged"], 190);
+        assert_eq!(api.expect("CONSUMER.INFO.A.c", &Value::Null)["num_pending"], 5);
+        api.expect("STREAM.DELETE.A", &Value::Null);
+    }
+}
