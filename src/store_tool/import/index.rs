@@ -40,6 +40,16 @@ impl Extent {
         (self.first..=self.last).contains(&seq) && !self.deleted.contains(seq)
     }
 
+    /// How many messages it has after `seq`, without those that were `deleted_since`.
+    pub(super) fn count_after(&self, seq: u64, deleted_since: &RoaringTreemap) -> u64 {
+        let seq = seq.max(self.first.saturating_sub(1));
+        if seq >= self.last {
+            return 0;
+        }
+        let deleted = &self.deleted | deleted_since;
+        self.last - seq - (deleted.rank(self.last) - deleted.rank(seq))
+    }
+
     /// First and last number, if there are messages.
     pub(super) fn ends(&self) -> Option<(u64, u64)> {
         let numbers = (self.last + 1).saturating_sub(self.first);

@@ -117,6 +117,10 @@ impl Stored {
         let mut config = meta(&found.path, &found.name, damages)?;
         let created = config.remove("Created").unwrap_or_default();
         let config: StreamConfig = serde_json::from_value(Value::Object(config)).map_err(|error| error.to_string())?;
+        // The name becomes part of protocol lines.
+        if config.name.contains([' ', '\t', '\r', '\n']) {
+            return Err(format!("{:?} is not a valid name of a stream", config.name));
+        }
         let after_purge = found.path.join(MESSAGES_AFTER_PURGE);
         let mut messages = found.path.join(MESSAGES);
         let mut blocks = blocks(&after_purge).unwrap_or_default();
@@ -186,14 +190,17 @@ impl Stored {
             }
         }
         for (block, extent) in index.iter().flat_map(|index| &index.blocks) {
-            let (Some(end), Some((first, last))) = (ends.get(block), extent.ends()) else { continue };
-            let lost = ((*end + 1).max(first)..=last).filter(|seq| extent.has(*seq) && !deleted.contains(*seq)).count();
-            if lost > 0 {
-                damages
-                    .add(&self.path_of(*block), format_args!("cut off behind message {end}: {lost} more are missing"));
+            if let Some(end) = ends.get(block) {
+                self.report_cut(*block, *end, extent.count_after(*end, &deleted), damages);
             }
         }
         (self.live, self.last) = (Live::AllBut(deleted), last);
+    }
+
+    fn report_cut(&self, block: u32, end: u64, lost: u64, damages: &mut Damages) {
+        if lost > 0 {
+            damages.add(&self.path_of(block), format_args!("cut off behind message {end}: {lost} more are missing"));
+        }
     }
 
     fn path_of(&self, block: u32) -> PathBuf {
@@ -257,6 +264,14 @@ impl Stored {
                         return count;
                     }
                 }
+            }
+            // A block that is cut between two records shows no damage of its own.
+            if content.damaged.is_empty()
+                && records.damaged.is_empty()
+                && let Live::Indexed(index) = &self.live
+                && let Some(extent) = index.blocks.get(block)
+            {
+                self.report_cut(*block, last, extent.count_after(last, &RoaringTreemap::new()), damages);
             }
             let of_content = if content.is_packed { " of what is packed in it" } else { "" };
             let places = content.damaged.iter().map(|place| (place, ""));

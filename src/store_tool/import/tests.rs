@@ -192,6 +192,21 @@ fn a_block_that_ends_early_has_what_is_before() {
 }
 
 #[test]
+fn an_emptied_block_is_reported() {
+    let stream = Copy::of("LAB", "PACKED");
+    stream.change("msgs/2.blk", Vec::clear);
+    let [damage] = &stream.read().unwrap().damages[..] else { panic!("one damage") };
+    assert!(damage.contains("/msgs/2.blk: cut off behind message 20: "), "{damage}");
+}
+
+#[test]
+fn a_name_cannot_carry_commands() {
+    let stream = Copy::of("SHOP", "ORDERS");
+    fs::write(stream.file("meta.inf"), r#"{"name":"S 0\r\n\r\nPUB x"}"#).unwrap();
+    assert!(stream.read().unwrap_err().ends_with("is not a valid name of a stream"));
+}
+
+#[test]
 fn what_is_beside_the_messages_may_be_damaged() {
     let stream = Copy::of("SHOP", "ORDERS");
     let whole = stream.read().unwrap();
