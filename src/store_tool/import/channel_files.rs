@@ -38,6 +38,7 @@ const RECORD_BYTES_MAX: u32 = 80 << 20;
 const BUFFER_BYTES: usize = 1 << 20;
 /// Bytes of an entry of an index.
 const ENTRY_BYTES: usize = 32;
+const INDEX_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct ServerInfo {
@@ -126,8 +127,8 @@ enum Next {
     Record(u8),
     /// It is damaged; what follows can be read.
     Damaged,
-    /// Nobody knows where the next one begins.
-    Lost,
+    /// Nobody knows where the next one begins. This is the checksum in its head.
+    Lost(u32),
     End,
 }
 
@@ -148,7 +149,7 @@ impl Records {
 
     fn next(&mut self) -> io::Result<Next> {
         let mut head = [0; HEAD_BYTES as usize];
-        if self.end - self.at < HEAD_BYTES {
+        if self.end.saturating_sub(self.at) < HEAD_BYTES {
             return Ok(Next::End);
         }
         self.file.read_exact(&mut head)?;
@@ -162,12 +163,25 @@ impl Records {
         let behind = self.at + HEAD_BYTES + u64::from(length);
         if length > RECORD_BYTES_MAX || behind > self.end {
             // The last one may have been cut off; the caller finds out whether there are more.
-            return Ok(Next::Lost);
+            return Ok(Next::Lost(checksum));
         }
         self.content.resize(length as usize, 0);
         self.file.read_exact(&mut self.content)?;
         self.at = behind;
         Ok(if crc32fast::hash(&self.content) == checksum { Next::Record(kind) } else { Next::Damaged })
+    }
+
+    /// Follows [`Next::Lost`]. If some beginning of the rest has the checksum, the record was written whole: its length
+    /// is damaged, and no crash has torn it.
+    fn report_unless_torn(self, checksum: u32, path: &Path, damages: &mut Damages) {
+        let mut hasher = crc32fast::Hasher::new();
+        let is_whole = self.file.take(RECORD_BYTES_MAX.into()).bytes().map_while(Result::ok).any(|byte| {
+            hasher.update(&[byte]);
+            hasher.clone().finalize() == checksum
+        });
+        if is_whole {
+            damages.add(path, format_args!("offset {}: {} bytes are damaged", self.at, self.end - self.at));
+        }
     }
 
     fn seek(&mut self, to: u64) -> io::Result<()> {
@@ -211,7 +225,11 @@ pub(super) fn clients(directory: &Path, damages: &mut Damages) -> BTreeMap<Strin
                 Ok(client) => drop(known.remove(&client.id)),
                 Err(_) => damages.add(&path, format_args!("offset {at}: damaged")),
             },
-            Ok(Next::End | Next::Lost) => return known,
+            Ok(Next::End) => return known,
+            Ok(Next::Lost(checksum)) => {
+                records.report_unless_torn(checksum, &path, damages);
+                return known;
+            }
             Ok(Next::Damaged) => damages.add(&path, format_args!("offset {at}: damaged")),
             Err(error) => {
                 damages.add(&path, format_args!("offset {at}: {error}"));
@@ -241,7 +259,11 @@ pub(super) fn subscriptions(channel: &Path, damages: &mut Damages) -> Vec<Subscr
         let at = records.at;
         let kind = match records.next() {
             Ok(Next::Record(kind)) => kind,
-            Ok(Next::End | Next::Lost) => break,
+            Ok(Next::End) => break,
+            Ok(Next::Lost(checksum)) => {
+                records.report_unless_torn(checksum, &path, damages);
+                break;
+            }
             Ok(Next::Damaged) => {
                 damages.add(&path, format_args!("offset {at}: damaged"));
                 continue;
@@ -329,12 +351,15 @@ pub(super) fn messages(
         match records.next().map_err(|error| format!("offset {at}: {error}"))? {
             Next::End => return Ok(true),
             Next::Damaged => damages.add(slice, format_args!("offset {at}: a message is damaged")),
-            Next::Lost => match next_indexed(slice, at) {
+            Next::Lost(checksum) => match next_indexed(slice, at) {
                 Some(next) => {
                     damages.add(slice, format_args!("offset {at}: {} bytes are damaged", next - at));
                     records.seek(next).map_err(|error| error.to_string())?;
                 }
-                None => return Ok(true),
+                None => {
+                    records.report_unless_torn(checksum, slice, damages);
+                    return Ok(true);
+                }
             },
             Next::Record(_) => match MsgProto::decode(&records.content) {
                 Some(message) if !take(&message) => return Ok(false),
@@ -347,7 +372,7 @@ pub(super) fn messages(
 
 /// Where the next message behind `at` begins, as the index of the file has it.
 fn next_indexed(slice: &Path, at: u64) -> Option<u64> {
-    let index = fs::read(slice.with_extension("idx")).ok()?;
+    let index = regular_file::read(&slice.with_extension("idx"), INDEX_BYTES_MAX).ok()??;
     let entries = index.get(VERSION_BYTES as usize..)?.chunks_exact(ENTRY_BYTES);
     let offsets = entries.filter_map(|entry| {
         let (fields, checksum) = entry.split_last_chunk()?;

@@ -23,7 +23,7 @@ use crate::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_referenc
 use crate::store_tool::describe::count;
 use crate::store_tool::directory::key_for;
 use crate::store_tool::reading::Notices;
-use crate::stream::{Entry, Inbound, RefusalReason};
+use crate::stream::{Entry, Inbound, RefusalReason, SUBJECT_BYTES_MAX};
 use crate::streaming::{ImportedGroup, ImportedMember, Importer, stored_at, stored_subject};
 
 /// A log of the store, and what takes channels into it.
@@ -156,6 +156,7 @@ impl Target {
         let (subject, payloads) = (stored_subject(name), key.map(|key| Payloads::new(key, name)));
         let (mut messages, mut failure, mut unreadable) = (0, None, 0_u64);
         for slice in slices {
+            let mut refused = 0;
             let outcome = channel_files::messages(&slice, damages, &mut |message| {
                 let mut decrypted = payloads.as_ref().map(|_| message.data.to_vec()).unwrap_or_default();
                 let data = match &payloads {
@@ -170,13 +171,18 @@ impl Target {
                     Inbound { subject: subject.as_bytes(), reply: message.reply, payload, ..Inbound::default() };
                 let entry = Entry { seq: message.sequence, time: stored_at(message.timestamp), message: &inbound };
                 match self.store(of, &entry) {
-                    Ok(is_stored) => messages += u64::from(is_stored),
+                    Ok(true) => messages += 1,
+                    Ok(false) => refused += 1,
                     Err(why) => failure = Some(why),
                 }
                 failure.is_none()
             });
             if let Err(error) = outcome {
                 damages.add(&slice, error);
+            }
+            if refused > 0 {
+                let why = "the sequence number is out of order or range, or the reply subject is too long";
+                damages.add(&slice, format_args!("{} left out: {why}", count(refused, "message")));
             }
             if let Some(why) = failure {
                 return Err(why);
@@ -199,6 +205,9 @@ impl Target {
 
     /// Stores a message when there is room. Returns whether it was: numbers only rise.
     fn store(&mut self, of: Incarnation, entry: &Entry<'_>) -> Result<bool, String> {
+        if entry.message.reply.len() > SUBJECT_BYTES_MAX {
+            return Ok(false);
+        }
         loop {
             let (now, store) = self.engine.parts();
             let applied = store.apply(now, of, entry);

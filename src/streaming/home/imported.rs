@@ -112,9 +112,12 @@ impl Importer {
         let what = GroupRecord { client_id: client_id.clone(), durable: durable.clone(), queue: queue.clone() };
         let config = group_config(&what, (*ack_wait_secs).max(1), false);
         let pair = |seq| Pair { consumer_seq: seq, stream_seq: seq };
-        let floor = pending.first().map_or(*last_sent, |first| first - 1);
-        let held = pending.iter().map(|seq| Unacknowledged { seq: *seq, consumer_seq: *seq, deliveries: 1 });
-        let progress = Progress { delivered: pair(*last_sent), ack_floor: pair(floor), pending: held.collect() };
+        // Numbers after the last message will be given again, to messages that the group has not seen.
+        let last_sent = store.stream(of).map_or(0, |stream| stream.last_seq().min(*last_sent));
+        let pending = pending.iter().filter(|seq| (1..=last_sent).contains(*seq));
+        let floor = pending.clone().next().map_or(last_sent, |first| first - 1);
+        let held = pending.map(|seq| Unacknowledged { seq: *seq, consumer_seq: *seq, deliveries: 1 });
+        let progress = Progress { delivered: pair(last_sent), ack_floor: pair(floor), pending: held.collect() };
         let Some((key, _)) = store.resume_consumer(now, of, config, &progress, &what.encode_to_vec())? else {
             return Ok(());
         };
