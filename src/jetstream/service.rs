@@ -315,6 +315,10 @@ impl JetStream {
         }
         let flow = AckSubject::parse_flow_control(subject);
         let Some(ack) = flow.or_else(|| AckSubject::parse(subject)) else { return };
+        let domain = self.server.options.domain.as_deref();
+        if !self.server.accounts.get(account).is_some_and(|known| ack.is_addressed_to(domain, &known.name)) {
+            return out.refuse(account, source, subject, reply);
+        }
         let (shard, log) = self.place_of(account, ack.stream);
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Ack(passed).encode(bytes));

@@ -9,7 +9,9 @@ mod chosen_subjects;
 mod differential;
 mod extremes;
 mod listeners;
+mod narrow_permissions;
 mod restarts;
 mod rollups;
 #[path = "../support/mod.rs"]
 mod support;
+mod worker;

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::clock::Time;
+use crate::shard::neighbours::replies::name_hash;
 use crate::subject::tokens;
 
 /// Begins the subjects of requests.
@@ -195,6 +196,8 @@ impl<'a> Call<'a> {
 /// What an acknowledgement, or an answer to flow control, is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AckSubject<'a> {
+    /// The domain and the hash of the account, which only the long form has.
+    scope: Option<(&'a [u8], &'a [u8])>,
     pub(crate) stream: &'a [u8],
     pub(crate) consumer: &'a [u8],
     /// The message; 0 for flow control.
@@ -209,28 +212,40 @@ impl<'a> AckSubject<'a> {
     #[inline]
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
         let mut rest = subject.strip_prefix(ACK)?;
+        let mut scope = None;
         if memchr::memchr_iter(b'.', rest).nth(7).is_some() {
-            let (_, behind_domain) = split(rest)?;
-            (_, rest) = split(behind_domain)?;
+            let (domain, behind_domain) = split(rest)?;
+            let (account, behind_account) = split(behind_domain)?;
+            (scope, rest) = (Some((domain, account)), behind_account);
         }
         let (stream, rest) = split(rest)?;
         let (consumer, rest) = split(rest)?;
         let head_bytes = subject.len() - rest.len();
-        Some(Self { stream, consumer, seq: Self::seq_behind_consumer(rest)?, head_bytes })
+        // The long form may have further tokens.
+        let end = scope.and_then(|_| memchr::memchr_iter(b'.', rest).nth(4)).unwrap_or(rest.len());
+        Some(Self { scope, stream, consumer, seq: Self::seq_behind_consumer(&rest[..end])?, head_bytes })
     }
 
-    /// The message, from what follows the name of the consumer.
+    /// Whether the subject addresses this domain and account. The long form has these two where the short form has
+    /// stream and consumer, so without this check a permission for one consumer would reach all.
+    pub(crate) fn is_addressed_to(&self, domain: Option<&str>, account: &str) -> bool {
+        self.scope
+            .is_none_or(|(named, hash)| named == domain.unwrap_or("_").as_bytes() && hash == name_hash::<8>(account))
+    }
+
+    /// The message, from the five tokens that follow the name of the consumer.
     #[inline]
     pub(crate) fn seq_behind_consumer(rest: &[u8]) -> Option<u64> {
-        let (_, rest) = split(rest)?;
-        number(split(rest)?.0)
+        let (deliveries, rest) = split(rest)?;
+        let (seq, rest) = split(rest)?;
+        number(deliveries).and(number(seq)).filter(|_| memchr::memchr_iter(b'.', rest).count() == 2)
     }
 
     /// `$JS.FC.<stream>.<consumer>.<token>`
     pub(crate) fn parse_flow_control(subject: &'a [u8]) -> Option<Self> {
         let (stream, rest) = split(subject.strip_prefix(FLOW_CONTROL)?)?;
         let (consumer, _) = split(rest)?;
-        Some(Self { stream, consumer, seq: 0, head_bytes: 0 })
+        Some(Self { scope: None, stream, consumer, seq: 0, head_bytes: 0 })
     }
 }
 
@@ -313,11 +328,20 @@ mod tests {
 
     #[test]
     fn acknowledgements() {
-        let expected = |head_bytes| Some(AckSubject { stream: b"S", consumer: b"C", seq: 12, head_bytes });
-        assert_eq!(AckSubject::parse(b"$JS.ACK.S.C.1.12.3.1795411629655506642.0"), expected(12));
-        assert_eq!(AckSubject::parse(b"$JS.ACK._.NUmM6cRx.S.C.1.12.3.1795411629655506642.0"), expected(23));
-        assert_eq!(AckSubject::parse(b"$JS.ACK._.NUmM6cRx.S.C.1.12.3.1795411629655506642.0.more"), expected(23));
-        for subject in ["$JS.ACK.S.C.1", "$JS.ACK.S.C.1.x.3.4.5", "$JS.ACK", "foo"] {
+        let expected =
+            |scope, head_bytes| Some(AckSubject { scope, stream: b"S", consumer: b"C", seq: 12, head_bytes });
+        assert_eq!(AckSubject::parse(b"$JS.ACK.S.C.1.12.3.1795411629655506642.0"), expected(None, 12));
+        let scope = Some((&b"_"[..], &b"NUmM6cRx"[..]));
+        assert_eq!(AckSubject::parse(b"$JS.ACK._.NUmM6cRx.S.C.1.12.3.1795411629655506642.0"), expected(scope, 23));
+        assert_eq!(AckSubject::parse(b"$JS.ACK._.NUmM6cRx.S.C.1.12.3.1795411629655506642.0.more"), expected(scope, 23));
+        for subject in [
+            "$JS.ACK.S.C.1.2.3",
+            "$JS.ACK.S.C.1.2.3.4.5.6",
+            "$JS.ACK.S.C.x.2.3.4.5",
+            "$JS.ACK.S.C.1.x.3.4.5",
+            "$JS.ACK",
+            "foo",
+        ] {
             assert_eq!(AckSubject::parse(subject.as_bytes()), None, "{subject}");
         }
         let flow_control = AckSubject::parse_flow_control(b"$JS.FC.S.C.AbCd").unwrap();

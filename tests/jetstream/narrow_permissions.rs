@@ -1,0 +1,61 @@
+//! A permission for one consumer, stream or key reaches no other, whatever the rest of the subject or the body names.
+
+use serde_json::{Value, json};
+
+use crate::support::config::Config;
+use crate::support::js_api::JsApi;
+use crate::support::shard_suite;
+use crate::worker::{request, status};
+
+shard_suite!(one_shard = 1, two_shards = 2 => { a_request_acts_on_what_its_subject_names });
+
+const USERS: &str = r#"
+jetstream { store_dir: jetstream }
+accounts { A { jetstream: enabled, users: [
+  { user: admin, password: p }
+  { user: worker, password: p, permissions { publish: [
+    "$JS.ACK.A.>", "$JS.ACK._.mine.>", "$JS.API.STREAM.*.A", "$JS.API.CONSUMER.CREATE.A.mine", "$JS.API.DIRECT.GET.B.key"
+  ] } }
+] } }
+"#;
+
+fn a_request_acts_on_what_its_subject_names(shards: usize) {
+    let config = Config::new(USERS);
+    let server = config.server().shards(shards).start();
+    // All clients share one inbox, so each connects when its turn has come.
+    let connect = |user: &str| {
+        let login = json!({"verbose": false, "headers": true, "no_responders": true, "user": user, "pass": "p"});
+        JsApi::new(server.connect().login(&login))
+    };
+    let mut admin = connect("admin");
+    for (stream, consumer) in [("A", "mine"), ("B", "c")] {
+        admin.create_stream(stream, &json!({"allow_direct": true}));
+        admin.create_consumer(stream, consumer, &Value::Null);
+    }
+    admin.store("B", 1);
+
+    let mut worker = connect("worker");
+    // `NUmM6cRx` is the hash of the account's name.
+    for scope in ["A.mine", "A.NUmM6cRx", "_.mine"] {
+        worker.0.send(request(&format!("$JS.ACK.{scope}.B.c.1.1.1.1.0"), "+NXT"));
+        assert_eq!(status(&worker.0.next_msg()), "503", "{scope}");
+    }
+
+    for (call, body) in [
+        ("STREAM.CREATE.A", json!({"name": "C"})),
+        ("STREAM.UPDATE.A", json!({"name": "B"})),
+        ("STREAM.RESTORE.A", json!({"config": {"name": "C"}, "state": {}})),
+        ("CONSUMER.CREATE.A.mine", json!({"stream_name": "B", "config": {}})),
+        ("CONSUMER.CREATE.A.mine", json!({"stream_name": "A", "config": {"durable_name": "other"}})),
+    ] {
+        worker.refusal(call, &body);
+    }
+    for body in [r#"{"seq":1}"#, r#"{"last_by_subj":"B"}"#, r#"{"multi_last":["B"]}"#] {
+        worker.0.send(request("$JS.API.DIRECT.GET.B.key", body));
+        assert_eq!(worker.0.next_msg().text(), "", "{body}");
+    }
+
+    let mut admin = connect("admin");
+    admin.0.send(request("$JS.ACK._.NUmM6cRx.B.c.1.1.1.1.0", "+NXT"));
+    assert_eq!(admin.0.next_msg().text(), "x");
+}
