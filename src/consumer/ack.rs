@@ -32,6 +32,7 @@ pub struct Touched {
 impl Consumer {
     /// A message was received; with [`AckPolicy::All`] all delivered before it, too. Who sends it does not matter.
     pub fn ack(&mut self, now: Tick, seq: u64) -> Reply {
+        self.note_activity(now);
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }
@@ -44,6 +45,7 @@ impl Consumer {
 
     /// A message is to come again, at once or after `delay_ns`.
     pub fn nak(&mut self, now: Tick, seq: u64, delay_ns: i64) -> Reply {
+        self.note_activity(now);
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }
@@ -59,6 +61,7 @@ impl Consumer {
 
     /// Work on a message goes on: its wait begins anew.
     pub fn progress(&mut self, now: Tick, seq: u64) -> Reply {
+        self.note_activity(now);
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }

@@ -138,6 +138,7 @@ impl Consumer {
     /// # Errors
     /// It exceeds a limit of the configuration, or would not wait and would have to.
     pub fn request(&mut self, now: Tick, ask: PullRequest) -> Result<RequestId, NotAccepted> {
+        self.note_activity(now);
         self.expire(now);
         let config = &self.config;
         if let Some(most) = config.max_batch.filter(|most| ask.batch > *most) {
@@ -164,8 +165,6 @@ impl Consumer {
         if requests.len() >= config.max_waiting.get() as usize {
             return Err(NotAccepted::Waiting(config.max_waiting.get()));
         }
-        self.idle_since = Some(now);
-        self.inactive_told = false;
         Ok(requests.push(ask))
     }
 
@@ -199,6 +198,7 @@ impl Consumer {
             self.bucket = config.rate.map(|rate| Box::new(Bucket::new(rate, now.tick())));
         }
         self.paused_until = config.pause_until.map(|until| now.appointment(until));
+        self.note_activity(now.tick());
         self.config = config.shared();
         self.changes.config();
         Ok(())
@@ -208,8 +208,7 @@ impl Consumer {
         if self.config.sharing == Sharing::Single && !self.members.is_empty() {
             return Err(Occupied);
         }
-        self.idle_since = Some(now);
-        self.inactive_told = false;
+        self.note_activity(now);
         let id = self.members.join(terms).ok_or(Occupied)?;
         if self.records_owner(id.index) {
             self.changes.members_changed();

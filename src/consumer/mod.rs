@@ -37,6 +37,7 @@ mod ack;
 mod config;
 mod delivery;
 mod event;
+mod inactivity;
 mod ledger;
 mod lifecycle;
 pub(crate) mod progress;

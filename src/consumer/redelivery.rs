@@ -5,7 +5,6 @@ use std::mem;
 use roaring::RoaringTreemap;
 
 use super::config::RedeliveryOrder;
-use super::event::Event;
 use super::state::Consumer;
 use crate::clock::Tick;
 
@@ -15,6 +14,7 @@ impl Consumer {
         if now >= self.ledger.earliest() {
             let mut due = Vec::new();
             self.ledger.queue_due(now + self.config.timer_slack_ns, &mut due);
+            self.allow_work_until(due.iter().map(|(deadline, _)| *deadline).max());
             match self.config.redelivery_order {
                 RedeliveryOrder::Sequence => {} // As the ledger is.
                 RedeliveryOrder::Deadline => due.sort_unstable(),
@@ -29,9 +29,8 @@ impl Consumer {
             if let Some(requests) = &mut self.requests {
                 requests.expire(now, &mut self.events);
             }
-        } else if now >= self.inactive_at() {
-            self.inactive_told = true;
-            self.events.push(Event::Inactive);
+        } else {
+            self.check_inactivity(now);
         }
     }
 

@@ -110,9 +110,11 @@ pub struct Consumer {
     pub(super) changes: Changes,
     pub(super) delivered_at: Option<Tick>,
     pub(super) acknowledged_at: Option<Tick>,
-    /// Since when there has been nobody.
+    /// The inactive threshold counts from here. In the future while a client may still be working on a message.
     pub(super) idle_since: Option<Tick>,
     pub(super) inactive_told: bool,
+    /// See [`Consumer::mark_as_push`].
+    pub(super) is_push: bool,
 }
 
 impl Consumer {
@@ -161,6 +163,7 @@ impl Consumer {
             acknowledged_at: None,
             idle_since: None,
             inactive_told: false,
+            is_push: false,
             config: config.shared(),
         }
     }
@@ -339,18 +342,5 @@ impl Consumer {
     pub(super) fn is_full(&self) -> bool {
         self.config.ack != AckPolicy::None
             && self.config.max_ack_pending.is_some_and(|most| self.ledger.len() >= most.get() as usize)
-    }
-
-    pub(super) fn inactive_at(&self) -> Tick {
-        match (self.config.inactive_threshold_ns, self.idle_since) {
-            (Some(threshold), Some(since)) if !self.inactive_told && self.is_idle() => {
-                let last_wait = match self.delivered_at {
-                    Some(at) if !self.ledger.is_empty() => at + self.config.ack_wait_ns,
-                    _ => Tick::MIN,
-                };
-                (since + threshold).max(last_wait)
-            }
-            _ => NEVER,
-        }
     }
 }

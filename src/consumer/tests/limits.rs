@@ -3,7 +3,7 @@
 use std::num::{NonZeroU32, NonZeroU64};
 
 use super::rig::{MS, Rig, SECOND, clock, label};
-use crate::consumer::{AckPolicy, Config, Event, Invalid, Origin, Pace, Rate, Sharing};
+use crate::consumer::{AckPolicy, Config, Event, Invalid, Origin, Pace, PullRequest, Rate, Sharing};
 
 #[test]
 fn nothing_is_delivered_before_the_pause_is_over() {
@@ -60,10 +60,50 @@ fn inactivity_is_told_once_and_only_when_nobody_is_there() {
     rig.pull(1);
     assert_eq!(rig.seqs(), [1]);
     rig.events();
-    rig.pass(19 * SECOND);
+    rig.pass(24 * SECOND);
     assert_eq!(rig.events(), [], "a message may still be acknowledged");
     rig.pass(2 * SECOND);
     assert_eq!(rig.events(), [Event::Inactive]);
+}
+
+#[test]
+fn polls_and_acknowledgements_restart_the_inactive_threshold() {
+    let signs_of_life: [fn(&mut Rig, u64); 5] = [
+        |rig, seq| _ = rig.consumer.ack(rig.now, seq),
+        |rig, seq| _ = rig.consumer.nak(rig.now, seq, 0),
+        |rig, seq| _ = rig.consumer.progress(rig.now, seq),
+        |rig, seq| _ = rig.consumer.terminate(rig.now, seq),
+        |rig, _| _ = rig.consumer.request(rig.now, PullRequest { no_wait: true, ..PullRequest::of(NonZeroU32::MIN) }),
+    ];
+    for (index, sign_of_life) in signs_of_life.into_iter().enumerate() {
+        let mut rig = Rig::new(Config { inactive_threshold_ns: Some(5 * SECOND), ..Config::default() });
+        rig.consumer.mark_as_push();
+        rig.store(4);
+        rig.pull(4);
+        for seq in rig.seqs().into_iter().take(3) {
+            sign_of_life(&mut rig, seq);
+            rig.pass(4 * SECOND);
+            assert!(!rig.events().contains(&Event::Inactive), "{index}");
+        }
+        rig.pass(2 * SECOND);
+        assert!(rig.consumer.is_inactive(), "{index}");
+        sign_of_life(&mut rig, 4);
+        assert!(!rig.consumer.is_inactive(), "{index}: the client came before the deletion");
+    }
+}
+
+#[test]
+fn a_delayed_message_keeps_a_pull_consumer_until_it_is_acknowledged() {
+    let mut rig = Rig::new(Config { inactive_threshold_ns: Some(5 * SECOND), ..Config::default() });
+    rig.store(1);
+    rig.pull(1);
+    rig.pump();
+    rig.consumer.nak(rig.now, 1, 1000 * SECOND);
+    rig.pass(500 * SECOND);
+    assert!(!rig.consumer.is_inactive());
+    rig.consumer.ack(rig.now, 1);
+    rig.pass(6 * SECOND);
+    assert!(rig.consumer.is_inactive());
 }
 
 #[test]

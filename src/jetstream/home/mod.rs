@@ -154,8 +154,6 @@ enum Timer {
     Resume(ConsumerKey),
     /// The copy of another stream, by its place, is looked after.
     Follow(Incarnation, usize),
-    /// A push consumer may have had nobody for too long.
-    Deserted(ConsumerKey),
     /// A consumer that was paused until then goes on.
     EndOfPause(ConsumerKey, Time),
     /// The next message of a batch may have taken too long.
@@ -252,7 +250,7 @@ impl Home {
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.turn += 1;
         for key in std::mem::take(&mut self.inactive) {
-            self.remove_consumer(context, key);
+            self.remove_if_inactive(context, key);
         }
         self.bind_receivers(context, around);
         self.drop_deserted_pulls(context, around);
@@ -264,7 +262,6 @@ impl Home {
                 Timer::PullBeat(key, request) => self.beat_pull(context, key, request),
                 Timer::Resume(key) => context.store.wake_consumer(key),
                 Timer::Follow(of, place) => self.look_after_follower(context, of, place),
-                Timer::Deserted(key) => self.end_deserted(context, key),
                 Timer::EndOfPause(key, until) => self.pause_ended(context, key, until),
                 Timer::Batches(of) => self.abandon_batches(context, of),
                 Timer::Schedules(of) => self.run_schedules(context, of),

@@ -430,6 +430,24 @@ impl Home {
         context.store.delete_consumer(context.now, key, farewell).unwrap_or(Pending::NONE)
     }
 
+    /// Ends a consumer that the engine has found inactive, unless a client has come since, or waits for the consumer's
+    /// messages to be counted.
+    pub(super) fn remove_if_inactive(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
+        let Some(entry) = self.consumers.get(&key) else { return };
+        let is_awaited = self.tasks.iter().any(|task| match task {
+            Task::Pull(asked) => {
+                asked.account == entry.account && asked.stream == entry.stream && asked.consumer == entry.name
+            }
+            Task::ConsumerInfo(_, awaited, _) => *awaited == key,
+            _ => false,
+        });
+        if is_awaited {
+            context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
+        } else if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
+            self.remove_consumer(context, key);
+        }
+    }
+
     /// A request for what there is to know of a consumer.
     pub(in crate::jetstream) fn asked_for_consumer_info(
         &mut self,

@@ -185,7 +185,11 @@ impl Home {
             let deserted = waiting.filter(|(_, inbox)| is_deserted(inbox)).map(|(id, _)| *id).collect::<Vec<_>>();
             for id in deserted {
                 entry.requests.remove(&id);
-                context.store.with_consumer(key, |consumer| consumer.cancel(RequestId(id)));
+                context.store.with_consumer(key, |consumer| {
+                    // The client may have waited until just now.
+                    consumer.note_activity(context.now.tick());
+                    consumer.cancel(RequestId(id))
+                });
             }
         }
     }

@@ -33,8 +33,6 @@ pub(in crate::jetstream::home) struct Push {
     beat: i64,
     /// When something was sent last.
     pub(in crate::jetstream::home) active_at: Tick,
-    /// When the last receiver left.
-    left_at: Option<Tick>,
     pub(in crate::jetstream::home) flow_control: Option<FlowControl>,
 }
 
@@ -60,7 +58,6 @@ impl Push {
             is_told: false,
             beat: config.idle_heartbeat,
             active_at: Tick::MIN,
-            left_at: None,
             flow_control: config.flow_control.then_some(flow_control),
         }
     }
@@ -113,6 +110,7 @@ impl Home {
     pub(in crate::jetstream::home) fn bind(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
         let Some(entry) = self.consumers.get(&key).filter(|entry| entry.push.is_some()) else { return };
         let subject = entry.config.deliver_subject.as_bytes();
+        context.store.with_consumer(key, |consumer| consumer.mark_as_push());
         context.out.watch(entry.account, subject);
         self.bound.entry((entry.account, subject.into())).or_default().push(key);
         self.touched.push(key);
@@ -167,26 +165,10 @@ impl Home {
                 }
                 Some(member) if !is_wanted => {
                     push.member = None;
-                    push.left_at = Some(now);
-                    if config.inactive_threshold > 0 {
-                        self.timers.insert((now + config.inactive_threshold, Timer::Deserted(key)));
-                    }
                     context.store.with_consumer(key, |consumer| consumer.leave(now, member));
                 }
                 _ => {}
             }
-        }
-    }
-
-    /// Ends a consumer whose receivers have stayed away. The engine would wait for acknowledgements, as it has to where
-    /// messages are pulled: nobody is left who could give them.
-    pub(in crate::jetstream::home) fn end_deserted(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get(&key) else { return };
-        let threshold = entry.config.inactive_threshold;
-        let is_over =
-            |push: &Push| push.member.is_none() && push.left_at.is_some_and(|at| at + threshold <= context.now.tick());
-        if threshold > 0 && entry.push.as_deref().is_some_and(is_over) {
-            self.remove_consumer(context, key);
         }
     }
 
