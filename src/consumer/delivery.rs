@@ -160,7 +160,7 @@ impl Consumer {
                 id.index
             }
             Target::Request(id) => {
-                let deliveries = queued.map_or(1, |place| self.ledger.get(place).deliveries + 1);
+                let deliveries = queued.map_or(1, |place| self.ledger.get(place).deliveries.saturating_add(1));
                 let left = self.num_pending - u64::from(queued.is_none());
                 let time = found.time.unsigned_abs();
                 let numbers = [u64::from(deliveries), found.seq, self.next_consumer_seq, time, left];

@@ -77,4 +77,6 @@ pub enum Ended {
     Unpinned,
     /// The consumer is being deleted.
     Deleted,
+    /// The server is shutting down.
+    Shutdown,
 }

@@ -1,7 +1,7 @@
 //! Members come and go, pull requests come, the configuration changes.
 
 use super::config::{Config, Invalid, OnReturn, Sharing};
-use super::event::Event;
+use super::event::{Ended, Event};
 use super::ledger::NOBODY;
 use super::recipients::members::{MemberId, Presence, Terms};
 use super::recipients::pace::Bucket;
@@ -182,9 +182,25 @@ impl Consumer {
 
     /// The consumer is being deleted: ends all pull requests.
     pub(crate) fn close(&mut self) {
+        self.end_requests(Ended::Deleted);
+    }
+
+    /// Ends all pull requests.
+    pub(crate) fn end_requests(&mut self, reason: Ended) {
         if let Some(requests) = &mut self.requests {
-            requests.close(&mut self.events);
+            requests.close(reason, &mut self.events);
         }
+    }
+
+    /// Request `id` has got nothing for a heartbeat interval. If `max_ack_pending` or a pause is the cause, `no_wait`
+    /// requests end as they do at the end of the stream. Returns whether `id` still waits.
+    pub(crate) fn heartbeat_due(&mut self, id: RequestId) -> bool {
+        let is_blocked = self.is_full() || self.paused_until.is_some();
+        let Some(requests) = &mut self.requests else { return false };
+        if is_blocked {
+            requests.dry(&mut self.events);
+        }
+        requests.place(id).is_some()
     }
 
     /// Changes the configuration. Deadlines that are running stay. If filters have changed the caller counts anew what

@@ -130,6 +130,10 @@ impl Service for Persistence {
         }
     }
 
+    fn announce_shutdown(&mut self) {
+        self.logs.iter_mut().for_each(|log| log.store.end_pull_requests());
+    }
+
     fn stop(&mut self, now: &Clock) {
         self.stops = true;
         self.logs.iter_mut().for_each(|log| log.store.stop(now));

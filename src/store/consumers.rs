@@ -224,6 +224,14 @@ impl Store {
         self.with_consumer(key, |consumer| consumer.request(now.tick(), request)).transpose()
     }
 
+    /// The server is shutting down: waiting pull requests end in the next turn.
+    pub(crate) fn end_pull_requests(&mut self) {
+        let is_pulled = |key: &ConsumerKey| self.consumer(*key).is_some_and(|consumer| consumer.info().num_waiting > 0);
+        for key in self.streams().flat_map(|of| self.consumers(of)).filter(is_pulled).collect::<Vec<_>>() {
+            self.with_consumer(key, |consumer| consumer.end_requests(consumer::Ended::Shutdown));
+        }
+    }
+
     /// Lets a consumer begin again at `seq`, as if it had delivered nothing. One that copies the stream has what lies
     /// before that.
     pub(crate) fn reset_consumer(&mut self, now: &Clock, key: ConsumerKey, seq: u64) -> Option<Pending> {

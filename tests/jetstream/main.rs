@@ -14,4 +14,5 @@ mod restarts;
 mod rollups;
 #[path = "../support/mod.rs"]
 mod support;
+mod waiting_pulls;
 mod worker;

@@ -261,8 +261,8 @@ impl Requests {
     }
 
     /// Ends all.
-    pub(crate) fn close(&mut self, events: &mut Vec<Event>) {
-        self.end_where(Ended::Deleted, events, |_| true);
+    pub(crate) fn close(&mut self, reason: Ended, events: &mut Vec<Event>) {
+        self.end_where(reason, events, |_| true);
     }
 
     pub(crate) fn shrink(&mut self) {
@@ -285,7 +285,7 @@ impl Requests {
         }
     }
 
-    fn place(&self, id: RequestId) -> Option<usize> {
+    pub(crate) fn place(&self, id: RequestId) -> Option<usize> {
         self.queue.iter().position(|waiting| waiting.id == id)
     }
 

@@ -551,7 +551,7 @@ impl World {
                 Ended::BytesExceeded => prop_assert!(ask.max_bytes.is_some()),
                 Ended::Expired => prop_assert!(ask.expires.is_some_and(|expires| expires <= self.rig.now)),
                 Ended::NoMessages => prop_assert!(ask.no_wait && self.undelivered() == 0),
-                Ended::Deleted | Ended::Unpinned => prop_assert!(false),
+                Ended::Deleted | Ended::Shutdown | Ended::Unpinned => prop_assert!(false),
             }
         }
         Ok(())

@@ -375,6 +375,7 @@ impl Shard {
 
     /// Begins to read what clients have sent until now: the first half of a graceful stop.
     pub(crate) fn drain_input(&mut self) {
+        self.announce_shutdown_to_service();
         let slots: Vec<ConnSlot> = self.local.conns.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
             self.make_ready(slot);

@@ -149,6 +149,14 @@ impl Shard {
         self.service.is_some()
     }
 
+    /// Lets the service tell waiting clients that the server shuts down.
+    pub(crate) fn announce_shutdown_to_service(&mut self) {
+        if let Some(hosted) = &mut self.service {
+            hosted.service.announce_shutdown();
+            hosted.is_due = true;
+        }
+    }
+
     /// Begins to stop the service: from now on it gets turns and nothing else.
     pub(crate) fn stop_service<I: Io>(&mut self, io: &mut I) {
         if let Some(hosted) = &mut self.service {

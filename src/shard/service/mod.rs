@@ -229,6 +229,9 @@ pub trait Service {
     /// Nothing has happened for a while: gives back memory that only work needs.
     fn rest(&mut self) {}
 
+    /// Connections are about to be closed; what the next turn sends still reaches them. May be called repeatedly.
+    fn announce_shutdown(&mut self) {}
+
     /// Begins a clean stop: nothing more will be asked of it but turns, until [`Service::is_stopped`]. Connections have
     /// been closed, and after ten seconds the shard leaves in any case.
     fn stop(&mut self, now: &Clock);

@@ -57,6 +57,8 @@ impl Home {
         let changes = entry.config.pause_until != pause_until;
         entry.config = Arc::new(config);
         if changes {
+            // The end of the former pause may be years away.
+            self.timers.retain(|(_, timer)| !matches!(timer, Timer::EndOfPause(paused, _) if *paused == key));
             self.tell_pause(context, key);
         }
         let pause_remaining = remaining(pause_until, context.now.time());

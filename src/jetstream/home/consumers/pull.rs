@@ -14,6 +14,11 @@ use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::service::{Interest, Letter, Outbox, ReturnPath, Source, Surroundings};
 use crate::store::ConsumerKey;
 
+/// Shorter heartbeat intervals are raised to this, so that one request cannot keep a core busy.
+const HEARTBEAT_NS_MIN: i64 = 1_000_000;
+/// A heartbeat timer outlives its request. It is set at most this far ahead, so that such timers do not pile up.
+const HEARTBEAT_TIMER_NS_MAX: i64 = 30_000_000_000;
+
 /// A request as it came.
 #[derive(Clone, Debug)]
 pub(in crate::jetstream) struct Asked {
@@ -118,11 +123,11 @@ impl Home {
             return self.tasks.push(Task::Pull(Box::new(asked)));
         }
         let now = context.now.tick();
-        let count = |count: i64| u32::try_from(count).ok().and_then(NonZeroU32::new);
+        let batch = u32::try_from(request.batch.max(0)).unwrap_or(u32::MAX);
         // An export with single responses would drop the rest of a batch.
         let is_single = asked.path.as_ref().is_some_and(|path| path.is_single);
         let pull = PullRequest {
-            batch: count(request.batch).filter(|_| !is_single).unwrap_or(NonZeroU32::MIN),
+            batch: NonZeroU32::new(batch).filter(|_| !is_single).unwrap_or(NonZeroU32::MIN),
             expires: (request.expires > 0).then(|| now + request.expires),
             no_wait: request.no_wait,
             max_bytes: u64::try_from(request.max_bytes).ok().and_then(NonZeroU64::new),
@@ -134,11 +139,11 @@ impl Home {
         };
         match context.store.pull(context.now, key, pull) {
             Ok(Some(id)) => {
-                let beat = request.idle_heartbeat.max(0);
+                let beat = if request.idle_heartbeat > 0 { request.idle_heartbeat.max(HEARTBEAT_NS_MIN) } else { 0 };
                 let inbox = PullInbox { reply: asked.reply, path: asked.path, beat, active_at: now, heard_in: 0 };
                 entry.requests.insert(id.0, inbox);
                 if beat > 0 {
-                    self.timers.insert((now + beat, Timer::PullBeat(key, id.0)));
+                    self.timers.insert((now + beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
                 }
             }
             Ok(None) => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
@@ -203,11 +208,15 @@ impl Home {
             return;
         }
         if inbox.active_at + inbox.beat <= now {
+            if context.store.with_consumer(key, |consumer| consumer.heartbeat_due(RequestId(request))) != Some(true) {
+                return;
+            }
             inbox.active_at = now;
             let more = last_delivery(context, key);
             status(context.out, entry.account, &inbox.reply, "100 Idle Heartbeat", &more);
         }
-        self.timers.insert((inbox.active_at + inbox.beat, Timer::PullBeat(key, request)));
+        let due = (inbox.active_at + inbox.beat).min(now + HEARTBEAT_TIMER_NS_MAX);
+        self.timers.insert((due, Timer::PullBeat(key, request)));
     }
 }
 
@@ -234,6 +243,7 @@ pub(in crate::jetstream::home) fn ended(
         Ended::Expired => ("408 Request Timeout", left()),
         Ended::NoMessages => ("404 No Messages", String::new()),
         Ended::Unpinned => ("423 Nats-Wrong-Pin-Id", left()),
+        Ended::Shutdown => ("409 Server Shutdown", left()),
         Ended::Deleted => ("409 Consumer Deleted", String::new()),
     };
     status(out, account, &inbox.reply, line, &more);

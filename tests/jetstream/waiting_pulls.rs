@@ -1,0 +1,52 @@
+//! A pull request that waits is told why it ends, and extreme numbers in it mean what they say.
+
+use serde_json::{Value, json};
+
+use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::worker::{HOUR, MS, Worker, request, status};
+
+shard_suite!(one_shard = 1, two_shards = 2 => {
+    a_shutdown_is_announced,
+    no_wait_ends_at_max_ack_pending,
+    the_largest_numbers_are_served,
+});
+
+fn a_shutdown_is_announced(shards: usize) {
+    let mut worker = Worker::start(shards, "limits");
+    worker.consumer("C", &Value::Null);
+    let mut clients: Vec<_> = (0..shards).map(|shard| worker.server.requester_on(shard)).collect();
+    for (index, client) in clients.iter_mut().enumerate() {
+        client.send(format!("SUB in.{index} 1\r\nPUB $JS.API.CONSUMER.MSG.NEXT.S.C in.{index} 1\r\n7\r\n"));
+    }
+    wait_until("all wait", PATIENCE, || worker.info("C")["num_waiting"] == shards);
+    worker.server.signal(libc::SIGTERM);
+    for client in &mut clients {
+        let headers = String::from_utf8(client.next_msg().headers.expect("a status")).expect("text");
+        assert_eq!(
+            headers,
+            "NATS/1.0 409 Server Shutdown\r\nNats-Pending-Messages: 7\r\nNats-Pending-Bytes: 0\r\n\r\n"
+        );
+    }
+}
+
+fn no_wait_ends_at_max_ack_pending(shards: usize) {
+    let mut worker = Worker::start(shards, "limits");
+    worker.consumer("C", &json!({"max_ack_pending": 1}));
+    worker.api.store("s.a", 2);
+    let pull = json!({"batch": 5, "no_wait": true, "expires": HOUR, "idle_heartbeat": 200 * MS});
+    assert_eq!(worker.pull("C", &pull).text(), "x");
+    assert_eq!(status(&worker.api.0.next_msg()), "404 No Messages");
+}
+
+fn the_largest_numbers_are_served(shards: usize) {
+    const MAX: i64 = i64::MAX;
+    let mut worker = Worker::start(shards, "limits");
+    worker.consumer("C", &Value::Null);
+    worker.consumer("small", &json!({"max_batch": 5}));
+    worker.api.store("s.a", 3);
+    let pull = json!({"batch": MAX, "max_bytes": MAX, "expires": MAX, "idle_heartbeat": MAX / 2});
+    assert_eq!(status(&worker.pull("small", &pull)), "409 Exceeded MaxRequestBatch of 5");
+    worker.api.0.send(request("$JS.API.CONSUMER.MSG.NEXT.S.C", &pull.to_string()));
+    assert!(worker.api.0.next_msgs(3).iter().all(|message| message.text() == "x"));
+    assert_eq!(worker.info("C")["num_waiting"], 1);
+}
