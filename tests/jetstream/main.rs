@@ -10,6 +10,7 @@ mod differential;
 mod extremes;
 mod listeners;
 mod narrow_permissions;
+mod racing_consumers;
 mod restarts;
 mod rollups;
 #[path = "../support/mod.rs"]

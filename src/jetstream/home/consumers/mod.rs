@@ -64,13 +64,14 @@ pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) pin: Option<Pin>,
 }
 
-/// A consumer that is being made: its first message is looked for.
+/// A request to create or update a consumer, which may have to wait.
 #[derive(Debug)]
 pub(super) struct Creation {
     asker: Asker,
     of: Incarnation,
     name: String,
     config: ConsumerConfig,
+    action: Action,
     /// How far back the last message of each filter has been looked for.
     searched: Vec<u64>,
 }
@@ -102,6 +103,11 @@ impl ConsumerEntry {
 }
 
 impl ConsumerEntry {
+    /// Whether `config` delivers to other subscribers.
+    fn is_moved_by(&self, config: &ConsumerConfig) -> bool {
+        self.config.deliver_subject != config.deliver_subject || self.config.deliver_group != config.deliver_group
+    }
+
     /// Whether it tells of some acknowledgements how long they took.
     fn measures(&self) -> bool {
         !self.config.sample_freq.is_empty() && self.config.ack_policy == AckPolicy::Explicit
@@ -216,48 +222,64 @@ impl Home {
         let known = name.as_ref().and_then(|name| self.find_consumer(of, name.as_bytes()));
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
-        let others = || {
-            let keys = entry.consumers.values().map(|number| ConsumerKey { stream: of, number: *number });
-            keys.filter(|key| known != Some(*key)).filter_map(|key| Some(&*self.consumers.get(&key)?.config))
-        };
-        if let Some(key) = known {
-            if entry.config.retention == RetentionPolicy::WorkQueue {
-                config.check_work_queue(others())?;
-            }
-            return self.update_consumer(context, asker, key, config, request.action);
-        }
-        if request.action == Action::Update {
-            return Err(errors::CONSUMER_MISSING);
-        }
-        let count = others().filter(|other| !other.direct).count() as i64;
-        let max = max_consumers(context.server, asker.account, &entry.config);
-        if max >= 0 && count >= max && !config.direct {
-            return Err(errors::MAX_CONSUMERS);
-        }
-        if entry.config.retention == RetentionPolicy::WorkQueue {
-            config.check_work_queue(others())?;
-        }
         let name = name.unwrap_or_else(|| std::iter::repeat_with(fastrand::alphanumeric).take(NAME_CHARS).collect());
         let searched = vec![u64::MAX; config.filters().count()];
-        let creation = Creation { asker: asker.clone(), of, name, config, searched };
+        let creation = Creation { asker: asker.clone(), of, name, config, action: request.action, searched };
         self.go_on_creating(context, Box::new(creation));
         Ok(())
     }
 
-    /// Makes a consumer if it is known where it begins.
-    pub(super) fn go_on_creating(&mut self, context: &mut Context<'_>, mut creation: Box<Creation>) {
-        let Some(entry) = self.streams.get(&creation.of) else {
-            return self.refuse(context, &creation.asker, &errors::STREAM_NOT_FOUND);
+    /// Checks a request against the stream's other consumers, and returns the one that it updates.
+    fn check_against_others(&self, server: &Server, creation: &Creation) -> Result<Option<ConsumerKey>, ApiError> {
+        let Creation { asker, of, name, config, action, .. } = creation;
+        let entry = self.streams.get(of).ok_or(errors::STREAM_NOT_FOUND)?;
+        let known = self.find_consumer(*of, name.as_bytes());
+        let others = || {
+            let keys = entry.consumers.values().map(|number| ConsumerKey { stream: *of, number: *number });
+            keys.filter(|key| known != Some(*key)).filter_map(|key| Some(&*self.consumers.get(&key)?.config))
         };
-        let stream = Arc::clone(&entry.config);
+        if known.is_none() {
+            if *action == Action::Update {
+                return Err(errors::CONSUMER_MISSING);
+            }
+            let count = (entry.consumers.len() - entry.copiers) as i64;
+            let max = max_consumers(server, asker.account, &entry.config);
+            if max >= 0 && count >= max && !config.direct {
+                return Err(errors::MAX_CONSUMERS);
+            }
+        }
+        if entry.config.retention == RetentionPolicy::WorkQueue {
+            config.check_work_queue(others())?;
+        }
+        Ok(known)
+    }
+
+    /// Updates a consumer. A push consumer may move only while nobody listens, so that has to be known first.
+    fn go_on_updating(&mut self, context: &mut Context<'_>, key: ConsumerKey, creation: Box<Creation>) {
+        let entry = &self.consumers[&key];
+        let is_unchecked = |push: &Push| !push.is_told || self.touched.contains(&key);
+        if entry.is_moved_by(&creation.config) && entry.push.as_deref().is_some_and(is_unchecked) {
+            return self.tasks.push(Task::CreateConsumer(creation));
+        }
+        let Creation { asker, config, action, .. } = *creation;
+        if let Err(error) = self.update_consumer(context, &asker, key, config, action) {
+            self.refuse(context, &asker, &error);
+        }
+    }
+
+    /// Makes a consumer if it is known where it begins. Each attempt checks anew, since other requests may have been
+    /// carried out in between.
+    pub(super) fn go_on_creating(&mut self, context: &mut Context<'_>, mut creation: Box<Creation>) {
+        match self.check_against_others(context.server, &creation) {
+            Ok(None) => {}
+            Ok(Some(key)) => return self.go_on_updating(context, key, creation),
+            Err(error) => return self.refuse(context, &creation.asker, &error),
+        }
+        let stream = Arc::clone(&self.streams[&creation.of].config);
         let Some(origin) = origin(context, &mut creation) else {
             return self.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;
-        // Somebody else may have made it while this one was looking.
-        if let Some(key) = self.find_consumer(of, name.as_bytes()) {
-            return self.consumer_info(context, asker, key);
-        }
         let created = context.now.time();
         let record = ConsumerRecord { name: &name, created, config: &config }.encode();
         let made = context.store.create_consumer(context.now, of, config.engine(), origin, &record);
@@ -320,8 +342,7 @@ impl Home {
             return Err(errors::CONSUMER_EXISTS);
         }
         entry.config.check_update(&config)?;
-        let moves = entry.config.deliver_subject != config.deliver_subject
-            || entry.config.deliver_group != config.deliver_group;
+        let moves = entry.is_moved_by(&config);
         if moves && entry.push.as_ref().is_some_and(|push| push.member.is_some()) {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
