@@ -4,8 +4,9 @@ use super::config::AckPolicy;
 use super::event::{Event, TerminatedBy};
 use super::ledger::PendingAck;
 use super::recipients::members::Presence;
+use super::redelivery::Delay;
 use super::state::{Consumer, Pair};
-use crate::clock::Tick;
+use crate::clock::{Clock, Tick};
 
 /// What an acknowledgement did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,15 +45,18 @@ impl Consumer {
     }
 
     /// A message is to come again, at once or after `delay_ns`.
-    pub fn nak(&mut self, now: Tick, seq: u64, delay_ns: i64) -> Reply {
-        self.note_activity(now);
+    pub fn nak(&mut self, now: &Clock, seq: u64, delay_ns: i64) -> Reply {
+        self.note_activity(now.tick());
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }
         let Some(place) = self.ledger.find(seq) else { return Reply::Known };
         let touched = touched(self.ledger.get(place));
+        self.clear_delay(seq);
         if delay_ns > 0 {
-            self.ledger.wait(place, now + delay_ns);
+            self.ledger.wait(place, now.tick() + delay_ns);
+            self.delays.insert(seq, Delay { since: now.time(), duration_ns: delay_ns });
+            self.changes.delay_changed(seq);
         } else if self.ledger.queue(place) {
             self.enqueue(seq);
         }
@@ -68,6 +72,7 @@ impl Consumer {
         let Some(place) = self.ledger.find(seq) else { return Reply::Known };
         let touched = touched(self.ledger.get(place));
         let owner = self.ledger.get(place).owner;
+        self.clear_delay(seq);
         self.ledger.wait(place, now + self.wait_ns(owner, touched.deliveries));
         Reply::Done(touched)
     }
@@ -86,8 +91,9 @@ impl Consumer {
     /// Nanoseconds since the last delivery of a message that is to be acknowledged, or since the last word of it.
     pub(crate) fn open_for(&self, now: Tick, seq: u64) -> Option<i64> {
         let entry = self.ledger.get(self.ledger.find(seq)?);
-        let wait = self.wait_ns(entry.owner, entry.deliveries);
-        (!entry.is_queued()).then(|| now - entry.deadline + wait)
+        let delay = self.delays.get(&seq).map(|delay| delay.duration_ns);
+        let wait = delay.unwrap_or_else(|| self.wait_ns(entry.owner, entry.deliveries));
+        (!entry.is_queued()).then(|| (now - entry.deadline).saturating_add(wait))
     }
 
     fn was_delivered(&self, seq: u64) -> bool {
@@ -149,6 +155,7 @@ impl Consumer {
     /// Accounts of an entry that has left the ledger.
     pub(super) fn account_removed(&mut self, entry: &PendingAck) {
         self.repeated -= u64::from(entry.deliveries > 1);
+        self.delays.remove(&entry.seq);
         self.give_back(entry.owner);
     }
 

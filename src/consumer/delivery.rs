@@ -215,6 +215,7 @@ impl Consumer {
         entry.owner = owner;
         let deadline = now + self.wait_ns(owner, deliveries);
         self.ledger.wait(place, deadline);
+        self.clear_delay(seq);
         self.repeated += u64::from(deliveries == 2);
         if self.queue.front() == Some(&seq) {
             self.queue.pop_front();

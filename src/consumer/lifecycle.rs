@@ -203,8 +203,8 @@ impl Consumer {
         requests.place(id).is_some()
     }
 
-    /// Changes the configuration. Deadlines that are running stay. If filters have changed the caller counts anew what
-    /// is pending: [`Consumer::set_num_pending`].
+    /// Changes the configuration. New waits apply to running deadlines, too. If filters have changed the caller counts
+    /// anew what is pending: [`Consumer::set_num_pending`].
     ///
     /// # Errors
     /// The new one is not valid, or a field differs that cannot change. Then nothing has changed.
@@ -215,6 +215,7 @@ impl Consumer {
         }
         self.paused_until = config.pause_until.map(|until| now.appointment(until));
         self.note_activity(now.tick());
+        self.apply_waits(&config);
         self.config = config.shared();
         self.changes.config();
         Ok(())

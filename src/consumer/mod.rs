@@ -26,12 +26,12 @@
 //! lost acknowledgement comes again as a redelivery; an acknowledgement on disk is final. Numbers of deliveries
 //! (*consumer sequence numbers*) are reserved in blocks of [`RESERVED_BLOCK`] and none is used before its reservation
 //! is on disk: after a crash they jump forward and never go back. Who holds a message is not recorded, nor is a
-//! negative acknowledgement: such a message comes again when its wait is over.
+//! NAK without a delay: such a message comes again when its wait is over. A delay is recorded and runs on.
 //!
 //! # What is in memory
 //! 32 bytes for a message that waits for its acknowledgement and a 64th of 8 for its deadline, times what a growing
 //! array wastes: at most 64 (`ledger.rs`). There is no timer per message. An idle durable consumer takes less than 2
-//! KiB.
+//! KiB. A message that a NAK has delayed takes about 48 bytes more.
 
 mod ack;
 mod config;

@@ -4,11 +4,47 @@ use std::mem;
 
 use roaring::RoaringTreemap;
 
-use super::config::RedeliveryOrder;
+use super::config::{Config, RedeliveryOrder};
 use super::state::Consumer;
-use crate::clock::Tick;
+use crate::clock::{Clock, Tick, Time};
+
+/// The delay of a NAK as it is recorded. Only a restart uses it: the ledger has the deadline on the monotonic clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Delay {
+    /// When the NAK came.
+    pub(super) since: Time,
+    pub(super) duration_ns: i64,
+}
+
+impl Delay {
+    /// The deadline after a restart: at most the whole delay from now, even if the calendar was set back.
+    pub(super) fn deadline(self, now: &Clock) -> Tick {
+        now.tick_of(self.since).min(now.tick()) + self.duration_ns
+    }
+}
 
 impl Consumer {
+    /// The delay of a message, if it has one, no longer applies.
+    pub(super) fn clear_delay(&mut self, seq: u64) {
+        if self.delays.remove(&seq).is_some() {
+            self.changes.delay_changed(seq);
+        }
+    }
+
+    /// Moves running deadlines to where the waits of `new` put them. Delays and members' own waits stay.
+    pub(super) fn apply_waits(&mut self, new: &Config) {
+        let Self { config: old, ledger, delays, members, .. } = self;
+        if old.ack_wait_ns == new.ack_wait_ns && old.backoff_ns == new.backoff_ns {
+            return;
+        }
+        ledger.rewrite(|entry| {
+            let stays =
+                entry.is_queued() || delays.contains_key(&entry.seq) || members.ack_wait_ns(entry.owner).is_some();
+            (!stays)
+                .then(|| entry.deadline + new.wait_ns(entry.deliveries).saturating_sub(old.wait_ns(entry.deliveries)))
+        });
+    }
+
     /// Carries out what is due. [`Consumer::next`] does so, too.
     pub(crate) fn expire(&mut self, now: Tick) {
         if now >= self.ledger.earliest() {

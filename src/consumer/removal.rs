@@ -94,6 +94,7 @@ impl Consumer {
         }
         self.ledger.clear();
         self.queue.clear();
+        self.delays.clear();
         self.each.clear();
         self.exhausted.clear();
         self.repeated = 0;

@@ -1,6 +1,6 @@
 //! The state of a consumer, its creation and what can be read of it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
@@ -13,6 +13,7 @@ use super::recipients::pace::{Bucket, Replay};
 use super::recipients::requests::Requests;
 use super::records::changes::Changes;
 use super::records::persist::{Mark, RESERVED_BLOCK};
+use super::redelivery::Delay;
 use crate::clock::{Clock, Tick};
 
 /// A place in the consumer's deliveries and the place in the stream that belongs to it.
@@ -94,6 +95,8 @@ pub struct Consumer {
     pub(super) ledger: Ledger,
     /// What comes again, in order. Contains numbers that are not queued any longer; they are passed over.
     pub(super) queue: VecDeque<u64>,
+    /// Messages in the ledger that a NAK has put off since their last delivery.
+    pub(super) delays: BTreeMap<u64, Delay>,
     /// Messages that were given up.
     pub(super) exhausted: RoaringTreemap,
     /// Messages in the ledger that were delivered more than once.
@@ -150,6 +153,7 @@ impl Consumer {
             num_pending: 0,
             ledger: Ledger::default(),
             queue: VecDeque::new(),
+            delays: BTreeMap::new(),
             exhausted: RoaringTreemap::new(),
             repeated: 0,
             members: Members::default(),
@@ -291,6 +295,7 @@ impl Consumer {
             + self.changes.heap_bytes()
             + (self.queue.capacity() + self.each.capacity() + self.config.backoff_ns.capacity()) * size_of::<u64>()
             + self.events.capacity() * size_of::<Event>()
+            + self.delays.len() * 2 * size_of::<(u64, Delay)>()
             + self.exhausted.serialized_size()
             + self.config.filters.capacity() * size_of::<String>()
             + text

@@ -11,6 +11,7 @@ mod extremes;
 mod listeners;
 mod narrow_permissions;
 mod racing_consumers;
+mod redelivery_times;
 mod restarts;
 mod rollups;
 #[path = "../support/mod.rs"]

@@ -18,7 +18,8 @@ pub(crate) const EXHAUSTED: u64 = 1 << 10;
 pub(crate) const ACKNOWLEDGED: u64 = 1 << 11;
 pub(crate) const MEMBERS: u64 = 1 << 12;
 pub(crate) const OWNERS: u64 = 1 << 13;
-pub(crate) const ALL: u64 = (1 << 14) - 1;
+pub(crate) const DELAYS: u64 = 1 << 14;
+pub(crate) const ALL: u64 = (1 << 15) - 1;
 
 /// First deliveries with consecutive numbers in the stream and of the consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +55,8 @@ pub(crate) struct Lists {
     pub(crate) acknowledged: Vec<(u64, u64)>,
     /// In the order of events: a later one counts.
     pub(crate) owned: Vec<Owned>,
+    /// Messages whose delay was set or cleared.
+    pub(crate) delayed: Vec<u64>,
 }
 
 /// What has happened since the last delta. Bounded by what happens in a turn.
@@ -147,6 +150,12 @@ impl Changes {
         }
     }
 
+    pub(crate) fn delay_changed(&mut self, seq: u64) {
+        if self.note(DELAYS) {
+            self.lists().delayed.push(seq);
+        }
+    }
+
     pub(crate) fn exhausted(&mut self, seq: u64) {
         if self.note(EXHAUSTED) {
             self.lists().exhausted.push(seq);
@@ -218,12 +227,14 @@ impl Changes {
 
     fn forget(&mut self) {
         let lasting = self.parts & (CONFIG | MEMBERS);
-        if let Some(Lists { delivered, repeated, exhausted, acknowledged, owned }) = self.lists.as_deref_mut() {
+        if let Some(Lists { delivered, repeated, exhausted, acknowledged, owned, delayed }) = self.lists.as_deref_mut()
+        {
             delivered.clear();
             repeated.clear();
             exhausted.clear();
             acknowledged.clear();
             owned.clear();
+            delayed.clear();
         }
         (self.parts, self.along, self.urgent) = (lasting, 0, false);
     }
@@ -240,15 +251,15 @@ impl Changes {
 
 impl Lists {
     fn is_empty(&self) -> bool {
-        let Self { delivered, repeated, exhausted, acknowledged, owned } = self;
+        let Self { delivered, repeated, exhausted, acknowledged, owned, delayed } = self;
         let is_quiet = delivered.is_empty() && repeated.is_empty() && exhausted.is_empty();
-        is_quiet && acknowledged.is_empty() && owned.is_empty()
+        is_quiet && acknowledged.is_empty() && owned.is_empty() && delayed.is_empty()
     }
 
     fn heap_bytes(&self) -> usize {
         self.delivered.capacity() * size_of::<Run>()
             + (self.repeated.capacity() + self.acknowledged.capacity()) * size_of::<(u64, u64)>()
-            + self.exhausted.capacity() * size_of::<u64>()
+            + (self.exhausted.capacity() + self.delayed.capacity()) * size_of::<u64>()
             + self.owned.capacity() * size_of::<Owned>()
     }
 }

@@ -20,6 +20,7 @@
 //! | 11 | acknowledged | list of ranges: difference, length |
 //! | 12 | members | of a group: list of place (difference), key; those before are not there any more |
 //! | 13 | owners | of a group: runs: difference of the stream's number (signed), length, place of the member |
+//! | 14 | delays | list of sequence number, time of the NAK and its delay in ns (both signed); a delay of 0 clears it |
 //!
 //! A delta may be applied to a state that contains it: what it says is absolute, and what it both delivers and
 //! acknowledges leaves no trace.
@@ -27,12 +28,13 @@
 use std::fmt;
 
 use super::changes::{
-    ACKNOWLEDGED, ALL, CONFIG, CUT, DELIVERED, EACH, ENTRIES, EXHAUSTED, FLOOR, MEMBERS, OWNERS, Owned, REPEATED,
-    RESERVED, RESET, Run, WHOLE, push_owned,
+    ACKNOWLEDGED, ALL, CONFIG, CUT, DELAYS, DELIVERED, EACH, ENTRIES, EXHAUSTED, FLOOR, MEMBERS, OWNERS, Owned,
+    REPEATED, RESERVED, RESET, Run, WHOLE, push_owned,
 };
 use crate::clock::{Clock, Tick, Time};
 use crate::consumer::config::{Config, Counts, RestartDeadline, Sharing};
 use crate::consumer::ledger::{NEVER, NOBODY, PendingAck};
+use crate::consumer::redelivery::Delay;
 use crate::consumer::state::{Consumer, Pair};
 use crate::log::Urgency;
 use crate::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
@@ -156,6 +158,12 @@ impl Consumer {
         if parts & OWNERS != 0 {
             put_owned(&self.changes.lists().owned, out);
         }
+        if parts & DELAYS != 0 {
+            let delayed = &mut self.changes.lists().delayed;
+            delayed.sort_unstable();
+            delayed.dedup();
+            put_delays(delayed.iter().map(|seq| (*seq, self.delays.get(seq).copied().unwrap_or_default())), out);
+        }
         self.changes.taken();
         self.mark()
     }
@@ -174,7 +182,8 @@ impl Consumer {
         let each = if self.each.is_empty() { 0 } else { EACH };
         let of_group = if self.config.sharing == Sharing::Group { MEMBERS | OWNERS } else { 0 };
         let parts = CONFIG | WHOLE | DELIVERED | FLOOR | RESERVED | ENTRIES | REPEATED | EXHAUSTED | each | of_group;
-        self.begin(parts, out);
+        let delays = if self.delays.is_empty() { 0 } else { DELAYS };
+        self.begin(parts | delays, out);
         if each != 0 {
             put_list(self.each.iter().copied(), self.each.len(), out);
         }
@@ -200,6 +209,9 @@ impl Consumer {
                 push_owned(&mut owned, entry.seq, entry.owner);
             }
             put_owned(&owned, out);
+        }
+        if delays != 0 {
+            put_delays(self.delays.iter().map(|(seq, delay)| (*seq, *delay)), out);
         }
         self.shrink();
     }
@@ -292,6 +304,7 @@ impl Consumer {
         }
         let named = if parts & MEMBERS != 0 { Some(get_members(&mut reader)?) } else { None };
         let owned = if parts & OWNERS != 0 { get_owned(&mut reader)? } else { Vec::new() };
+        let delays = if parts & DELAYS != 0 { get_delays(&mut reader)? } else { Vec::new() };
         reader.end()?;
         self.replay_entries(&runs, &exhausted, &acknowledged)?;
         for (seq, count) in repeated {
@@ -315,6 +328,13 @@ impl Consumer {
             ledger.remove_range(first, last, |entry| self.account_removed(&entry));
             self.ledger = ledger;
             self.exhausted.remove_range(first..=last);
+        }
+        for (seq, delay) in delays {
+            if delay.duration_ns > 0 && self.ledger.find(seq).is_some() {
+                self.delays.insert(seq, delay);
+            } else {
+                self.delays.remove(&seq);
+            }
         }
         // A place in the group may have passed to another member. What its predecessor held is nobody's until the
         // owners below tell: without this, a crash would give the messages of A to B, who joined when A had left.
@@ -352,7 +372,7 @@ impl Consumer {
         // Where records are lost to damage, the floor of a later one covers messages that seem to wait: they are
         // acknowledged.
         self.delivered = self.delivered.highest(self.floor);
-        self.ledger.remove_range(0, self.floor.stream_seq, drop);
+        self.ledger.remove_range(0, self.floor.stream_seq, |entry| _ = self.delays.remove(&entry.seq));
         let config = &self.config;
         let mut repeated = 0;
         self.ledger.rewrite(|entry| {
@@ -360,6 +380,9 @@ impl Consumer {
                 entry.deliveries = 1;
             }
             repeated += u64::from(entry.deliveries > 1);
+            if let Some(delay) = self.delays.get(&entry.seq) {
+                return Some(delay.deadline(now));
+            }
             let from = match config.restart_deadline {
                 RestartDeadline::FromNow => now.tick(),
                 // A calendar that has been set back says that it is still to come.
@@ -492,6 +515,27 @@ fn get_pairs(reader: &mut Reader<'_>, mut each: impl FnMut(u64, u64)) -> Result<
         each(seq, reader.number()?);
     }
     Ok(())
+}
+
+fn put_delays(delays: impl ExactSizeIterator<Item = (u64, Delay)>, out: &mut Vec<u8>) {
+    put(out, delays.len() as u64);
+    let mut before = 0;
+    for (seq, delay) in delays {
+        put(out, seq - before);
+        put_signed(out, delay.since);
+        put_signed(out, delay.duration_ns);
+        before = seq;
+    }
+}
+
+fn get_delays(reader: &mut Reader<'_>) -> Result<Vec<(u64, Delay)>, Flaw> {
+    let mut delays = Vec::new();
+    let mut seq = 0u64;
+    for _ in 0..reader.count()? {
+        seq = seq.checked_add(reader.number()?).ok_or(Flaw::Number)?;
+        delays.push((seq, Delay { since: reader.signed()?, duration_ns: reader.signed()? }));
+    }
+    Ok(delays)
 }
 
 fn put_runs(runs: &[Run], out: &mut Vec<u8>) {

@@ -35,7 +35,7 @@ fn the_floor_is_below_the_lowest_unacknowledged_message() {
 #[test]
 fn redeliveries_count_but_the_floor_keeps_first_numbers() {
     let mut rig = started(Config::default(), 3);
-    rig.consumer.nak(rig.now, 2, 0);
+    rig.nak(2, 0);
     let sent = rig.pump();
     assert_eq!((sent[0].seq, sent[0].how.consumer_seq, sent[0].how.deliveries), (2, 4, 2));
     assert_eq!(rig.consumer.info().delivered, pair(4, 3));
@@ -63,7 +63,7 @@ fn without_acknowledgements_delivered_is_received() {
     let mut rig = started(Config { ack: AckPolicy::None, ..Config::default() }, 3);
     assert_eq!(rig.consumer.info().ack_floor, pair(3, 3));
     assert_eq!(rig.consumer.ack(rig.now, 3), Reply::Ignored);
-    assert_eq!(rig.consumer.nak(rig.now, 3, 0), Reply::Ignored);
+    assert_eq!(rig.nak(3, 0), Reply::Ignored);
     assert_eq!(rig.consumer.info().num_ack_pending, 0);
     assert_eq!(rig.events(), [Event::Acknowledged { first: 1, last: 3 }]);
     assert_eq!(rig.pass(100 * SECOND), []);
@@ -107,7 +107,7 @@ fn a_message_used_up_waits_for_somebody_before_it_is_given_up() {
 #[test]
 fn delays_and_progress_move_a_deadline() {
     let mut rig = started(Config::default(), 3);
-    rig.consumer.nak(rig.now, 1, 5 * SECOND);
+    rig.nak(1, 5 * SECOND);
     rig.pass(29 * SECOND);
     rig.consumer.progress(rig.now, 2);
     rig.consumer.ack(rig.now, 1);
@@ -132,8 +132,8 @@ fn redeliveries_go_before_new_messages_and_an_acknowledgement_in_between_counts(
 #[test]
 fn progress_takes_a_message_out_of_the_queue() {
     let mut rig = started(Config::default(), 2);
-    rig.consumer.nak(rig.now, 1, 0);
-    rig.consumer.nak(rig.now, 2, 0);
+    rig.nak(1, 0);
+    rig.nak(2, 0);
     rig.consumer.progress(rig.now, 1);
     assert_eq!(rig.seqs(), [2]);
 }
@@ -145,8 +145,8 @@ fn naks_without_end_do_not_grow_the_queue() {
     rig.pull(2);
     assert_eq!(rig.seqs(), [1, 2]);
     for _ in 0..10_000 {
-        rig.consumer.nak(rig.now, 1, 0);
-        rig.consumer.nak(rig.now, 1, MS);
+        rig.nak(1, 0);
+        rig.nak(1, MS);
     }
     assert!(rig.consumer.queue.len() < 200, "{}", rig.consumer.queue.len());
 }
@@ -228,6 +228,6 @@ fn what_is_not_wanted_any_longer_is_not_delivered() {
     assert_eq!(rig.consumer.deliver(rig.now, to, &found(3)), Step::Again, "nothing is pending");
     let Target::Member(id) = to else { unreachable!() };
     rig.consumer.leave(rig.now, id);
-    rig.consumer.nak(rig.now, 1, 0);
+    rig.nak(1, 0);
     assert_eq!(rig.consumer.deliver(rig.now, to, &found(1)), Step::Again, "it has left");
 }

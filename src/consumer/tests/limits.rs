@@ -70,7 +70,7 @@ fn inactivity_is_told_once_and_only_when_nobody_is_there() {
 fn polls_and_acknowledgements_restart_the_inactive_threshold() {
     let signs_of_life: [fn(&mut Rig, u64); 5] = [
         |rig, seq| _ = rig.consumer.ack(rig.now, seq),
-        |rig, seq| _ = rig.consumer.nak(rig.now, seq, 0),
+        |rig, seq| _ = rig.nak(seq, 0),
         |rig, seq| _ = rig.consumer.progress(rig.now, seq),
         |rig, seq| _ = rig.consumer.terminate(rig.now, seq),
         |rig, _| _ = rig.consumer.request(rig.now, PullRequest { no_wait: true, ..PullRequest::of(NonZeroU32::MIN) }),
@@ -98,7 +98,7 @@ fn a_delayed_message_keeps_a_pull_consumer_until_it_is_acknowledged() {
     rig.store(1);
     rig.pull(1);
     rig.pump();
-    rig.consumer.nak(rig.now, 1, 1000 * SECOND);
+    rig.nak(1, 1000 * SECOND);
     rig.pass(500 * SECOND);
     assert!(!rig.consumer.is_inactive());
     rig.consumer.ack(rig.now, 1);

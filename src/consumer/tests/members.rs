@@ -58,7 +58,7 @@ fn a_redelivery_goes_to_the_best_member_and_changes_hands() {
     rig.store(2);
     assert_eq!(of(&rig.pump(), a), [1, 2]);
     let b = rig.join(1);
-    rig.consumer.nak(rig.now, 1, 0);
+    rig.nak(1, 0);
     assert_eq!(of(&rig.pump(), b), [1]);
     assert_eq!((rig.consumer.member(a), rig.consumer.member(b)), (Some((1, 10)), Some((1, 1))));
     rig.consumer.ack(rig.now, 1);
@@ -71,8 +71,8 @@ fn without_overrun_a_redelivery_without_credit_stays_with_its_holder() {
     let (a, b) = (rig.join(1), rig.join(1));
     rig.store(2);
     rig.pump();
-    rig.consumer.nak(rig.now, 2, 0);
-    rig.consumer.nak(rig.now, 1, 0);
+    rig.nak(2, 0);
+    rig.nak(1, 0);
     let sent = rig.pump();
     assert_eq!((of(&sent, a), of(&sent, b)), (vec![1], vec![2]));
 }
@@ -111,7 +111,7 @@ fn the_last_member_leaves_a_consumer_offline_and_its_successor_gets_all_again() 
     let a = rig.join(4);
     rig.pump();
     rig.consumer.ack(rig.now, 2);
-    rig.consumer.nak(rig.now, 3, 3 * SECOND);
+    rig.nak(3, 3 * SECOND);
     assert_eq!(rig.consumer.leave(rig.now, a), Some(Left::Offline));
     assert_eq!(rig.consumer.next_deadline(), None, "nobody to send to");
     assert_eq!(rig.pass(SECOND), []);
@@ -157,17 +157,17 @@ fn a_suspended_member_gets_no_redeliveries_and_in_a_group_what_no_other_can_take
     rig.store(2);
     let sent = rig.pump();
     assert_eq!((of(&sent, b), of(&sent, a)), (vec![1], vec![2]), "b can take one");
-    rig.consumer.nak(rig.now, 2, 0);
+    rig.nak(2, 0);
     assert_eq!(of(&rig.pump(), b), [2], "again to the one that is there, in spite of its credit");
     rig.consumer.set_presence(b, Presence::Suspended);
-    rig.consumer.nak(rig.now, 1, 0);
+    rig.nak(1, 0);
     assert_eq!(of(&rig.pump(), b), [1], "nobody is there: to the one that holds it");
     rig.consumer.leave(rig.now, b);
     rig.now += SECOND;
     assert_eq!(of(&rig.pump(), a), [1, 2], "nobody else is there");
     rig.consumer.set_presence(a, Presence::Held);
     rig.store(1);
-    rig.consumer.nak(rig.now, 1, 0);
+    rig.nak(1, 0);
     assert_eq!(rig.seqs(), [0; 0]);
 }
 
@@ -227,7 +227,7 @@ fn a_held_member_gets_nothing_and_a_draining_one_nothing_new() {
     rig.events();
     rig.consumer.set_presence(a, Presence::Held);
     rig.store(1);
-    rig.consumer.nak(rig.now, 1, 0);
+    rig.nak(1, 0);
     assert_eq!(rig.seqs(), [0; 0]);
     rig.consumer.set_presence(a, Presence::Draining);
     assert_eq!(rig.seqs(), [1]);

@@ -11,6 +11,8 @@ pub(super) struct Held {
     pub(super) deliveries: u32,
     /// `None`: it is to come again as soon as somebody takes it.
     pub(super) deadline: Option<Tick>,
+    /// The deadline that a NAK has set, which survives a restart.
+    pub(super) delayed_until: Option<Tick>,
     pub(super) owner: Option<MemberId>,
     /// The owner's name; zero if there is none.
     pub(super) key: u64,
@@ -67,7 +69,7 @@ impl Model {
             self.floor = self.delivered;
         } else {
             let deadline = Some(now + self.wait(1));
-            let held = Held { consumer_seq, deliveries: 1, deadline, owner, key, assigned: false };
+            let held = Held { consumer_seq, deliveries: 1, deadline, delayed_until: None, owner, key, assigned: false };
             self.pending.insert(seq, held);
         }
     }
@@ -77,7 +79,7 @@ impl Model {
         let deliveries = self.pending[&seq].deliveries + 1;
         let deadline = Some(now + self.wait(deliveries));
         let first = self.pending[&seq].consumer_seq;
-        let held = Held { consumer_seq: first, deliveries, deadline, owner, key, assigned: false };
+        let held = Held { consumer_seq: first, deliveries, deadline, delayed_until: None, owner, key, assigned: false };
         self.pending.insert(seq, held);
     }
 
@@ -158,6 +160,7 @@ impl Model {
             }
             let wait = model.wait(held.deliveries);
             held.deadline = match model.config.restart_deadline {
+                _ if held.delayed_until.is_some() => held.delayed_until,
                 RestartDeadline::FromNow => Some(now + wait),
                 RestartDeadline::FromStored => stored(*seq).map(|time| Tick::new(time) + wait),
             };

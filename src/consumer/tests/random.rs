@@ -191,15 +191,18 @@ impl World {
             }
             Op::Nak(which, delay) => {
                 if let Some(seq) = self.pending(which) {
-                    self.rig.consumer.nak(now, seq, delay);
-                    self.model.pending.get_mut(&seq).unwrap().deadline = (delay > 0).then_some(now + delay);
+                    self.rig.nak(seq, delay);
+                    let held = self.model.pending.get_mut(&seq).unwrap();
+                    held.deadline = (delay > 0).then_some(now + delay);
+                    held.delayed_until = held.deadline;
                 }
             }
             Op::Progress(which) => {
                 if let Some(seq) = self.pending(which) {
                     self.rig.consumer.progress(now, seq);
                     let deadline = now + self.model.wait(self.model.pending[&seq].deliveries);
-                    self.model.pending.get_mut(&seq).unwrap().deadline = Some(deadline);
+                    let held = self.model.pending.get_mut(&seq).unwrap();
+                    (held.deadline, held.delayed_until) = (Some(deadline), None);
                 }
             }
             Op::Terminate(which) => {

@@ -243,7 +243,7 @@ proptest! {
         rig.join(10);
         rig.store(5);
         rig.pump();
-        rig.consumer.nak(rig.now, 2, 0);
+        rig.nak(2, 0);
         rig.pump();
         rig.consumer.ack(rig.now, 3);
         let mut bytes = delta(&mut rig);

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use crate::clock::{Clock, Tick};
 use crate::consumer::{
-    Config, Consumer, Delivery, Event, FoundMessage, MemberId, Origin, PullRequest, Step, Target, Want,
+    Config, Consumer, Delivery, Event, FoundMessage, MemberId, Origin, PullRequest, Reply, Step, Target, Want,
 };
 use crate::log::Time;
 
@@ -179,6 +179,10 @@ impl Rig {
     pub(super) fn pull(&mut self, batch: u32) -> crate::consumer::RequestId {
         let ask = self.ask(batch);
         self.consumer.request(self.now, ask).unwrap()
+    }
+
+    pub(super) fn nak(&mut self, seq: u64, delay_ns: i64) -> Reply {
+        self.consumer.nak(&clock(self.now), seq, delay_ns)
     }
 
     pub(super) fn events(&mut self) -> Vec<Event> {

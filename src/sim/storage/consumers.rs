@@ -96,6 +96,8 @@ pub(super) struct ConsumerUnderTest {
     /// Acknowledged at any time; where nothing is acknowledged, delivered.
     ever_done: BTreeSet<u64>,
     ever_delivered: BTreeSet<u64>,
+    /// The earliest end of a NAK delay for each message: a restart may bring any of them back.
+    delayed: BTreeMap<u64, Time>,
 }
 
 impl ConsumerUnderTest {
@@ -202,6 +204,7 @@ impl World {
             final_acks: BTreeSet::new(),
             ever_done: BTreeSet::new(),
             ever_delivered: BTreeSet::new(),
+            delayed: BTreeMap::new(),
         });
     }
 
@@ -303,8 +306,12 @@ impl World {
             self.store.with_consumer(key, |consumer| change(consumer)).expect("is there")
         };
         let due = match (choice, other) {
-            (0, 0..=2) => match reply(&mut |consumer| consumer.nak(Tick::new(now), seq, delay)) {
-                Reply::Done(_) => now + delay,
+            (0, 0..=2) => match reply(&mut |consumer| consumer.nak(&Clock::at(now), seq, delay)) {
+                Reply::Done(_) => {
+                    let due = self.consumer(key).expect("is there").delayed.entry(seq).or_insert(Time::MAX);
+                    *due = (now + delay).min(*due);
+                    now + delay
+                }
                 _ => return,
             },
             (0, 3..=5) => match reply(&mut |consumer| consumer.progress(Tick::new(now), seq)) {
@@ -431,8 +438,8 @@ impl World {
             consumer.acked.clear();
             consumer.members.clear();
             consumer.requests.clear();
-            let due = self.now + consumer.wait;
-            consumer.open = found.ack_pending().map(|(seq, ..)| (seq, Open { due, holder: None })).collect();
+            let due = |seq| consumer.delayed.get(&seq).copied().unwrap_or(Time::MAX).min(self.now + consumer.wait);
+            consumer.open = found.ack_pending().map(|(seq, ..)| (seq, Open { due: due(seq), holder: None })).collect();
             let unknown = consumer.open.keys().find(|seq| !consumer.ever_delivered.contains(seq));
             assert!(unknown.is_none(), "{}, {:?}: {unknown:?} was not delivered", self.context, consumer.key);
             consumer.highest = found.info().delivered.stream_seq;

@@ -145,8 +145,9 @@ impl Crowd {
         let open = self.world.store.consumer(key).expect("is there").ack_pending().map(|(seq, ..)| seq);
         for seq in open.collect::<Vec<_>>() {
             let (now, choice) = (Tick::new(self.world.now), self.world.rng.u8(..8));
+            let clock = self.clock();
             self.world.store.with_consumer(key, |consumer| match choice {
-                0 => consumer.nak(now, seq, 0),
+                0 => consumer.nak(&clock, seq, 0),
                 1 => consumer.terminate(now, seq),
                 2 => consumer.progress(now, seq),
                 _ => consumer.ack(now, seq),

@@ -84,7 +84,7 @@ impl Home {
         let seq = ack.seq;
         let act = |consumer: &mut Consumer| match verdict {
             Verdict::Ack | Verdict::Next(_) => consumer.ack(now, seq),
-            Verdict::Nak(delay) => consumer.nak(now, seq, delay),
+            Verdict::Nak(delay) => consumer.nak(context.now, seq, delay),
             Verdict::Progress => consumer.progress(now, seq),
             Verdict::Term(_) => consumer.terminate(now, seq),
             Verdict::Unknown => Reply::Known,
