@@ -1,8 +1,8 @@
 //! How far a consumer is: for a consumer elsewhere that is to go on from there.
 
-use super::config::{Config, Invalid};
+use super::config::{AckPolicy, Config, Invalid};
 use super::ledger::{NOBODY, PendingAck};
-use super::records::persist::RESERVED_BLOCK;
+use super::records::persist::{NUMBER_MAX, RESERVED_BLOCK};
 use super::state::{Consumer, Origin, Pair};
 use crate::clock::Clock;
 
@@ -46,17 +46,23 @@ impl Consumer {
     /// # Errors
     /// The configuration is not valid.
     pub(crate) fn resumed(now: &Clock, config: Config, progress: &Progress) -> Result<Self, Invalid> {
-        let floor = progress.ack_floor;
-        let delivered = progress.delivered.highest(floor);
+        // The numbers come from outside. They have to leave room for counting on, and to be readable once recorded.
+        let bounded = |pair: Pair| Pair {
+            consumer_seq: pair.consumer_seq.min(NUMBER_MAX / 2),
+            stream_seq: pair.stream_seq.min(NUMBER_MAX),
+        };
+        let floor = bounded(progress.ack_floor);
+        let delivered = bounded(progress.delivered).highest(floor);
         let mut consumer = Self::new(now, config, Origin::at(delivered.stream_seq + 1))?;
         (consumer.delivered, consumer.floor) = (delivered, floor);
         consumer.next_consumer_seq = delivered.consumer_seq + 1;
         consumer.reserved = consumer.reserved.max(delivered.consumer_seq + RESERVED_BLOCK);
         for held in &progress.pending {
             let is_next = held.seq > consumer.ledger.last_seq().unwrap_or(floor.stream_seq);
-            if is_next && held.seq <= delivered.stream_seq {
+            if is_next && held.seq <= delivered.stream_seq && consumer.config.ack != AckPolicy::None {
+                let consumer_seq = held.consumer_seq.min(delivered.consumer_seq).max(1);
                 let due = now.tick() + consumer.config.wait_ns(held.deliveries);
-                let entry = PendingAck::new(held.seq, held.consumer_seq, due, held.deliveries, NOBODY);
+                let entry = PendingAck::new(held.seq, consumer_seq, due, held.deliveries, NOBODY);
                 consumer.ledger.push(entry);
                 consumer.repeated += u64::from(held.deliveries > 1);
             }

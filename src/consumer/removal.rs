@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use super::config::Start;
 use super::event::TerminatedBy;
 use super::records::persist::RESERVED_BLOCK;
 use super::state::{Consumer, Pair};
@@ -61,6 +62,17 @@ impl Consumer {
             self.changes.floor();
         } else {
             self.changes.floor_along();
+        }
+    }
+
+    /// The store was opened and the stream ends at `last`. A position beyond that stays if a client chose it, by a start
+    /// sequence or a reset. In a damaged log a reset cannot be told from a lost end, and no message may be skipped.
+    pub(crate) fn fit_to_stream(&mut self, last: u64, is_damaged: bool) {
+        let is_unmoved = self.delivered == Pair { consumer_seq: 0, stream_seq: self.next_seq - 1 };
+        match self.config.start {
+            Start::All | Start::Sequence(_) | Start::Time(_) if is_unmoved && !is_damaged => {}
+            Start::Sequence(start) if is_unmoved => self.cut(last.max(start.saturating_sub(1))),
+            _ => self.cut(last),
         }
     }
 

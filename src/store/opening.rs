@@ -55,10 +55,9 @@ impl Store {
         let mut sink = ReplaySink;
         for slot in opening.streams.values_mut() {
             slot.stream.replayed(&mut sink);
-            let (first, last) = (slot.stream.first_seq(), slot.stream.last_seq());
+            let first = slot.stream.first_seq();
             for entry in slot.consumers.values_mut() {
                 entry.consumer.removed_below(first);
-                entry.consumer.cut(last);
                 // When a message was stored is not in memory: the last one is no earlier.
                 entry.consumer.opened(now, |_| slot.stream.last_time());
             }
@@ -78,7 +77,8 @@ impl Store {
         // Nothing goes on the word of a damaged log.
         let is_damaged = report.senseless > 0 || report.repairs.iter().any(Repair::is_damage);
         for slot in opened.streams.values_mut() {
-            for (number, entry) in &slot.consumers {
+            for (number, entry) in &mut slot.consumers {
+                entry.consumer.fit_to_stream(slot.stream.last_seq(), is_damaged);
                 slot.audience.join(*number, &entry.consumer.config().filters, entry.consumer.config().copies);
             }
             if is_damaged {

@@ -8,6 +8,7 @@ mod cases;
 mod chosen_subjects;
 mod differential;
 mod extremes;
+mod future_positions;
 mod listeners;
 mod narrow_permissions;
 mod racing_consumers;

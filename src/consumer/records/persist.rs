@@ -45,8 +45,8 @@ pub const RESERVED_BLOCK: u64 = if cfg!(test) { 16 } else { 4096 };
 const VERSION: u8 = 1;
 /// Entries of one run in a record that is believed.
 const RUN_MAX: u64 = 1 << 24;
-/// Numbers in a record that is believed: nobody counts so far.
-const NUMBER_MAX: u64 = 1 << 62;
+/// The highest number of a delivery or of a stored message. A position, which clients choose, may be any number.
+pub(crate) const NUMBER_MAX: u64 = 1 << 63;
 
 /// What a record reserves: handed to [`Consumer::flushed`] when the record is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,7 +191,11 @@ impl Consumer {
         let mut runs: Vec<Run> = Vec::new();
         for entry in self.ledger.iter() {
             match runs.last_mut() {
-                Some(run) if run.seq + run.len == entry.seq && run.consumer_seq + run.len == entry.consumer_seq => {
+                Some(run)
+                    if run.len < RUN_MAX
+                        && run.seq + run.len == entry.seq
+                        && run.consumer_seq + run.len == entry.consumer_seq =>
+                {
                     run.len += 1;
                 }
                 _ => runs.push(Run { seq: entry.seq, consumer_seq: entry.consumer_seq, len: 1 }),
@@ -263,11 +267,11 @@ impl Consumer {
             }
         }
         if parts & RESET != 0 {
-            self.reset(number(&mut reader)?);
+            self.reset(reader.number()?);
         }
         // A reset clears what was to be recorded before it, so a cut in the same record came later.
         if parts & CUT != 0 {
-            self.cut(number(&mut reader)?);
+            self.cut(reader.number()?);
         }
         if parts & EACH != 0 {
             let mut each = Vec::new();
@@ -276,7 +280,7 @@ impl Consumer {
         }
         if parts & DELIVERED != 0 {
             self.delivered = get_pair(&mut reader)?;
-            self.next_seq = number(&mut reader)?.max(1);
+            self.next_seq = reader.number()?.max(1);
             // Single messages are delivered in order, so the last delivery tells which are left.
             while self.each.front().is_some_and(|seq| *seq <= self.delivered.stream_seq) {
                 self.each.pop_front();
@@ -410,7 +414,8 @@ impl Consumer {
                 if self.ledger.last_seq().is_some_and(|last| last >= seq) {
                     return Err(Flaw::Order);
                 }
-                self.ledger.push(PendingAck::new(seq, run.consumer_seq + step, NEVER, 1, NOBODY));
+                // Released versions recorded delivery number 0 if an archive had it.
+                self.ledger.push(PendingAck::new(seq, (run.consumer_seq + step).max(1), NEVER, 1, NOBODY));
             }
         }
         Ok(())
@@ -471,7 +476,7 @@ fn put_pair(pair: Pair, out: &mut Vec<u8>) {
 }
 
 fn get_pair(reader: &mut Reader<'_>) -> Result<Pair, Flaw> {
-    Ok(Pair { consumer_seq: number(reader)?, stream_seq: number(reader)? })
+    Ok(Pair { consumer_seq: number(reader)?, stream_seq: reader.number()?.min(u64::MAX - 1) })
 }
 
 fn number(reader: &mut Reader<'_>) -> Result<u64, Flaw> {
@@ -557,7 +562,7 @@ fn get_runs(reader: &mut Reader<'_>) -> Result<Vec<Run>, Flaw> {
         let start = seq.checked_add(reader.number()?).ok_or(Flaw::Number)?;
         let len = reader.number()?;
         let number = consumer_seq.wrapping_add(reader.signed()? as u64);
-        if len > RUN_MAX || !(1..=NUMBER_MAX).contains(&start) || !(1..=NUMBER_MAX).contains(&number) {
+        if len > RUN_MAX || !(1..=NUMBER_MAX).contains(&start) || number > NUMBER_MAX {
             return Err(Flaw::Number);
         }
         runs.push(Run { seq: start, consumer_seq: number, len });

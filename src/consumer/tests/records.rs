@@ -6,7 +6,8 @@ use proptest::prelude::*;
 
 use super::rig::{Rig, SECOND, clock};
 use crate::clock::Tick;
-use crate::consumer::{Config, Consumer, Counts, Flaw, Origin, RESERVED_BLOCK, RestartDeadline};
+use crate::consumer::progress::{Progress, Unacknowledged};
+use crate::consumer::{Config, Consumer, Counts, Flaw, Origin, Pair, RESERVED_BLOCK, RestartDeadline};
 use crate::log::Urgency;
 
 fn delta(rig: &mut Rig) -> Vec<u8> {
@@ -191,6 +192,24 @@ fn a_cut_makes_room_for_other_messages_with_the_same_numbers() {
         restored.replay(record).unwrap();
     }
     assert_eq!(restored.ack_pending().map(|(seq, ..)| seq).collect::<Vec<_>>(), (1..=9).collect::<Vec<_>>());
+}
+
+#[test]
+fn any_numbers_of_an_archive_can_be_read_back() {
+    let now = clock(Tick::default());
+    for (last, consumer_seq) in [(0, 0), (5, u64::MAX), (u64::MAX, 0), (u64::MAX, u64::MAX)] {
+        let pending = [1, 2].map(|seq| Unacknowledged { seq, consumer_seq, deliveries: u32::MAX }).to_vec();
+        let delivered = Pair { consumer_seq: last, stream_seq: u64::MAX };
+        let progress = Progress { delivered, ack_floor: Pair::default(), pending };
+        let mut consumer = Consumer::resumed(&now, Config::default(), &progress).unwrap();
+        let (mut first, mut delta) = (Vec::new(), Vec::new());
+        consumer.first_record(&mut first);
+        consumer.ack(now.tick(), 1);
+        consumer.take_delta(&mut delta);
+        let mut restored = Consumer::restore(&first).unwrap();
+        restored.replay(&delta).unwrap();
+        assert_eq!(restored.how_far(), consumer.how_far());
+    }
 }
 
 #[test]

@@ -14,9 +14,6 @@ use crate::jetstream::records::ConsumerRecord;
 use crate::log::{Incarnation, Pending};
 use crate::store::ConsumerKey;
 
-/// The highest number that is believed: nobody counts so far.
-const NUMBER_MAX: u64 = 1 << 62;
-
 /// A consumer as its entry has it.
 #[derive(Debug, Serialize, Deserialize)]
 struct Archived<C> {
@@ -59,7 +56,7 @@ impl From<Pair> for Place {
 
 impl Place {
     fn pair(self) -> Pair {
-        Pair { consumer_seq: self.consumer_seq.min(NUMBER_MAX), stream_seq: self.stream_seq.min(NUMBER_MAX) }
+        Pair { consumer_seq: self.consumer_seq, stream_seq: self.stream_seq }
     }
 }
 
@@ -79,7 +76,7 @@ impl State {
         let pending = self.pending.iter().map(|(seq, held)| {
             let again = self.redelivered.get(seq).copied().unwrap_or(0);
             let deliveries = u32::try_from(again).unwrap_or(u32::MAX).saturating_add(1);
-            Unacknowledged { seq: *seq, consumer_seq: held.sequence.min(NUMBER_MAX), deliveries }
+            Unacknowledged { seq: *seq, consumer_seq: held.sequence, deliveries }
         });
         Progress { delivered: self.delivered.pair(), ack_floor: self.ack_floor.pair(), pending: pending.collect() }
     }
