@@ -1,5 +1,7 @@
 //! Acknowledgements of all kinds, and the floor below which everything is acknowledged.
 
+use std::ops::RangeInclusive;
+
 use super::config::AckPolicy;
 use super::event::{Event, TerminatedBy};
 use super::ledger::PendingAck;
@@ -94,6 +96,21 @@ impl Consumer {
         let delay = self.delays.get(&seq).map(|delay| delay.duration_ns);
         let wait = delay.unwrap_or_else(|| self.wait_ns(entry.owner, entry.deliveries));
         (!entry.is_queued()).then(|| (now - entry.deadline).saturating_add(wait))
+    }
+
+    /// Takes every [`Event::Acknowledged`] out of the events, for a stream that removes such messages. Where delivery
+    /// counts as acknowledgement, the next delta then names them too, so that recovery finds the reason for the removal.
+    pub(crate) fn take_acknowledged(&mut self) -> Vec<RangeInclusive<u64>> {
+        let mut ranges = Vec::new();
+        self.events.retain(|event| {
+            let Event::Acknowledged { first, last } = *event else { return true };
+            if self.config.ack == AckPolicy::None {
+                self.changes.acknowledged_range(first, last);
+            }
+            ranges.push(first..=last);
+            false
+        });
+        ranges
     }
 
     fn was_delivered(&self, seq: u64) -> bool {

@@ -323,7 +323,7 @@ impl Config {
     }
 
     /// Checks that `self` may become `new`.
-    pub(super) fn validate_change(&self, new: &Self) -> Result<(), Invalid> {
+    pub(crate) fn validate_change(&self, new: &Self) -> Result<(), Invalid> {
         new.validate()?;
         let fixed = [
             ("start", self.start == new.start),

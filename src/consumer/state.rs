@@ -230,6 +230,12 @@ impl Consumer {
             && !self.exhausted.contains(seq)
     }
 
+    /// Whether anything may have been delivered since the creation or the last reset, also without a record of it.
+    #[must_use]
+    pub(crate) fn may_have_delivered(&self) -> bool {
+        self.next_consumer_seq > 1
+    }
+
     /// The lowest message that was delivered or passed over and is not [done with](Consumer::is_done_with).
     #[must_use]
     pub(crate) fn lowest_held(&self) -> Option<u64> {

@@ -74,6 +74,10 @@ impl Store {
                     return;
                 }
             }
+            if let Some(of) = snapshots.of.take() {
+                self.checkpoint_candidates(now, of);
+                continue;
+            }
             let Some(of) = snapshots.left.pop_front() else { break };
             snapshot.clear();
             if self.key_values.contains(of) {

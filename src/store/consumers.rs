@@ -77,14 +77,14 @@ impl Store {
         key: ConsumerKey,
         outlet: &mut impl Outlet,
     ) -> Result<Pending, NotFound> {
+        self.commit_acks(now, key);
         let slot = self.streams.get_mut(&key.stream).ok_or(NotFound)?;
         let mut entry = slot.consumers.remove(&key.number).ok_or(NotFound)?;
         slot.audience.leave(key.number, &entry.consumer.config().filters, entry.holds);
         entry.consumer.close();
         entry.consumer.drain_events().for_each(|event| outlet.event(key, event));
-        slot.interest_ended(entry.consumer.config().copies);
         let in_memory = entry.consumer.config().memory || slot.stream.config().is_memory();
-        self.wake(Wake::Stream(key.stream));
+        self.interest_reduced(now, key.stream);
         if in_memory {
             return Ok(Pending::NONE);
         }
@@ -164,12 +164,18 @@ impl Store {
         config: consumer::Config,
         meta: &[u8],
     ) -> Result<Option<Pending>, consumer::Invalid> {
+        let Some(known) = self.consumer(key).map(Consumer::config) else { return Ok(None) };
+        known.validate_change(&config)?;
+        let filters_differ = known.filters != config.filters;
+        self.commit_acks(now, key);
+        if filters_differ {
+            self.interest_reduced(now, key.stream);
+        }
         let Some(slot) = self.streams.get_mut(&key.stream) else { return Ok(None) };
         let in_memory = slot.stream.config().is_memory() || config.memory;
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return Ok(None) };
         let filters = entry.consumer.config().filters.clone();
         entry.consumer.update(now, config)?;
-        let filters_differ = entry.consumer.config().filters != filters;
         if filters_differ {
             slot.audience.leave(key.number, &filters, entry.holds.take());
             slot.audience.join(key.number, &entry.consumer.config().filters, entry.consumer.config().copies);
@@ -232,16 +238,19 @@ impl Store {
         }
     }
 
-    /// Lets a consumer begin again at `seq`, as if it had delivered nothing. One that copies the stream has what lies
-    /// before that.
+    /// Lets a consumer begin again at `seq`, as if it had delivered nothing. One that copies the stream thereby
+    /// acknowledges what it may have been sent before `seq`.
     pub(crate) fn reset_consumer(&mut self, now: &Clock, key: ConsumerKey, seq: u64) -> Option<Pending> {
+        self.commit_acks(now, key);
         let slot = self.streams.get_mut(&key.stream)?;
-        let entry = slot.consumers.get_mut(&key.number)?;
-        entry.consumer.reset(seq);
-        if entry.consumer.config().copies && slot.stream.config().retention != stream::Retention::Limits {
-            slot.doubtful.insert_range(slot.stream.first_seq()..seq.min(slot.stream.last_seq() + 1));
-            self.wake(Wake::Stream(key.stream));
+        let consumer = &mut slot.consumers.get_mut(&key.number)?.consumer;
+        let skipped = consumer.info().ack_floor.stream_seq + 1..seq;
+        let has_copied = consumer.config().copies && consumer.may_have_delivered();
+        consumer.reset(seq);
+        if has_copied && slot.stream.config().retention == stream::Retention::WorkQueue {
+            self.sweep(now, key.stream, skipped);
         }
+        self.interest_reduced(now, key.stream);
         self.recount(key);
         self.sync_consumer(now, key)
     }
@@ -250,6 +259,10 @@ impl Store {
     /// [`Pending::NONE`] if they are already.
     pub fn sync_consumer(&mut self, now: &Clock, key: ConsumerKey) -> Option<Pending> {
         let entry = self.streams.get(&key.stream)?.consumers.get(&key.number)?;
+        if entry.consumer.config().memory {
+            // The removals are all that the log learns of its acknowledgements.
+            return Some(self.commit_acks(now, key));
+        }
         if entry.marks.is_empty() && entry.consumer.changed().is_none() {
             return Some(Pending::NONE);
         }

@@ -44,8 +44,6 @@ mod turn;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-use roaring::RoaringTreemap;
-
 #[cfg(test)]
 pub(crate) use delivery::consumers_served;
 pub use notice::{FileOf, Notice};
@@ -64,6 +62,7 @@ use crate::stream::{self, Admitted, Entry, Inbound, Lookup, Purge, Purged, Refus
 use checkpoint::{Snapshots, Stopping};
 use cleaning::Cleaner;
 use delivery::audience::{Audience, Removed};
+use delivery::candidates::Candidates;
 use key_values::KeyValues;
 use memory::MemoryMessages;
 use reads::cache::{Cache, DecodedRun, MessageSearch};
@@ -166,7 +165,7 @@ struct StreamSlot {
     /// What was read of a block that it wants details of.
     gathering: Option<Box<reads::Gathering>>,
     /// Messages that may be needed no longer: see `interest.rs`.
-    doubtful: RoaringTreemap,
+    doubtful: Candidates,
 }
 
 #[derive(Debug)]
@@ -329,6 +328,7 @@ impl Store {
         config: stream::Config,
         meta: &[u8],
     ) -> Result<Pending, NotFound> {
+        self.prepare_retention(now, of, config.retention);
         let pending = self.append_meta(now, of, &config, meta);
         let (slot, mut sink) = self.parts_of(now, of).ok_or(NotFound)?;
         *slot.meta = meta.into();
@@ -336,9 +336,9 @@ impl Store {
         // Without space the limits are enforced by the next settle all the same.
         let _ = slot.stream.update(config, &mut sink);
         self.removed(of);
+        self.consumers_changed(of);
         // Whoever asks next sees what the new limits have left.
         self.settle(now, of);
-        self.consumers_changed(of);
         Ok(pending)
     }
 
@@ -605,7 +605,7 @@ impl StreamSlot {
             armed: None,
             expected: Pending::NONE,
             gathering: None,
-            doubtful: RoaringTreemap::new(),
+            doubtful: Candidates::default(),
         })
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::checkpoint::{OF_SET, OF_STREAM};
+use super::delivery::candidates::CANDIDATES;
 use super::key_values::KeyValues;
 use super::{CREATE, ConsumerKey, ConsumerSlot, DELTA, END, Options, Store, StreamSlot, decode_meta};
 use crate::clock::Clock;
@@ -84,7 +85,7 @@ impl Store {
             if is_damaged {
                 slot.doubtful.clear();
             } else {
-                slot.removals_forgotten();
+                slot.doubtful.review_acknowledged();
             }
         }
         for (of, slot) in &opened.streams {
@@ -92,13 +93,12 @@ impl Store {
         }
         let streams = opened.streams.keys().copied().collect::<Vec<_>>();
         for of in streams {
-            // A crash may have come between a message and what it pushed out.
-            opened.settle(now, of);
             let consumers = opened.consumers(of).collect::<Vec<ConsumerKey>>();
             for key in consumers {
                 opened.recount(key);
-                opened.note_held(key);
             }
+            // A crash may have come between a message and what it pushed out.
+            opened.settle(now, of);
         }
         Ok(Opened { store: opened, report })
     }
@@ -205,14 +205,16 @@ impl Opening {
                 let consumer = Consumer::restore(rest).ok()?;
                 slot.consumers.insert(number, ConsumerSlot::new(consumer, meta));
             }
+            DELTA if number == CANDIDATES => slot.doubtful.replay(rest)?,
             DELTA => {
                 let Some(entry) = slot.consumers.get_mut(&number) else { return Some(()) };
-                entry.consumer.replay(rest).ok()?;
+                let acknowledged = entry.consumer.replay(rest).ok()?;
                 entry.consumer.drain_events().for_each(drop);
+                slot.replay_acks(&acknowledged);
             }
             END => {
-                let ended = slot.consumers.remove(&number);
-                slot.interest_ended(ended.is_some_and(|entry| entry.consumer.config().copies));
+                slot.consumers.remove(&number);
+                slot.replay_consumer_end();
             }
             _ => return None,
         }

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use roaring::RoaringTreemap;
-
 use super::ConsumerSlot;
 use super::delivery::audience::{Audience, Removed};
+use super::delivery::candidates::Candidates;
 use super::memory::MemoryMessages;
 use super::reads::cache::DecodedRun;
 use crate::clock::Clock;
@@ -19,7 +18,7 @@ pub(super) struct Body<'a> {
     pub(super) meta: &'a mut Box<[u8]>,
     pub(super) consumers: &'a BTreeMap<u32, Box<ConsumerSlot>>,
     pub(super) audience: &'a Audience,
-    pub(super) doubtful: &'a mut RoaringTreemap,
+    pub(super) doubtful: &'a mut Candidates,
 }
 
 /// Takes the records of one stream.

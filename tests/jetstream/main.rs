@@ -14,6 +14,7 @@ mod narrow_permissions;
 mod racing_consumers;
 mod redelivery_times;
 mod restarts;
+mod retention;
 mod rollups;
 #[path = "../support/mod.rs"]
 mod support;

@@ -251,11 +251,11 @@ impl Consumer {
     ///
     /// The state may contain what a record says: after a crash, records are applied that are older than the snapshot.
     /// So numbers are replaced, not added to, and a message that a record both delivers and acknowledges is not
-    /// entered.
+    /// entered. Returns what the record acknowledges, as ranges of first and last.
     ///
     /// # Errors
     /// The bytes are not what a consumer has written. Its state is not to be used then.
-    pub(crate) fn replay(&mut self, bytes: &[u8]) -> Result<(), Flaw> {
+    pub(crate) fn replay(&mut self, bytes: &[u8]) -> Result<Vec<(u64, u64)>, Flaw> {
         let (parts, mut reader) = parts(bytes)?;
         if parts & CONFIG != 0 {
             let config: Config = serde_json::from_slice(reader.bytes()?).map_err(|_| Flaw::Config)?;
@@ -327,7 +327,7 @@ impl Consumer {
             }
             self.exhausted.insert(seq);
         }
-        for (first, last) in acknowledged {
+        for &(first, last) in &acknowledged {
             let mut ledger = std::mem::take(&mut self.ledger);
             ledger.remove_range(first, last, |entry| self.account_removed(&entry));
             self.ledger = ledger;
@@ -361,7 +361,7 @@ impl Consumer {
                 }
             }
         }
-        Ok(())
+        Ok(acknowledged)
     }
 
     /// Its life in memory begins, after [`Consumer::restore`] and [`Consumer::replay`] and before anything else.

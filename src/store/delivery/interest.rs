@@ -1,24 +1,27 @@
-//! Streams that keep messages only as long as somebody needs them: what no consumer needs any more goes.
+//! Streams that keep messages only as long as somebody needs them.
 //!
-//! A message of a stream with retention by *interest* goes when no consumer needs it: each has acknowledged it, or does
-//! not want its subject. One of a *work queue* goes when a consumer that wants it has acknowledged it; each is wanted
-//! by one at most, which begins with the stream's first message. Streams that copy the queue come on top: they have to
-//! have the message, too.
+//! A message goes when there is a recorded reason and no consumer needs it any more. A cursor that has passed a message
+//! is no reason: a reset, or the filter of that time, may have skipped it.
 //!
-//! Whether a consumer wants a message that it has not come to yet is told by the subject alone, which may have to be
-//! read. Such messages are noted, and reviewed when the stream settles. So are those that may have been left over: by a
-//! consumer that has ended, and by a crash after an acknowledgement was flushed and before the removal that followed
-//! it was.
+//! | retention | reasons |
+//! |---|---|
+//! | work queue | an acknowledgement; the reset by which a mirror or source says how far it has copied |
+//! | interest | an acknowledgement; a consumer is deleted, reset or gets other filters; the change to this retention |
+//!
+//! Whether a consumer needs a message that it has not come to yet depends on the subject, which may have to be read. Such
+//! messages wait among the stream's [`Candidates`] and are reviewed in slices when it settles. Recovery rebuilds the
+//! candidates from the log and goes on with the same review.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::Range;
 
-use super::audience::{Audience, Numbers};
+use super::audience::Audience;
+use super::candidates::Candidates;
 use crate::clock::Clock;
-use crate::log::Incarnation;
+use crate::log::{Incarnation, Kind, Pending, Urgency};
 use crate::store::reads::Fetched;
 use crate::store::sink::Body;
-use crate::store::{ConsumerSlot, Store, StreamSlot, Wake};
+use crate::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
 use crate::stream::{Lookup, Retention};
 
 /// Messages that one settle reviews, so that it does not last.
@@ -27,118 +30,104 @@ const SLICE: usize = 1024;
 /// So few consumers are asked one by one.
 const FEW: usize = 16;
 
-/// Whether a stream keeps a message for its consumers' sake. `None` if its subject decides, which is not given.
-fn keeps(
-    retention: Retention,
+/// Whether any consumer needs a message. `None` if its subject decides, which is not given.
+fn is_needed(
     consumers: &BTreeMap<u32, Box<ConsumerSlot>>,
     audience: &Audience,
     seq: u64,
     subject: Option<&[u8]>,
 ) -> Option<bool> {
-    if retention == Retention::Limits {
-        return Some(true);
-    }
-    let is_queue = retention == Retention::WorkQueue;
-    if is_queue && !audience.copiers.is_empty() {
-        return keeps_copied(consumers, audience, seq, subject);
-    }
     let mut is_unsure = false;
     let concerned = if consumers.len() <= FEW {
         consumers.keys().copied().collect()
     } else {
-        // Of a queue, one with so many consumers has none that wants everything.
-        let mut concerned = if is_queue { Numbers::new() } else { audience.holders(seq) };
+        let mut concerned = audience.holders(seq);
         match subject {
             Some(subject) => concerned.extend(audience.selecting(subject)),
             None => is_unsure = audience.is_selective(),
         }
         concerned
     };
-    for entry in concerned.iter().filter_map(|number| consumers.get(number)) {
-        let is_done = entry.consumer.is_done_with(seq);
-        // Of a queue, whoever has done with it decides; of the others, whoever has not.
-        if is_done != is_queue {
-            continue;
-        }
-        let is_open = !is_done && seq < entry.consumer.next_seq();
+    let entries = concerned.iter().filter_map(|number| consumers.get(number));
+    for entry in entries.filter(|entry| !entry.consumer.is_done_with(seq)) {
         match subject {
-            _ if is_open || entry.consumer.config().filters.is_empty() => return Some(!is_queue),
-            Some(subject) if entry.wants(subject) => return Some(!is_queue),
+            _ if seq < entry.consumer.next_seq() || entry.consumer.config().filters.is_empty() => return Some(true),
+            Some(subject) if entry.wants(subject) => return Some(true),
             Some(_) => {}
             None => is_unsure = true,
         }
     }
-    (!is_unsure).then_some(is_queue)
-}
-
-/// As [`keeps`], of a queue that other streams copy: somebody must have done with the message, and nobody want it.
-fn keeps_copied(
-    consumers: &BTreeMap<u32, Box<ConsumerSlot>>,
-    audience: &Audience,
-    seq: u64,
-    subject: Option<&[u8]>,
-) -> Option<bool> {
-    let concerned = match subject {
-        Some(subject) if consumers.len() > FEW => {
-            let mut concerned = audience.selecting(subject);
-            concerned.extend(
-                audience.copiers.iter().copied().filter(|copier| !concerned.contains(copier)).collect::<Numbers>(),
-            );
-            concerned
-        }
-        None if consumers.len() > FEW => return None,
-        _ => consumers.keys().copied().collect(),
-    };
-    let (mut had_one, mut is_unsure) = (false, false);
-    for entry in concerned.iter().filter_map(|number| consumers.get(number)) {
-        let wants_all = entry.consumer.config().filters.is_empty();
-        match subject {
-            Some(subject) if !wants_all && !entry.wants(subject) => {}
-            None if !wants_all => is_unsure = true,
-            _ if !entry.consumer.is_done_with(seq) => return Some(true),
-            _ => had_one = true,
-        }
-    }
-    (!is_unsure).then_some(!had_one)
+    (!is_unsure).then_some(false)
 }
 
 impl StreamSlot {
-    /// A consumer has ended: it needs nothing any more.
-    pub(in crate::store) fn interest_ended(&mut self, has_copied: bool) {
-        let retention = self.stream.config().retention;
-        if retention == Retention::Interest || retention == Retention::WorkQueue && has_copied {
-            self.doubtful.insert_range(self.stream.first_seq()..=self.stream.last_seq());
+    /// Whether a candidate stays. `None` if its subject decides, which is not given.
+    fn keeps(&self, seq: u64, subject: Option<&[u8]>) -> Option<bool> {
+        if self.stream.config().retention == Retention::WorkQueue && !self.doubtful.acknowledged.contains(seq) {
+            // The sweep of a queue stands for a copier's acknowledgements, which cover only its subjects.
+            let subject = subject?;
+            let mut copiers = self.audience.copiers.iter().filter_map(|number| self.consumers.get(number));
+            if !copiers.any(|copier| copier.wants(subject)) {
+                return Some(true);
+            }
+        }
+        is_needed(&self.consumers, &self.audience, seq, subject)
+    }
+
+    fn seqs(&self) -> Range<u64> {
+        self.stream.first_seq()..self.stream.last_seq() + 1
+    }
+
+    /// Recovery has met the end of a consumer. Released versions recorded no sweep beside it.
+    pub(in crate::store) fn replay_consumer_end(&mut self) {
+        if self.stream.config().retention == Retention::Interest {
+            self.doubtful.extend_sweep(self.seqs());
         }
     }
 
-    /// The store has been opened: removals that were to follow acknowledgements may have been forgotten.
-    pub(in crate::store) fn removals_forgotten(&mut self) {
-        let next = self.consumers.values().map(|entry| entry.consumer.next_seq()).max();
-        if let Some(next) = next.filter(|_| self.stream.config().retention != Retention::Limits) {
-            self.doubtful.insert_range(self.stream.first_seq()..next);
+    /// Recovery has met acknowledgements, as ranges of first and last. The removals that followed may be lost.
+    pub(in crate::store) fn replay_acks(&mut self, ranges: &[(u64, u64)]) {
+        if self.stream.config().retention == Retention::Limits {
+            return;
+        }
+        for &(mut from, last) in ranges {
+            while let Some(seq) = self.stream.next_needed(from).filter(|seq| *seq <= last) {
+                self.doubtful.acknowledged.insert(seq);
+                from = seq + 1;
+            }
         }
     }
 }
 
 impl Store {
-    /// A consumer has acknowledged messages.
-    pub(in crate::store) fn acknowledged(&mut self, now: &Clock, of: Incarnation, range: RangeInclusive<u64>) {
+    fn retention(&self, of: Incarnation) -> Retention {
+        self.slot(of).map_or(Retention::Limits, |slot| slot.stream.config().retention)
+    }
+
+    /// Removes what a consumer has acknowledged since the last call, unless others need it.
+    pub(super) fn apply_acks(&mut self, now: &Clock, key: ConsumerKey) {
+        let (of, retention) = (key.stream, self.retention(key.stream));
+        if retention == Retention::Limits {
+            return;
+        }
+        let ranges = self.entry(key).map(|consumer| consumer.take_acknowledged()).unwrap_or_default();
+        if ranges.is_empty() {
+            return;
+        }
         let before = self.bytes_of(of);
         let Some((slot, mut sink)) = self.parts_of(now, of) else { return };
         let Body { stream, consumers, audience, doubtful, .. } = slot;
-        let retention = stream.config().retention;
-        for seq in range {
-            // Whoever has acknowledged it wanted it.
-            let keeps = if retention == Retention::WorkQueue && audience.copiers.is_empty() {
-                Some(false)
-            } else {
-                keeps(retention, consumers, audience, seq, None)
-            };
-            match keeps {
-                Some(false) => stream.acknowledged(seq, &mut sink),
-                Some(true) => {}
-                None => {
-                    doubtful.insert(seq);
+        // The consumers of a queue share no subject.
+        let is_exclusive = retention == Retention::WorkQueue && audience.copiers.is_empty();
+        for seq in ranges.into_iter().flatten() {
+            let needed = if is_exclusive { Some(false) } else { is_needed(consumers, audience, seq, None) };
+            if needed == Some(false) {
+                stream.acknowledged(seq, &mut sink);
+                doubtful.removed(seq..=seq);
+            } else if stream.is_visible(seq) {
+                doubtful.acknowledged.insert(seq);
+                if needed.is_none() {
+                    doubtful.due.insert(seq);
                 }
             }
         }
@@ -147,46 +136,125 @@ impl Store {
         self.wake(Wake::Stream(of));
     }
 
+    /// Applies a consumer's acknowledgements and appends them with their removals. Comes before a deletion, update or
+    /// reset, which would drop those that are not recorded yet. Returns what the removals wait for.
+    pub(in crate::store) fn commit_acks(&mut self, now: &Clock, key: ConsumerKey) -> Pending {
+        if self.retention(key.stream) == Retention::Limits {
+            return Pending::NONE;
+        }
+        self.apply_acks(now, key);
+        if let Some(urgency) = self.entry(key).and_then(|consumer| consumer.changed()) {
+            self.record(now, key, urgency);
+        }
+        self.append_removals(now, key.stream)
+    }
+
+    fn append_removals(&mut self, now: &Clock, of: Incarnation) -> Pending {
+        let Some((slot, mut sink)) = self.parts_of(now, of) else { return Pending::NONE };
+        let pending = slot.stream.record_removals(Urgency::Now, &mut sink).expect("removals are never refused");
+        self.expect(of);
+        pending
+    }
+
+    /// A consumer may need fewer messages than before. Called before that change is appended, so that no crash leaves
+    /// the change without its sweep.
+    pub(in crate::store) fn interest_reduced(&mut self, now: &Clock, of: Incarnation) {
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        match slot.stream.config().retention {
+            Retention::Limits => {}
+            Retention::Interest => self.sweep(now, of, 0..u64::MAX),
+            Retention::WorkQueue => slot.doubtful.review_acknowledged(),
+        }
+        self.wake(Wake::Stream(of));
+    }
+
+    /// A stream is about to get this retention.
+    pub(in crate::store) fn prepare_retention(&mut self, now: &Clock, of: Incarnation, retention: Retention) {
+        if retention == Retention::Interest && self.retention(of) != retention {
+            self.sweep(now, of, 0..u64::MAX);
+        }
+    }
+
+    /// Records that the messages which the stream now has in `range` are to be reviewed.
+    pub(in crate::store) fn sweep(&mut self, now: &Clock, of: Incarnation, range: Range<u64>) {
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let seqs = slot.seqs();
+        if slot.doubtful.extend_sweep(range.start.max(seqs.start)..range.end.min(seqs.end)) {
+            self.record_sweep(now, of);
+        }
+    }
+
+    fn record_sweep(&mut self, now: &Clock, of: Incarnation) {
+        if let Some(slot) = self.streams.get(&of).filter(|slot| !slot.stream.config().is_memory()) {
+            self.log.control(now, Some(of), Kind::Consumer, &slot.doubtful.sweep_record(), Urgency::RideAlong);
+        }
+    }
+
+    /// Appends a stream's candidates behind its snapshot, which replaces the records that they came from.
+    pub(in crate::store) fn checkpoint_candidates(&mut self, now: &Clock, of: Incarnation) {
+        if self.retention(of) == Retention::Limits {
+            return;
+        }
+        // The snapshot may contain acknowledgements that no turn has applied yet.
+        for key in self.consumers(of).collect::<Vec<_>>() {
+            self.apply_acks(now, key);
+        }
+        self.append_removals(now, of);
+        if let Some(record) = self.slot(of).and_then(|slot| slot.doubtful.full_record()) {
+            self.log.control(now, Some(of), Kind::Consumer, &record, Urgency::RideAlong);
+        }
+    }
+
     /// Looks at what may be needed no longer.
     pub(in crate::store) fn review(&mut self, now: &Clock, of: Incarnation) {
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        if slot.stream.config().retention == Retention::Limits {
+            slot.doubtful = Candidates::default();
+            return;
+        }
+        let was_sweeping = !slot.doubtful.sweep.is_empty();
+        self.review_slice(now, of);
+        if was_sweeping && self.slot(of).is_some_and(|slot| slot.doubtful.sweep.is_empty()) {
+            // Recovery must not repeat the sweep: consumers in memory, for which it kept messages, are gone by then.
+            self.append_removals(now, of);
+            self.record_sweep(now, of);
+        }
+    }
+
+    fn review_slice(&mut self, now: &Clock, of: Incarnation) {
         let mut near = None;
         for _ in 0..SLICE {
-            let Some((Body { stream, consumers, audience, doubtful, .. }, _)) = self.parts_of(now, of) else { return };
-            let Some(first) = doubtful.min() else { return };
-            let Some(seq) = stream.next_needed(first) else { return doubtful.clear() };
-            doubtful.remove_range(..seq);
-            if seq > stream.visible() {
-                // It is looked at when it is flushed.
-                return;
-            }
-            let Lookup::Found { block, .. } = stream.locate(seq) else {
-                doubtful.remove(seq);
+            let Some(slot) = self.streams.get_mut(&of) else { return };
+            let Some(seq) = slot.doubtful.first() else { return };
+            let Lookup::Found { block, .. } = slot.stream.locate(seq) else {
+                let gone_upto = match slot.stream.next_needed(seq) {
+                    // It is looked at when it is flushed.
+                    Some(next) if next == seq && seq > slot.stream.visible() => return,
+                    Some(next) => seq.max(next - 1),
+                    None => u64::MAX,
+                };
+                slot.doubtful.removed(seq..=gone_upto);
+                slot.doubtful.reviewed(gone_upto);
                 continue;
             };
-            if !doubtful.contains(seq) {
-                continue;
-            }
-            let retention = stream.config().retention;
-            let verdict = keeps(retention, consumers, audience, seq, None);
-            let run = match verdict {
-                Some(_) => None,
-                None => match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
+            let mut keeps = slot.keeps(seq, None);
+            if keeps.is_none() {
+                match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
                     Fetched::Wait(_) => return,
-                    Fetched::Lost(_) => None,
-                    Fetched::Run(run) => Some(run),
-                },
-            };
-            let subject = run.as_ref().and_then(|run| run.find(seq)).map(|(message, _)| message.subject);
-            let Some((Body { stream, consumers, audience, doubtful, .. }, mut sink)) = self.parts_of(now, of) else {
-                return;
-            };
-            let verdict = verdict.or_else(|| keeps(retention, consumers, audience, seq, Some(subject?)));
-            doubtful.remove(seq);
-            if verdict == Some(false) {
+                    Fetched::Lost(_) => {}
+                    Fetched::Run(run) => {
+                        keeps = run.find(seq).and_then(|(message, _)| self.slot(of)?.keeps(seq, Some(message.subject)));
+                        near = Some(run);
+                    }
+                }
+            }
+            let Some((Body { stream, doubtful, .. }, mut sink)) = self.parts_of(now, of) else { return };
+            doubtful.reviewed(seq);
+            if keeps == Some(false) {
                 stream.acknowledged(seq, &mut sink);
+                doubtful.removed(seq..=seq);
             }
             self.heed_removals(of);
-            near = run.or(near);
         }
         self.wake(Wake::Stream(of));
     }

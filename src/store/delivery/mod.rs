@@ -1,6 +1,7 @@
 //! Lets consumers deliver: finds what they want, hands it out, and records what has happened.
 
 pub(super) mod audience;
+pub(super) mod candidates;
 pub(super) mod interest;
 
 use self::audience::Numbers;
@@ -58,11 +59,13 @@ enum NextMessage {
 }
 
 impl Store {
-    /// The matching messages of a consumer are to be counted.
+    /// A consumer is new, or has another position or other filters: its matching messages are to be counted. The audience
+    /// learns at once what it needs, since a review may come before its next turn.
     pub(super) fn recount(&mut self, key: ConsumerKey) {
         let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
         let Some(entry) = slot else { return };
         entry.count = (!entry.consumer.config().filters.is_empty()).then(Count::default);
+        self.note_held(key);
         self.wake(Wake::Consumer(key));
     }
 
@@ -197,21 +200,11 @@ impl Store {
 
     /// Events, records and the timer, after whatever has happened to a consumer.
     fn tell(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
-        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
-        let keeps = slot.stream.config().retention == Retention::Limits;
-        let mut acknowledged = Vec::new();
-        for event in entry.consumer.drain_events() {
-            match event {
-                Event::Acknowledged { first, last } if !keeps => acknowledged.push(first..=last),
-                Event::Acknowledged { .. } => {}
-                event => outlet.event(key, event),
-            }
-        }
-        for range in acknowledged {
-            self.acknowledged(now, key.stream, range);
-        }
+        self.apply_acks(now, key);
         let Some(entry) = self.entry(key) else { return };
+        for event in entry.drain_events().filter(|event| !matches!(event, Event::Acknowledged { .. })) {
+            outlet.event(key, event);
+        }
         if let Some(urgency) = entry.changed() {
             self.record(now, key, urgency);
         }
@@ -227,7 +220,7 @@ impl Store {
     }
 
     /// The stream's audience hears which message a consumer without filters has not done with.
-    pub(super) fn note_held(&mut self, key: ConsumerKey) {
+    fn note_held(&mut self, key: ConsumerKey) {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         if entry.consumer.config().filters.is_empty() {
@@ -262,6 +255,7 @@ impl Store {
         if let Some(slot) = self.streams.get_mut(&of) {
             let visible = slot.stream.visible();
             for (seq, subject) in removed.singles() {
+                slot.doubtful.removed(seq..=seq);
                 let selecting = slot.audience.selecting(subject);
                 let numbers = selecting.iter().chain(&slot.audience.holders(seq)).copied().collect::<Numbers>();
                 for (place, number) in numbers.iter().enumerate() {
@@ -274,6 +268,7 @@ impl Store {
                 concerned.extend(numbers);
             }
             for range in &removed.ranges {
+                slot.doubtful.removed(range.clone());
                 for (number, entry) in &mut slot.consumers {
                     entry.consumer.removed(*range.start(), *range.end());
                     let is_filtered = !entry.consumer.config().filters.is_empty();
