@@ -196,6 +196,11 @@ impl Office<'_> {
     }
 }
 
+/// Whether the name of a stream stands for a channel of NATS Streaming.
+pub(super) fn is_channel(options: &Options, account: &str, stream: &str) -> bool {
+    options.serves_channels && account == DEFAULT_ACCOUNT && channel_of(stream).is_some()
+}
+
 /// By what the log of a stream is found.
 pub(super) fn place_key(options: &Options, account: &str, stream: &[u8]) -> Vec<u8> {
     if options.serves_channels && account == DEFAULT_ACCOUNT {
@@ -241,7 +246,7 @@ impl Directory {
     /// What becomes of a request to create, change or delete a stream that is a channel, or has the name of one.
     fn refuse_channel(office: &Office<'_>, account: &Account, name: &str, deletes: bool) -> Result<(), ApiError> {
         let Server { options, serves_streaming, .. } = office.server;
-        if !options.serves_channels || *account.name != *DEFAULT_ACCOUNT || channel_of(name).is_none() {
+        if !is_channel(options, &account.name, name) {
             return Ok(());
         }
         match (deletes, serves_streaming) {
@@ -253,6 +258,13 @@ impl Directory {
 
     fn add(&mut self, account: &str, config: StreamConfig) {
         self.accounts.entry(account.to_owned()).or_default().insert(config);
+    }
+
+    /// Forgets the streams of an account, but for channels of NATS Streaming. Returns how many there were.
+    pub(super) fn forget_account(&mut self, server: &Server, account: &str) -> usize {
+        let Some(streams) = self.accounts.get_mut(account) else { return 0 };
+        let names = streams.by_name.keys().filter(|name| !is_channel(&server.options, account, name));
+        names.cloned().collect::<Vec<_>>().iter().filter_map(|name| streams.remove(name)).count()
     }
 
     /// Carries out a request.

@@ -21,6 +21,7 @@
 //! - Requests are read as the reference reads them ([`api`]): JSON, the order of checks, numbers and texts of errors.
 //! - What an answer says is flushed before; see `home`.
 
+mod account_purge;
 pub(crate) mod accounts;
 pub(crate) mod advisories;
 pub(crate) mod api;

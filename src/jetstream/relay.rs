@@ -14,6 +14,9 @@ const CHANNEL: u8 = KINDS + 4;
 const ANSWERED: u8 = KINDS + 5;
 const ORPHAN: u8 = KINDS + 6;
 const FOR_ORIGIN: u8 = KINDS + 7;
+const PURGE_REQUEST: u8 = KINDS + 8;
+const PURGE: u8 = KINDS + 9;
+const PURGED: u8 = KINDS + 10;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +47,12 @@ pub(super) enum RelayMessage<'a> {
     Channel(Box<ChannelNews>),
     /// To whoever audits a request: the answer.
     Answered { number: u64, answer: &'a [u8] },
+    /// To the directory: a request to purge an account.
+    PurgeRequest(Passed<'a>),
+    /// To all: delete the streams of that account.
+    Purge { number: u64, account: &'a str },
+    /// To the directory: a shard has flushed that.
+    Purged { number: u64 },
     /// To the directory: a part of a list.
     Described { gather: u64, index: u32, info: &'a [u8] },
 }
@@ -73,6 +82,11 @@ impl<'a> RelayMessage<'a> {
                 out.extend_from_slice(&number.to_le_bytes());
                 out.extend_from_slice(answer);
             }
+            Self::PurgeRequest(passed) => passed.encode(PURGE_REQUEST, out),
+            Self::Purge { number, account } => {
+                out.extend([&[PURGE], &number.to_le_bytes()[..], account.as_bytes()].concat())
+            }
+            Self::Purged { number } => out.extend([&[PURGED], &number.to_le_bytes()[..]].concat()),
             Self::Described { gather, index, info } => {
                 out.push(DESCRIBED);
                 out.extend_from_slice(&gather.to_le_bytes());
@@ -101,6 +115,12 @@ impl<'a> RelayMessage<'a> {
                 let (number, answer) = rest.split_first_chunk()?;
                 Self::Answered { number: u64::from_le_bytes(*number), answer }
             }
+            PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),
+            PURGE => {
+                let (number, account) = rest.split_first_chunk()?;
+                Self::Purge { number: u64::from_le_bytes(*number), account: std::str::from_utf8(account).ok()? }
+            }
+            PURGED => Self::Purged { number: u64::from_le_bytes(*rest.first_chunk()?) },
             DESCRIBED => {
                 let (gather, rest) = rest.split_first_chunk()?;
                 let (index, info) = rest.split_first_chunk()?;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::account_purge::{self, AccountPurges};
 use super::api::errors;
 use super::api::headers;
 use super::api::subjects::{ACCOUNT_INFO, ACK, API, AckSubject, Call, FLOW_CONTROL, number};
@@ -27,6 +28,7 @@ use crate::store::ConsumerKey;
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
 pub(crate) const TAGS: u64 = 1 << 60;
 const REQUESTS: u64 = TAGS;
+const ACCOUNT_PURGES: u64 = REQUESTS + 1;
 const ACKS: u64 = 2 << 60;
 const FLOW_CONTROLS: u64 = 3 << 60;
 /// Behind this: the place of the log among those of the shard, and the stream.
@@ -53,6 +55,7 @@ pub(crate) struct JetStream {
     /// Where the last acknowledgement belonged: the next one often belongs there too.
     last_ack: Option<AckPlace>,
     audits: Audits,
+    purges: AccountPurges,
 }
 
 /// What acknowledgements of one consumer have in common.
@@ -100,6 +103,7 @@ impl JetStream {
             served: 0,
             last_ack: None,
             audits: Audits::default(),
+            purges: AccountPurges::default(),
         }
     }
 
@@ -110,10 +114,14 @@ impl JetStream {
         self.server.max_payload = config.max_payload;
         self.server.accounts.learn(&config.access);
         for (number, facts) in config.access.accounts().iter().enumerate().skip(self.served) {
+            let account = AccountNo::at(number);
             if facts.is_system {
+                for prefix in [API].into_iter().chain(self.domain_api.as_deref()) {
+                    let pattern = [prefix, account_purge::PATTERN].concat();
+                    out.subscribe(&Subscription { account, pattern, tag: ACCOUNT_PURGES, of_own_shard: true });
+                }
                 continue;
             }
-            let account = AccountNo::at(number);
             let of_domain = self.domain_api.as_deref().map(|prefix| (prefix, REQUESTS));
             let listened = [(API, REQUESTS), (ACK, ACKS), (FLOW_CONTROL, FLOW_CONTROLS)].into_iter();
             for (prefix, tag) in listened.chain(of_domain) {
@@ -181,6 +189,8 @@ impl JetStream {
             }
             let subject = renamed.as_deref().unwrap_or(subject);
             self.request(now, logs, source, Passed { subject, ..passed }, out);
+        } else if tag == ACCOUNT_PURGES {
+            out.relay(Some(DIRECTORY), source, |bytes| RelayMessage::PurgeRequest(passed).encode(bytes));
         } else {
             self.acknowledge(now, logs, source, passed, out);
         }
@@ -210,6 +220,18 @@ impl JetStream {
                     directory.channel_changed(office, *news);
                 }
             }
+            Some(RelayMessage::PurgeRequest(passed)) => {
+                let office = &mut Office { server: &self.server, places: &self.places, out };
+                if let Some(directory) = &mut self.directory {
+                    self.purges.begin(office, directory, passed);
+                }
+            }
+            Some(RelayMessage::Purge { number, account }) => {
+                let homes = self.homes.iter_mut().zip(logs);
+                let by_log = homes.map(|(home, log)| home.purge_account(context!(self, now, log, out), account));
+                self.purges.await_flush(number, by_log.collect());
+            }
+            Some(RelayMessage::Purged { number }) => self.purges.shard_done(number, out),
             Some(RelayMessage::Answered { number, answer }) => {
                 self.audits.answered(now, &self.server, number, answer, out);
             }
@@ -454,6 +476,7 @@ impl JetStream {
         out: &mut Outbox,
     ) -> Option<Tick> {
         self.audits.look(around.interest);
+        self.purges.report_flushed(logs, out);
         let mut deadline = None;
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);

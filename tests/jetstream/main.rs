@@ -1,5 +1,6 @@
 //! JetStream as its clients see it: requests, and what comes back.
 
+mod account_purge;
 mod answers;
 mod archives;
 mod audit;

@@ -10,14 +10,13 @@ use indexmap::IndexMap;
 use serde::Deserialize;
 use serde::Serialize;
 
-use super::consumers::delivery::Silence;
 use super::publish::Publish;
 use super::streams::InfoWish;
 use super::{Asker, COPIES, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::clock::{Tick, Time};
 use crate::jetstream::advisories;
-use crate::jetstream::api::answers::{self, Done};
+use crate::jetstream::api::answers;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, STATE};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
@@ -339,25 +338,15 @@ impl Home {
         context.out.relay(Some(directory), source, |bytes| RelayMessage::Request(request).encode(bytes));
     }
 
-    fn end_restore(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
+    pub(super) fn end_restore(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
         let restore = self.restores.remove(&of)?;
         context.out.unsubscribe(restore.asker.account, self.tag | COPIES | of.get(), restore.inbox.as_bytes());
         Some(restore)
     }
 
-    /// Deletes a stream that is not complete. Returns whether there was one of that name.
-    pub(super) fn delete_unfinished(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) -> bool {
+    /// The stream of that name, if it is being restored.
+    pub(super) fn find_unfinished(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
         let is_it = |of: &Incarnation| self.streams.get(of).is_some_and(|entry| entry.config.name == name);
-        let mut of_account = self.restores.iter().filter(|(_, restore)| restore.asker.account == asker.account);
-        let Some((of, _)) = of_account.find(|(of, _)| is_it(of)) else { return false };
-        let of = *of;
-        self.end_restore(context, of);
-        self.forget_schedules(context, of);
-        if let Some((entry, account)) = self.streams.remove(&of).zip(context.server.accounts.get(asker.account)) {
-            account.usage.add_stored(entry.config.reservation().1, -entry.charged);
-        }
-        let pending = context.store.delete_stream(context.now, of, &mut Silence);
-        self.answer(context, pending.unwrap_or(Pending::NONE), asker, &Done { success: true });
-        true
+        self.restores.iter().filter(|(_, restore)| restore.asker.account == account).map(|(of, _)| *of).find(is_it)
     }
 }

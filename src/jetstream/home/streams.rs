@@ -15,7 +15,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::directory::Command;
+use crate::jetstream::directory::{Command, is_channel};
 use crate::jetstream::records::StreamRecord;
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::Subscription;
@@ -206,12 +206,26 @@ impl Home {
     }
 
     fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {
-        let Some(of) = self.find(asker.account, name.as_bytes()) else {
-            if !self.delete_unfinished(context, asker, name) {
-                self.refuse(context, asker, &errors::STREAM_NOT_FOUND);
-            }
-            return;
+        let Some(of) = self.find(asker.account, name.as_bytes()).or_else(|| self.find_unfinished(asker.account, name))
+        else {
+            return self.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
+        let pending = self.remove_stream(context, of);
+        self.answer(context, pending, asker, &Done { success: true });
+    }
+
+    /// Deletes the streams of an account, but for channels of NATS Streaming.
+    pub(in crate::jetstream) fn purge_account(&mut self, context: &mut Context<'_>, account: &str) -> Pending {
+        let is_purged = |entry: &StreamEntry| {
+            *entry.account_name == *account && !is_channel(&context.server.options, account, &entry.config.name)
+        };
+        let purged: Vec<_> = self.streams.iter().filter(|(_, entry)| is_purged(entry)).map(|(of, _)| *of).collect();
+        purged.into_iter().map(|of| self.remove_stream(context, of)).fold(Pending::NONE, Pending::max)
+    }
+
+    /// Deletes a stream that is served, is being restored, or belongs to an account without JetStream.
+    fn remove_stream(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
+        self.end_restore(context, of);
         let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values().copied());
         for number in numbers.collect::<Vec<_>>() {
             self.remove_consumer(context, crate::store::ConsumerKey { stream: of, number });
@@ -219,18 +233,20 @@ impl Home {
         self.unfollow(context, of);
         self.forget_schedules(context, of);
         self.forget_positions(context, of);
-        let Some(entry) = self.streams.remove(&of) else { return };
-        self.ignore(context, asker.account, of, &entry.config.subjects, &[]);
-        if let Some(names) = self.names.get_mut(&asker.account) {
-            names.remove(name.as_bytes());
+        let entry = self.streams.remove(&of).expect("the caller has found the stream");
+        if let Some(account) = entry.account {
+            self.ignore(context, account, of, &entry.config.subjects, &[]);
+            if let Some(names) = self.names.get_mut(&account) {
+                names.remove(entry.config.name.as_bytes());
+            }
+            advisories::stream(context, account, &entry.config.name, "DELETED", "delete");
         }
-        if let Some(account) = context.server.accounts.get(asker.account) {
-            let is_memory = entry.config.reservation().1;
-            account.usage.add_stored(is_memory, -entry.charged);
+        let accounts = &context.server.accounts;
+        let number = entry.account.or_else(|| accounts.number_of(&entry.account_name));
+        if let Some(account) = number.and_then(|number| accounts.get(number)) {
+            account.usage.add_stored(entry.config.reservation().1, -entry.charged);
         }
-        let pending = context.store.delete_stream(context.now, of, &mut super::consumers::delivery::Silence);
-        advisories::stream(context, asker.account, name, "DELETED", "delete");
-        self.answer(context, pending.unwrap_or(Pending::NONE), asker, &Done { success: true });
+        context.store.delete_stream(context.now, of, &mut super::consumers::delivery::Silence).unwrap_or(Pending::NONE)
     }
 
     pub(super) fn stream_info_after(

@@ -1,0 +1,91 @@
+//! `$JS.API.ACCOUNT.PURGE.<account>`: a client of the system account deletes all streams of an account, also of one that
+//! the configuration no longer has.
+//!
+//! The directory forgets the streams and orders all shards to delete them. Each reports back when its logs have flushed
+//! that, and the last report brings the answer.
+
+use std::collections::HashMap;
+
+use serde_json::json;
+
+use super::api::answers;
+use super::directory::{DIRECTORY, Directory, Office};
+use super::home::post;
+use super::relay::{Passed, RelayMessage};
+use crate::auth::AccountNo;
+use crate::log::Pending;
+use crate::persistence::SharedLog;
+use crate::shard::service::{Outbox, Source};
+
+/// Follows the prefix of the API in the subject of a request.
+pub(super) const PATTERN: &[u8] = b"ACCOUNT.PURGE.*";
+
+/// The purges under way, as one shard sees them.
+#[derive(Debug, Default)]
+pub(super) struct AccountPurges {
+    /// On the directory's shard, by number.
+    requests: HashMap<u64, PurgeRequest>,
+    last_number: u64,
+    /// The number of a purge, and what each log of this shard has to flush for it.
+    unflushed: Vec<(u64, Vec<Pending>)>,
+}
+
+#[derive(Debug)]
+struct PurgeRequest {
+    system_account: AccountNo,
+    reply: Box<[u8]>,
+    shards_left: u16,
+}
+
+impl AccountPurges {
+    /// Takes a request, on the directory's shard.
+    pub(super) fn begin(&mut self, office: &mut Office<'_>, directory: &mut Directory, request: Passed<'_>) {
+        // Servers without JetStream pass the requests of all accounts into the system account, with this field. It is
+        // searched for as text, since a client could malform its headers to hide it from a parser.
+        if memchr::memmem::find(request.headers, b"Nats-Request-Info").is_some() {
+            return;
+        }
+        let account = &*String::from_utf8_lossy(crate::subject::tokens(request.subject).last().unwrap_or_default());
+        let streams = directory.forget_account(office.server, account);
+        let has_account = office.server.accounts.number_of(account).is_some();
+        tracing::info!(
+            "Purge request for account {} (streams: {streams}, hasAccount: {has_account})",
+            account.escape_debug()
+        );
+        self.last_number += 1;
+        let (number, shards_left) = (self.last_number, office.places.shards());
+        self.requests
+            .insert(number, PurgeRequest { system_account: request.account, reply: request.reply.into(), shards_left });
+        office
+            .out
+            .relay(None, Source::of_service(DIRECTORY), |bytes| RelayMessage::Purge { number, account }.encode(bytes));
+    }
+
+    /// This shard has deleted the streams.
+    pub(super) fn await_flush(&mut self, number: u64, by_log: Vec<Pending>) {
+        self.unflushed.push((number, by_log));
+    }
+
+    /// Reports the purges that all logs of this shard have flushed.
+    pub(super) fn report_flushed(&mut self, logs: &[SharedLog], out: &mut Outbox) {
+        let is_flushed = |(pending, log): (&Pending, &SharedLog)| {
+            pending.is_none() || log.proof.is_some_and(|proof| proof.covers(*pending))
+        };
+        for (number, _) in self.unflushed.extract_if(.., |(_, by_log)| by_log.iter().zip(logs).all(is_flushed)) {
+            out.relay(Some(DIRECTORY), Source::of_service(DIRECTORY), |bytes| {
+                RelayMessage::Purged { number }.encode(bytes)
+            });
+        }
+    }
+
+    /// Takes a shard's report.
+    pub(super) fn shard_done(&mut self, number: u64, out: &mut Outbox) {
+        let request = self.requests.get_mut(&number).expect("each shard reports once");
+        request.shards_left -= 1;
+        if request.shards_left == 0 {
+            let answer = answers::success("account_purge_response", &json!({ "initiated": true }));
+            post(out, request.system_account, &request.reply, 0, &answer);
+            self.requests.remove(&number);
+        }
+    }
+}
