@@ -69,6 +69,8 @@ pub struct AccessTable {
     /// Credentials for the listener for WebSocket.
     websocket: Door,
     pub(super) leafnodes: LeafnodeAccess,
+    /// The kinds of connections on which a certificate can select one of `users`.
+    mapping_kinds: Vec<ConnectionType>,
     /// Accounts whose users have tokens. If there is this, nobody else may log in.
     pub(super) trust: Option<Arc<Trust>>,
 }
@@ -181,6 +183,7 @@ impl AccessTable {
             clients: Door::default(),
             websocket: Door::default(),
             leafnodes: LeafnodeAccess::default(),
+            mapping_kinds: Vec::new(),
             trust: None,
         }
     }
@@ -217,6 +220,7 @@ impl AccessTable {
         }
         (table.clients, table.websocket) = table.doors(options);
         table.admit_leafnodes(options);
+        table.mapping_kinds = mapping_kinds(options);
         table
     }
 
@@ -263,6 +267,18 @@ impl AccessTable {
             ConnectionType::LeafnodeWs => &self.leafnodes.websocket_door,
             _ => &self.clients,
         }
+    }
+
+    /// Whether a connection may select `user` by its CONNECT instead of by a certificate. A user without a password
+    /// that any listener maps certificates to has no other proof, so its name counts nowhere, except where it is the
+    /// `no_auth_user` anyway.
+    pub(super) fn accepts_by_name(&self, user: &Arc<User>, kind: ConnectionType) -> bool {
+        let Identity::Password { password, .. } = &user.identity else { return true };
+        let door = self.door(kind);
+        let needs_certificate = password.as_ref().is_none_or(|password| password.expose().is_empty())
+            && self.mapping_kinds.iter().any(|kind| user.may_use(*kind));
+        let is_default = door.no_auth_user.as_ref().is_some_and(|default| Arc::ptr_eq(default, user));
+        door.by_subject.is_none() && (!needs_certificate || is_default)
     }
 
     /// The number of an account, a new one if it is not known.
@@ -425,6 +441,24 @@ impl AccessTable {
     pub(super) fn knows_users(&self, kind: ConnectionType) -> bool {
         !self.users.is_empty() || !self.nkeys.is_empty() || self.door(kind).no_auth_user.is_some()
     }
+}
+
+/// The kinds of connections whose listener has `verify_and_map` and looks among the users of the accounts.
+fn mapping_kinds(options: &Options) -> Vec<ConnectionType> {
+    let maps = |tls: Option<&TlsOptions>| tls.is_some_and(|tls| tls.verify_and_map);
+    let websocket = options.websocket.as_ref().and_then(|listener| listener.tls.as_ref());
+    let websocket_verifies = websocket.is_some_and(|tls| tls.verify);
+    let (link, own_users) = (&options.leafnodes.link, &options.leafnodes.authorization.users);
+    let maps_leafnodes = link.port.is_some() && maps(link.tls.as_ref()) && own_users.is_empty();
+    let kinds = [
+        (ConnectionType::Standard, maps(options.tls.as_ref())),
+        (ConnectionType::Websocket, maps(websocket)),
+        (ConnectionType::Leafnode, maps_leafnodes),
+        (ConnectionType::LeafnodeWs, maps_leafnodes && websocket_verifies),
+        (ConnectionType::Mqtt, options.access.mqtt_maps_certificates),
+        (ConnectionType::MqttWs, options.access.mqtt_maps_certificates && websocket_verifies),
+    ];
+    kinds.into_iter().filter_map(|(kind, maps)| maps.then_some(kind)).collect()
 }
 
 impl User {

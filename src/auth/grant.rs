@@ -36,6 +36,8 @@ pub(super) enum Reason {
     Shared(Arc<SharedSecret>),
     /// The credentials of this user.
     User(Arc<User>),
+    /// A certificate that names this user, and the user's password if it has one.
+    Certificate(Arc<User>),
     /// None, where clients may come without credentials.
     NoCredentials,
     /// A token.
@@ -83,7 +85,7 @@ impl Basis {
                 SharedSecret::User(user, _) => Claim::User(user),
                 SharedSecret::Token(_) => Claim::Token,
             }),
-            Reason::User(user) => Some(match &user.identity {
+            Reason::User(user) | Reason::Certificate(user) => Some(match &user.identity {
                 Identity::Password { user, .. } => Claim::User(user),
                 Identity::Nkey(key) => Claim::Nkey(key),
             }),
@@ -121,6 +123,12 @@ impl Grant {
     pub(super) fn to_user(user: &Arc<User>) -> Self {
         let basis = Basis(Reason::User(user.clone()));
         Self { account: user.account, permissions: user.permissions.clone(), user: None, basis }
+    }
+
+    /// What a user may be that a certificate names.
+    pub(super) fn by_certificate(user: &Arc<User>) -> Self {
+        let (Identity::Password { user: name, .. } | Identity::Nkey(name)) = &user.identity;
+        Self { user: Some(name.clone()), basis: Basis(Reason::Certificate(user.clone())), ..Self::to_user(user) }
     }
 
     /// What the user for clients without credentials may be.

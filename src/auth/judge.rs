@@ -46,12 +46,14 @@ impl AccessTable {
             return check_token(trust, connect, client);
         }
         if self.knows_users(client.kind) {
-            if let (Some(by_subject), Some(names)) = (&self.door(client.kind).by_subject, client.certificate) {
-                return self.check_certificate(by_subject, names, connect, client.kind);
-            }
-            return match connect.nkey.as_deref().filter(|nkey| !nkey.is_empty() && self.needs_nonce()) {
-                Some(nkey) => self.check_nkey(nkey, connect, client),
-                None => self.check_user(connect, client),
+            let nkey = connect.nkey.as_deref().filter(|nkey| !nkey.is_empty() && self.needs_nonce());
+            return match (nkey, &self.door(client.kind).by_subject, client.certificate) {
+                (Some(nkey), ..) => self.check_nkey(nkey, connect, client),
+                (None, Some(by_subject), Some(names)) => {
+                    self.check_certificate(by_subject, names, connect, client.kind)
+                }
+                (None, Some(_), None) => LoginVerdict::Denied,
+                (None, None, _) => self.check_user(connect, client),
             };
         }
         let Some(shared) = &self.door(client.kind).shared else {
@@ -86,8 +88,7 @@ impl AccessTable {
         let summaries = names.subject.summaries();
         for name in alternative.chain(exact.iter().chain(&reordered).map(|(_, name)| name)).chain(&summaries) {
             if let Some(user) = self.users.get(name).filter(|user| user.may_use(kind)) {
-                let granted = Grant { user: Some(name.clone()), ..Grant::to_user(user) };
-                return judge(granted, &user.secret(), connect.pass.clone().unwrap_or_default());
+                return judge(Grant::by_certificate(user), &user.secret(), connect.pass.clone().unwrap_or_default());
             }
         }
         LoginVerdict::Denied
@@ -117,7 +118,8 @@ impl AccessTable {
                 LoginVerdict::Denied
             };
         }
-        let Some(user) = self.users.get(name).filter(|user| user.may_use(client.kind)) else {
+        let user = self.users.get(name).filter(|user| user.may_use(client.kind));
+        let Some(user) = user.filter(|user| self.accepts_by_name(user, client.kind)) else {
             return LoginVerdict::Denied;
         };
         judge(Grant::to_user(user), &user.secret(), connect.pass.clone().unwrap_or_default())

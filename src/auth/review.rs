@@ -45,18 +45,29 @@ impl AccessTable {
             }
             Reason::Shared(known) => match &**known {
                 SharedSecret::User(user, password) => {
-                    review_user(self.users.get(user), account, kind, |user| user.secret() == *password)
+                    self.review_user(self.users.get(user), account, kind, |user| user.secret() == *password)
                 }
                 SharedSecret::Token(_) if self.is_required(kind) => Review::Denied,
                 SharedSecret::Token(_) => stays(Grant::open(Reason::Open(None))),
             },
             Reason::User(known) => {
-                let found = match &known.identity {
-                    Identity::Password { user, .. } => self.users.get(user),
-                    Identity::Nkey(key) => self.nkeys.get(key),
-                };
-                review_user(found, account, kind, |user| user.password == known.password)
+                self.review_user(self.successor_of(known), account, kind, |user| user.password == known.password)
             }
+            Reason::Certificate(known) => match self.successor_of(known).filter(|user| user.account == account) {
+                Some(user) if user.password == known.password && user.may_use(kind) => {
+                    Review::Stays(Grant::by_certificate(user))
+                }
+                Some(_) => Review::Denied,
+                None => Review::Gone,
+            },
+        }
+    }
+
+    /// The user of this table that has the name or the nkey of one of an earlier table.
+    fn successor_of(&self, known: &User) -> Option<&Arc<User>> {
+        match &known.identity {
+            Identity::Password { user, .. } => self.users.get(user),
+            Identity::Nkey(key) => self.nkeys.get(key),
         }
     }
 
@@ -65,9 +76,9 @@ impl AccessTable {
     fn review_unasked(&self, unasked: &Unasked, account: AccountNo, kind: ConnectionType) -> Review {
         let is_known = |secret: &Secret, given: &Secret| !secret.is_bcrypt() && equal(secret.expose(), given.expose());
         match (&unasked.nkey, &unasked.user) {
-            (Some(nkey), _) => review_user(self.nkeys.get(nkey), account, kind, |_| false),
+            (Some(nkey), _) => self.review_user(self.nkeys.get(nkey), account, kind, |_| false),
             (None, Some(user)) => {
-                review_user(self.users.get(user), account, kind, |user| is_known(&user.secret(), &unasked.pass))
+                self.review_user(self.users.get(user), account, kind, |user| is_known(&user.secret(), &unasked.pass))
             }
             (None, None) => {
                 let knows = |shared: &SharedSecret| match (shared, &unasked.token) {
@@ -96,20 +107,23 @@ impl AccessTable {
             _ => Review::Lapsed(Lapse::Signer),
         }
     }
-}
 
-/// What becomes of a client that was, or would be, a user whom the new table has `found`; `is_proven`: what is
-/// known of the client proves that it is he.
-fn review_user(
-    found: Option<&Arc<User>>,
-    account: AccountNo,
-    kind: ConnectionType,
-    is_proven: impl FnOnce(&User) -> bool,
-) -> Review {
-    match found {
-        Some(user) if user.account != account => Review::Gone,
-        Some(user) if is_proven(user) && user.may_use(kind) => Review::Stays(Grant::to_user(user)),
-        Some(_) => Review::Denied,
-        None => Review::Gone,
+    /// What becomes of a client whose CONNECT has named a user whom the new table has `found`; `is_proven`: what is
+    /// known of the client proves that it is he.
+    fn review_user(
+        &self,
+        found: Option<&Arc<User>>,
+        account: AccountNo,
+        kind: ConnectionType,
+        is_proven: impl FnOnce(&User) -> bool,
+    ) -> Review {
+        match found {
+            Some(user) if user.account != account => Review::Gone,
+            Some(user) if is_proven(user) && user.may_use(kind) && self.accepts_by_name(user, kind) => {
+                Review::Stays(Grant::to_user(user))
+            }
+            Some(_) => Review::Denied,
+            None => Review::Gone,
+        }
     }
 }

@@ -7,6 +7,7 @@ mod gateways;
 mod jetstream;
 mod leafnodes;
 mod load;
+mod logins;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;
 mod nodes;

@@ -78,7 +78,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::block(
         &["mqtt"],
         "A listener for MQTT",
-        |_, _, map, reader| mqtt::check(map, reader),
+        |options, _, map, reader| options.access.mqtt_maps_certificates = mqtt::check(map, reader),
         mqtt::mqtt_rows,
     )
     .of(mqtt::FEATURE),

@@ -1,7 +1,7 @@
 //! Blocks of features that are not there yet.
 //!
 //! They are checked like all others, so that a file that is wrong is refused by its author's test and not by a later
-//! version; nothing of them is kept.
+//! version; nothing of them is kept but what protects other listeners.
 
 pub(super) mod mqtt;
 
@@ -9,7 +9,11 @@ use crate::config::keys::{Key, read};
 use crate::config::listeners::tls::{self, TlsPeers};
 
 /// Target of keys that are checked and not kept.
-pub(super) struct Discarded;
+#[derive(Default)]
+pub(super) struct Discarded {
+    /// The exception: users that the block means to be known by certificates must not get in elsewhere without one.
+    maps_certificates: bool,
+}
 
 type Names = &'static [&'static str];
 
@@ -48,7 +52,9 @@ const fn server_tls() -> Key<Discarded> {
     Key::block(
         &["tls"],
         "TLS, as the top level tls",
-        |_, item, map, reader| drop(tls::options(item, map, TlsPeers::Servers, reader)),
+        |block, item, map, reader| {
+            block.maps_certificates = tls::options(item, map, TlsPeers::Servers, reader).verify_and_map;
+        },
         Vec::new,
     )
 }

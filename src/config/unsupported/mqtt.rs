@@ -40,9 +40,11 @@ const KEYS: &[Key<Discarded>] = &[
     switch(&["downgrade_qos2_subscribe"], "false", "Serve QoS 2 subscriptions with QoS 1"),
 ];
 
-/// Checks the block.
-pub(crate) fn check(map: &Map, reader: &mut KeyReader) {
-    reader.keys(map, KEYS, &mut Discarded);
+/// Checks the block, and tells whether it has `verify_and_map`.
+pub(crate) fn check(map: &Map, reader: &mut KeyReader) -> bool {
+    let mut block = Discarded::default();
+    reader.keys(map, KEYS, &mut block);
+    block.maps_certificates
 }
 
 /// The keys of the block.

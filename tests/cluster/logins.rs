@@ -1,0 +1,253 @@
+//! Who gets in, and into which account: each listener with each certificate and each CONNECT, under each way to
+//! configure users. The verdicts are those of the reference. After a reload only those stay who would get in again.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+use data_encoding::BASE64URL_NOPAD;
+use nkeys::KeyPair;
+use serde_json::{Value, json};
+
+use crate::nodes::Kind::{self, Leat, Reference};
+use crate::sites::{Site, tls};
+use crate::support::tls::{Authority, TlsStream, clear_line};
+use crate::support::{PATIENCE, free_port, jwt, side_by_side, wait_until};
+
+const MAP: &str = "verify_and_map: true";
+const LISTENERS: [&str; 4] = ["client", "websocket", "leafnode", "leafnode-websocket"];
+
+/// The account of each login that is connected, by `listener/certificate/proof`.
+type Verdicts = BTreeMap<String, String>;
+
+trait Stream: Read + Write {}
+impl<T: Read + Write> Stream for T {}
+
+/// Keys of the `tls` blocks for clients, WebSocket and leafnodes; keys of `leafnodes`; the rest of the file.
+#[derive(Clone, Copy)]
+struct Setup<'a>([&'a str; 3], &'a str, &'a str);
+
+struct Credentials {
+    authority: Authority,
+    nkey: KeyPair,
+    operator: jwt::World,
+}
+
+/// A server with all listeners.
+struct Host<'a> {
+    site: Site,
+    leafnode_port: u16,
+    credentials: &'a Credentials,
+}
+
+impl Credentials {
+    fn new() -> Self {
+        Self { authority: Authority::new(), nkey: KeyPair::new_user(), operator: jwt::World::new() }
+    }
+
+    /// An account for each kind of user.
+    fn accounts(&self) -> String {
+        let hash = bcrypt::hash("x", 4).expect("the cost is valid");
+        format!(
+            r#"accounts {{
+              CERT {{ users: [{{user: "client@example.org"}}] }}
+              BOTH {{ users: [{{user: localhost, password: x}}] }}
+              PASS {{ users: [{{user: plain, password: x}}] }}
+              HASH {{ users: [{{user: hashed, password: "{hash}"}}] }}
+              NKEY {{ users: [{{nkey: {}}}] }}
+              WEB {{ users: [{{user: web, allowed_connection_types: [WEBSOCKET, LEAFNODE_WS]}}] }}
+              GUEST {{ users: [{{user: guest}}] }}
+            }}
+            "#,
+            self.nkey.public_key()
+        )
+    }
+
+    /// A `sig` that is `true` stands for the signature of the nonce.
+    fn proofs(&self) -> [(&str, Value); 14] {
+        let (nkey, jwt) = (self.nkey.public_key(), jwt::user_jwt(&self.operator.account, &self.nkey, &json!({})));
+        [
+            ("nothing", json!({})),
+            ("name", json!({"user": "client@example.org"})),
+            ("web", json!({"user": "web"})),
+            ("guest", json!({"user": "guest"})),
+            ("both", json!({"user": "localhost", "pass": "x"})),
+            ("password", json!({"user": "plain", "pass": "x"})),
+            ("no-password", json!({"user": "plain"})),
+            ("hash", json!({"user": "hashed", "pass": "x"})),
+            ("wrong-password", json!({"user": "hashed", "pass": "y"})),
+            ("token", json!({"auth_token": "x"})),
+            ("nkey", json!({"nkey": nkey, "sig": true})),
+            ("unsigned-nkey", json!({"nkey": nkey})),
+            ("jwt", json!({"jwt": jwt, "sig": true})),
+            ("unsigned-jwt", json!({"jwt": jwt})),
+        ]
+    }
+
+    fn text(&self, Setup(keys, leafnodes, more): Setup<'_>, leafnode_port: u16) -> String {
+        let [of_clients, of_websocket, of_leafnodes] = keys.map(|keys| tls(&self.authority, "server", keys));
+        format!(
+            "allow_non_tls: true\n{of_clients}websocket {{ listen: \"127.0.0.1:-1\"\n{of_websocket} }}\n\
+             leafnodes {{ listen: \"127.0.0.1:{leafnode_port}\", compression: off\n{of_leafnodes}{leafnodes} }}\n{more}"
+        )
+    }
+
+    fn start(&self, kind: Kind, setup: Setup<'_>) -> Host<'_> {
+        let leafnode_port = free_port();
+        Host { site: Site::start(kind, &self.text(setup, leafnode_port)), leafnode_port, credentials: self }
+    }
+
+    fn verdicts(&self, kind: Kind, setup: Setup<'_>) -> Verdicts {
+        self.start(kind, setup).try_all(setup).0
+    }
+}
+
+impl Host<'_> {
+    /// The verdicts, and the connections that got in.
+    fn try_all(&self, Setup(keys, ..): Setup<'_>) -> (Verdicts, Vec<Box<dyn Stream>>) {
+        let (proofs, mut admitted) = (self.credentials.proofs(), BTreeMap::new());
+        for (listener, keys) in LISTENERS.into_iter().zip([keys[0], keys[1], keys[2], keys[1]]) {
+            // A certificate is presented only where one is asked for.
+            for certificate in
+                [None, Some("client"), Some("server")].into_iter().take(if keys.is_empty() { 1 } else { 3 })
+            {
+                for (proof, connect) in &proofs {
+                    let (name, mut connect) =
+                        (format!("{listener}/{}/{proof}", certificate.unwrap_or("-")), connect.clone());
+                    connect["name"] = json!(name);
+                    admitted.extend(self.log_in(listener, certificate, connect).map(|stream| (name, stream)));
+                }
+            }
+        }
+        wait_until("monitoring shows who got in", PATIENCE, || self.connected().keys().eq(admitted.keys()));
+        (self.connected(), admitted.into_values().collect())
+    }
+
+    fn log_in(&self, listener: &str, certificate: Option<&str>, mut connect: Value) -> Option<Box<dyn Stream>> {
+        let (server, is_websocket) = (&self.site.server, listener.ends_with("websocket"));
+        let address = match listener {
+            "client" => server.addr(),
+            "leafnode" => SocketAddr::from(([127, 0, 0, 1], self.leafnode_port)),
+            _ => server.websocket_addr(),
+        };
+        let mut socket = TcpStream::connect(address).expect("the port accepts");
+        let mut info = if is_websocket { String::new() } else { clear_line(&mut socket).expect("INFO comes first") };
+        let mut stream: Box<dyn Stream> = match (listener, certificate) {
+            ("client", None) => Box::new(socket),
+            _ => Box::new(
+                TlsStream::over(socket, &self.credentials.authority.client_config(certificate)).ok()?.into_stream(),
+            ),
+        };
+        if is_websocket {
+            stream.write_all(upgrade(if listener == "websocket" { "/" } else { "/leafnode" }).as_bytes()).ok()?;
+            read_through(&mut stream, "INFO")?;
+            info = read_through(&mut stream, "\r\n")?;
+        }
+        let info: Value = serde_json::from_str(info.trim_start_matches("INFO")).expect("INFO is JSON");
+        if connect["sig"] == true {
+            let signature = self.credentials.nkey.sign(info["nonce"].as_str().unwrap_or_default().as_bytes());
+            connect["sig"] = json!(BASE64URL_NOPAD.encode(&signature.expect("there is a seed")));
+        }
+        // Padded, so that every frame has a length of 16 bits. The mask is zero.
+        let lines = format!("CONNECT {:126}\r\nPING\r\n", connect.to_string());
+        let [high, low] = (lines.len() as u16).to_be_bytes();
+        let head: &[u8] = if is_websocket { &[0x82, 0xFE, high, low, 0, 0, 0, 0] } else { &[] };
+        stream.write_all(&[head, lines.as_bytes()].concat()).ok()?;
+        read_through(&mut stream, "PONG\r\n").map(|_| stream)
+    }
+
+    fn connected(&self) -> Verdicts {
+        let lists = [("/connz?auth=1", "connections"), ("/leafz", "leafs")];
+        let lists = lists.map(|(path, list)| self.site.server.get_json(path)[list].take());
+        let verdict = |it: &Value| Some((it["name"].as_str()?.into(), it["account"].as_str().unwrap_or("$G").into()));
+        lists.iter().filter_map(Value::as_array).flatten().filter_map(verdict).collect()
+    }
+}
+
+/// The request that opens a WebSocket.
+pub(crate) fn upgrade(path: &str) -> String {
+    format!(
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+    )
+}
+
+/// Everything up to `end`; `None` if the connection ends before.
+pub(crate) fn read_through(stream: &mut impl Read, end: &str) -> Option<String> {
+    let (mut bytes, mut byte) = (Vec::new(), [0]);
+    while !bytes.ends_with(end.as_bytes()) {
+        stream.read_exact(&mut byte).ok()?;
+        bytes.extend(byte);
+    }
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn beyond<'a>(these: &'a Verdicts, those: &Verdicts) -> Vec<(&'a String, &'a String)> {
+    these.iter().filter(|(login, account)| those.get(*login) != Some(account)).collect()
+}
+
+#[test]
+fn verdicts_are_those_of_the_reference() {
+    let credentials = Credentials::new();
+    let (accounts, operator) = (&credentials.accounts(), &credentials.operator);
+    let guests = format!("{accounts}no_auth_user: guest");
+    let mqtt = tls(&credentials.authority, "server", MAP);
+    let mqtt = format!("{accounts}jetstream {{ store_dir: store }}\nmqtt {{ listen: \"127.0.0.1:-1\"\n{mqtt} }}");
+    let own = r#"authorization { users: [{user: "client@example.org", account: WEB}, {user: plain, password: x}] }"#;
+    let signed = operator.text(&[(&operator.account, operator.account(&json!({})))], "");
+    let setups = BTreeMap::from([
+        ("nobody maps", Setup(["", "", ""], "", accounts)),
+        ("clients map", Setup([MAP, "", ""], "", accounts)),
+        ("clients map, guests", Setup([MAP, "", ""], "", &guests)),
+        ("websocket maps", Setup(["", MAP, ""], "", &guests)),
+        ("leafnodes map", Setup(["", "", MAP], "", accounts)),
+        ("leafnodes map, websocket verifies", Setup(["", "verify: true", MAP], "", accounts)),
+        ("leafnodes map their own users", Setup(["", "", MAP], own, accounts)),
+        ("mqtt maps", Setup(["", "", ""], own, &mqtt)),
+        ("one user", Setup([MAP, "", ""], "", "authorization { user: plain, password: x }")),
+        ("token", Setup(["", "", ""], "", "authorization { token: x }")),
+        ("operator", Setup([MAP, "", ""], "", &signed)),
+    ]);
+    side_by_side(setups.keys().enumerate(), |(number, name)| {
+        let setup = setups[name];
+        let [mut expected, found] = [Reference, Leat(1 + number % 2)].map(|kind| credentials.verdicts(kind, setup));
+        if setup.0[2] == MAP {
+            // Leat is stricter: WebSocket is no way around the certificate that the port for leafnodes requires.
+            expected.remove("leafnode-websocket/-/nkey");
+        }
+        assert!(!expected.is_empty());
+        assert_eq!((beyond(&found, &expected), beyond(&expected, &found)), (vec![], vec![]), "let in, kept out");
+    });
+}
+
+#[test]
+fn a_reload_keeps_only_those_who_would_get_in_again() {
+    let credentials = Credentials::new();
+    let accounts = &credentials.accounts();
+    let (mapped, more_users) = (Setup([MAP, MAP, MAP], "", accounts), accounts.replace("{user: guest}", "{user: new}"));
+    let changes = BTreeMap::from([
+        ("another user", (mapped, Setup(mapped.0, "", &more_users), "client/client/nothing")),
+        (
+            "first users",
+            (
+                Setup([MAP, "", ""], "", ""),
+                Setup([MAP, "", ""], "", "authorization { users: [{user: guest}, {user: plain, password: x}] }"),
+                "websocket/-/password",
+            ),
+        ),
+        (
+            "leafnodes begin to map",
+            (Setup(["", "", "verify: true"], "", accounts), Setup(["", "", MAP], "", accounts), "client/-/password"),
+        ),
+    ]);
+    side_by_side(changes.keys(), |name| {
+        let (old, new, survivor) = changes[name];
+        let host = credentials.start(Leat(2), old);
+        let (before, _connections) = host.try_all(old);
+        host.site.reload(&credentials.text(new, host.leafnode_port));
+        let allowed = credentials.verdicts(Reference, new);
+        wait_until("the others are closed", PATIENCE, || beyond(&host.connected(), &allowed).is_empty());
+        assert!(host.connected().contains_key(survivor));
+        assert!(before != allowed || host.connected() == before);
+    });
+}
