@@ -10,7 +10,7 @@
 //!   that the other one gives. Trusted certificates of version 1 are authorities.
 //! - Every certificate of the path is in force, allows its purpose if it names any, has not more authorities
 //!   below it than it allows, and no critical extension that is not looked at here. Names have to fit the constraints
-//!   above them.
+//!   above them, and so do policies.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -24,6 +24,7 @@ use x509_parser::asn1_rs::Any;
 use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate, X509Version};
 
 use super::constraints::{self, Subtrees};
+use super::policies;
 
 /// Signatures that are checked for one client. Nobody has so many authorities of one name.
 const CHECKS_MAX: usize = 100;
@@ -143,12 +144,11 @@ impl<'a> Link<'a> {
                     link.constraints = Some(subtrees);
                     is_known
                 }
-                ParsedExtension::CertificatePolicies(_) | ParsedExtension::CRLDistributionPoints(_) => true,
-                // It may ask for policies, which nothing here follows.
-                ParsedExtension::PolicyConstraints(_) => {
-                    link.is_beyond_us = true;
-                    true
-                }
+                ParsedExtension::CertificatePolicies(_)
+                | ParsedExtension::PolicyConstraints(_)
+                | ParsedExtension::PolicyMappings(_)
+                | ParsedExtension::InhibitAnyPolicy(_)
+                | ParsedExtension::CRLDistributionPoints(_) => true,
                 _ => false,
             };
             link.is_beyond_us |= extension.critical && !is_known;
@@ -287,7 +287,7 @@ impl Verifier {
             }
             let longer: Vec<&Link<'_>> = path.iter().copied().chain([candidate]).collect();
             let outcome = candidate.fault(path, purpose, now).and_then(|()| match is_trusted {
-                true => names_fit(&longer),
+                true => names_fit(&longer).and_then(|()| policies_fit(path)),
                 // Of version 1 it could be anybody's.
                 false if candidate.is_authority != Some(true) => {
                     Err(refusal("certificate is not authorized to sign other certificates"))
@@ -310,6 +310,13 @@ fn names_fit(path: &[&Link<'_>]) -> Result<(), CertificateError> {
         above.into_iter().all(|constraints| constraints.allow(&link.names))
     });
     if fit { Ok(()) } else { Err(CertificateError::NotValidForName) }
+}
+
+/// Checks the policies of a path that begins with the peer's certificate and ends below the trusted one.
+fn policies_fit(path: &[&Link<'_>]) -> Result<(), CertificateError> {
+    let intermediates = path[1..].iter().rev().map(|link| &link.certificate);
+    let fit = policies::are_valid(intermediates, &path[0].certificate);
+    if fit { Ok(()) } else { Err(refusal("no valid chains built: all candidate chains have invalid policies")) }
 }
 
 impl fmt::Debug for Verifier {

@@ -1,8 +1,8 @@
 //! TLS of connections: from options to what a handshake needs, and what the rest of the broker learns of a handshake.
 //!
 //! rustls does the handshakes, with *ring* for the arithmetic. Which certificates of clients are good is decided here
-//! (`chain`, `constraints`), since its own rules are narrower than those of nats-server in some places and wider in
-//! others; and a few algorithms are added to those of *ring* (`algorithms`).
+//! (`chain`, `constraints`, `policies`), since its own rules are narrower than those of nats-server in some places and
+//! wider in others; and a few algorithms are added to those of *ring* (`algorithms`).
 //!
 //! Nothing here meets a socket. [`Context`] is made of files when a server starts or reads its certificates anew;
 //! [`TlsFacts`] is the outcome of a handshake as authentication and monitoring see it. Handshakes and the records of
@@ -16,6 +16,7 @@ mod constraints;
 mod context;
 mod facts;
 mod names;
+mod policies;
 
 pub(crate) use certificate::{load_authorities, load_certificate};
 pub(crate) use chain::refusal_reason;

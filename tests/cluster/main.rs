@@ -2,6 +2,7 @@
 
 #[path = "../support/c_programs.rs"]
 mod c_programs;
+mod certificate_policies;
 mod failures;
 mod gateways;
 mod jetstream;
