@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::ptr;
+use std::time::Duration;
 
 use io_uring::IoUring;
 
@@ -245,11 +246,18 @@ pub(crate) fn epoll() -> io::Result<OwnedFd> {
 
 /// Looks for events of a new epoll with the call that can wait to the nanosecond.
 pub(crate) fn probe_precise_wait() -> io::Result<()> {
-    let epoll = epoll()?;
-    let (mut event, no_time) = (libc::epoll_event { events: 0, u64: 0 }, libc::timespec { tv_sec: 0, tv_nsec: 0 });
-    // SAFETY: there is room for one event, the time outlives the call, and there is no mask.
-    let code = unsafe { libc::epoll_pwait2(epoll.as_raw_fd(), &raw mut event, 1, &raw const no_time, ptr::null()) };
-    outcome(code.into()).map(drop)
+    epoll_pwait2(&epoll()?, &mut [libc::epoll_event { events: 0, u64: 0 }], Duration::ZERO).map(drop)
+}
+
+/// Waits for events, to the nanosecond, and gives their number. glibc has a wrapper only from 2.35 on.
+pub(crate) fn epoll_pwait2(epoll: &OwnedFd, events: &mut [libc::epoll_event], time: Duration) -> io::Result<usize> {
+    // The kernel's timespec has two 64-bit fields on every architecture.
+    let time = [i64::try_from(time.as_secs()).unwrap_or(i64::MAX), time.subsec_nanos().into()];
+    let (epoll, room, no_mask) = (epoll.as_raw_fd(), events.len(), ptr::null::<libc::sigset_t>());
+    // SAFETY: there is room for as many events as are asked for, `time` outlives the call, and there is no mask.
+    let count =
+        unsafe { libc::syscall(libc::SYS_epoll_pwait2, epoll, events.as_mut_ptr(), room, time.as_ptr(), no_mask, 0) };
+    outcome(count).map(|count| count as usize)
 }
 
 /// Asks which memory barriers there are. That there are none is no error.

@@ -80,16 +80,7 @@ impl Epoll {
 
     fn wait_precisely(&mut self, time: Duration) -> io::Result<usize> {
         if self.is_precise {
-            let (epoll, room) = (self.epoll.as_raw_fd(), self.batch.len() as libc::c_int);
-            let time = libc::timespec {
-                tv_sec: libc::time_t::try_from(time.as_secs()).unwrap_or(libc::time_t::MAX),
-                tv_nsec: time.subsec_nanos().into(),
-            };
-            // SAFETY: there is room for as many events as are asked for, `time` outlives the call, and there is no
-            // mask.
-            let count =
-                unsafe { libc::epoll_pwait2(epoll, self.batch.as_mut_ptr(), room, &raw const time, ptr::null()) };
-            return count_of(count);
+            return host::sys::epoll_pwait2(&self.epoll, &mut self.batch[..], time);
         }
         // Rounded up: a wait that is too short would be repeated until the time has come.
         let millis = time.as_nanos().div_ceil(1_000_000);

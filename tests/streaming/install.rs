@@ -42,6 +42,21 @@ fn the_binary_needs_nothing_beside_it() {
     assert_eq!(stan.next(&subscription).sequence, 4);
 }
 
+/// RHEL 9 has glibc 2.34. Weak symbols are optional, and a function that a later glibc has only revised is there too.
+#[test]
+fn the_executables_call_nothing_newer_than_glibc_2_34() {
+    // Headers of a later glibc redirect C code to the first; the others have got a new version.
+    let is_revised =
+        |name: &str| name.starts_with("__isoc23_") || name.starts_with("fmod") || name.starts_with("hypot");
+    for binary in [env!("CARGO_BIN_EXE_leat"), env!("CARGO_BIN_EXE_leat-bench")] {
+        let symbols = output(Command::new("nm").args(["-D", "--with-symbol-versions", binary]));
+        let needed = symbols.lines().filter_map(|line| line.trim().strip_prefix("U ")?.split_once("@GLIBC_2."));
+        let (newer, older): (Vec<_>, Vec<_>) =
+            needed.partition(|(name, minor)| minor.parse().is_ok_and(|minor: u32| minor > 34) && !is_revised(name));
+        assert!(newer.is_empty() && !older.is_empty(), "{binary}: {newer:?}");
+    }
+}
+
 /// The compilers read no file of the repository that the package leaves out, and its README has no dead links.
 #[test]
 fn the_package_has_every_file_that_the_build_reads() {

@@ -82,8 +82,11 @@ impl Poller {
         let capacity = self.events.len() as i32;
         if self.nanosecond_wait && !timeout.is_zero() {
             let limit = timespec(timeout.as_nanos() as u64);
+            let (events, no_mask) = (self.events.as_mut_ptr(), std::ptr::null::<libc::sigset_t>());
+            // glibc has a wrapper for this call only from 2.35 on.
             // SAFETY: `events` has room for `capacity` entries; `limit` lives for the call; no signal mask is given.
-            let rc = unsafe { libc::epoll_pwait2(epoll, self.events.as_mut_ptr(), capacity, &limit, std::ptr::null()) };
+            let rc =
+                unsafe { libc::syscall(libc::SYS_epoll_pwait2, epoll, events, capacity, &raw const limit, no_mask, 0) };
             if rc >= 0 {
                 return Ok(rc as usize);
             }
