@@ -13,6 +13,9 @@ use std::path::{Path, PathBuf};
 
 use super::layout::ON_ITS_WAY;
 
+/// Only the owner has access to the files of a store.
+const FILE_MODE: u32 = 0o600;
+
 /// There is something else where a file belongs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoFile(pub(crate) &'static str);
@@ -48,7 +51,7 @@ pub(crate) fn open(options: &mut OpenOptions, flags: i32, path: &Path) -> io::Re
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    let file = options.custom_flags(flags | libc::O_NONBLOCK).open(path)?;
+    let file = options.mode(FILE_MODE).custom_flags(flags | libc::O_NONBLOCK).open(path)?;
     check(file.metadata()?.file_type())?;
     // Where a file system cannot promise not to wait, io_uring would refuse to.
     // SAFETY: no pointers are passed, and the descriptor is that of an open file.
@@ -115,7 +118,8 @@ pub(crate) fn exchange(directory: &Path, name: &str, content: &[u8]) -> io::Resu
             fs::rename(&new, &old)?;
             flush_directory(directory)?;
             // Without it the next time may fail, as it would anyway.
-            let _ = fs::write(&new, content);
+            let spare = open(OpenOptions::new().write(true).create(true).truncate(true), 0, &new);
+            let _ = spare.and_then(|file| file.write_all_at(content, 0));
             Ok(())
         }
     }

@@ -175,6 +175,10 @@ pub(crate) fn start(
             for oddity in directory.oddities() {
                 tracing::warn!("{label}: {oddity}");
             }
+            if directory.is_world_accessible() {
+                let remedy = format!("restrict its permissions with: chmod -R go= {}", shell_word(&path));
+                tracing::warn!("{label}: {} is open to all users of this machine; {remedy}", path.display());
+            }
             if let Some(Overwrites::Elsewhere(name)) = directory.logs().first().map(LogDirectory::overwrites) {
                 let what = "where an overwrite needs new space: when the disk is full, nothing is acknowledged";
                 tracing::warn!("{label}: {} is on {name}, {what}", path.display());

@@ -6,6 +6,7 @@ mod operators;
 mod permissions;
 mod sharing;
 mod storage;
+mod store_files;
 #[path = "../support/mod.rs"]
 mod support;
 mod users;

@@ -10,8 +10,9 @@
 mod unlocking;
 
 use std::fmt;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::disk::encryption::Keys;
@@ -22,6 +23,9 @@ use crate::disk::regular_file;
 use crate::disk::regular_file::flush_directory;
 use crate::io::patience::{UNTIL_DRAINED, tried_while};
 use crate::log::{LogId, StoreId};
+
+/// Only the owner has access to the directories of a store.
+const DIRECTORY_MODE: u32 = 0o700;
 
 /// A store that this process has for itself.
 #[derive(Debug)]
@@ -58,6 +62,8 @@ impl fmt::Display for Oddity {
 pub enum Unusable {
     /// Something could not be read, written or made.
     Io(PathBuf, io::Error),
+    /// Its path names something else, such as a file.
+    NotDirectory(PathBuf),
     /// Another process uses it; its number, if it could be read.
     InUse(PathBuf, Option<u32>),
     /// It was written by a later version.
@@ -80,6 +86,7 @@ impl fmt::Display for Unusable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::NotDirectory(path) => write!(f, "storage directory is not a directory: {}", path.display()),
             Self::InUse(path, Some(pid)) => write!(f, "{} is in use by process {pid}", path.display()),
             Self::InUse(path, None) => write!(f, "{} is in use by another process", path.display()),
             Self::Later(what) => f.write_str(what),
@@ -123,7 +130,14 @@ impl StoreDirectory {
     /// As [`StoreDirectory::open`].
     pub(crate) fn open_with(path: &Path, logs: u16, keys: &Keys) -> Result<Self, Unusable> {
         if !path.is_dir() {
-            fs::create_dir_all(path).map_err(|error| Unusable::Io(path.to_owned(), error))?;
+            DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
+                        Unusable::NotDirectory(path.to_owned())
+                    }
+                    _ => Unusable::Io(path.to_owned(), error),
+                }
+            })?;
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             flush_directory(parent).map_err(|error| Unusable::Io(parent.to_owned(), error))?;
         }
@@ -221,6 +235,13 @@ impl StoreDirectory {
         self.logs.get(usize::from(id.0))
     }
 
+    /// Whether every user of the machine may enter both the store's directory and that of a log. The former alone may
+    /// be a mount point, and gives no access to messages.
+    pub(crate) fn is_world_accessible(&self) -> bool {
+        let is_open = |path: &Path| fs::metadata(path).is_ok_and(|found| found.mode() & libc::S_IXOTH != 0);
+        self.logs.iter().any(|log| log.path().ancestors().take(2).all(is_open))
+    }
+
     /// What is not as it should be.
     #[must_use]
     pub fn oddities(&self) -> &[Oddity] {
@@ -236,7 +257,7 @@ fn create(path: &Path, logs: u16) -> Result<Named, Unusable> {
     let identity = Identity::new(named);
     for log in 0..logs {
         let directory = log_path(path, log);
-        match fs::create_dir(&directory) {
+        match DirBuilder::new().mode(DIRECTORY_MODE).create(&directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(Unusable::Io(directory, error)),
             _ => {}
         }
