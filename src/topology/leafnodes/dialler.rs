@@ -110,7 +110,8 @@ impl Dialler {
         let deflates = url.is_websocket && timeout_at(deadline, attempt.upgrade(greeting)).await.map_err(silent)??;
         let info = timeout_at(deadline, greeting.read_info()).await.map_err(silent)??;
         let rtt = greeting.elapsed();
-        if info.client_id == 0 || info.leafnode_urls.is_empty() {
+        // A hub with `no_advertise` names no URLs, and an old one does not know `info_on_connect`.
+        if info.client_id == 0 || (info.leafnode_urls.is_empty() && !info.info_on_connect) {
             return Err(Failure::logged("Incorrect Port", "attempted to connect to wrong port"));
         }
         if !is_first && info.tls_required {

@@ -160,3 +160,14 @@ fn settings_that_cannot_work_stop_the_start() {
         assert!(said.contains(error) && !said.contains("s3cret"), "{said}");
     }
 }
+
+#[test]
+fn a_hub_that_advertises_nothing_is_joined() {
+    in_each_role(|hub, leaf| {
+        let hub = Site::hub(hub, "no_advertise: true", "websocket { listen: \"127.0.0.1:-1\", no_tls: true }");
+        for url in [hub.url(""), format!("ws://{}", hub.server.websocket_addr())] {
+            let leaf = Site::leaf(leaf, &url, "", "");
+            sites::talk(&mut hub.client(), &mut leaf.client());
+        }
+    });
+}
