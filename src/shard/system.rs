@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use serde::Deserialize;
 use smallvec::SmallVec;
 
 use super::Shard;
@@ -19,13 +20,14 @@ use super::slots::{ConnSlot, SubSlot};
 use crate::auth::AccountNo;
 use crate::clock::Moment;
 use crate::monitor::{ConnKind, ConnSnapshot, Want};
+use crate::system::fair_queue::FairQueue;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
 
 /// Where the accounts hear of their own clients that are refused for their credentials.
 const REFUSED: &str = "$SYS.ACCOUNT.CLIENT.AUTH.ERR";
 /// Memory of what waits in one [`Queue`].
-const QUEUE_BYTES_MAX: usize = 8 << 20;
+pub(crate) const QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// Where shards leave things for the thread of the system account.
 #[derive(Debug)]
@@ -34,8 +36,10 @@ pub(crate) struct Mailbox {
     pub(crate) account: Option<AccountNo>,
     /// What the thread subscribes to there.
     pub(crate) patterns: Vec<(String, Senders)>,
-    /// What anybody asks. A request that finds no room has no responder here.
+    /// What users of the system account ask. A request that finds no room has no responder here.
     pub(crate) requests: Queue<Mail>,
+    /// What other accounts ask, on any server; apart, so that they cannot starve the operator.
+    pub(crate) imported: FairQueue<Mail>,
     /// What other servers say of themselves; apart, so that a flood of requests does not make them seem gone.
     pub(crate) reports: Queue<Mail>,
     pub(crate) events: Queue<ConnEvent>,
@@ -153,15 +157,33 @@ impl Attached {
         let Some(pattern) = self.slots.iter().position(|known| *known == slot).filter(|_| is_brought) else {
             return false;
         };
-        let Mailbox { patterns, reports, requests, .. } = &*self.mailbox;
-        let queue = if patterns[pattern].1 == Senders::Servers { reports } else { requests };
+        let Mailbox { patterns, reports, requests, imported, .. } = &*self.mailbox;
         let (headers, payload) = message.body()[..message.size()].split_at(message.header_bytes);
         let parts = [message.destination(), message.reply(), headers, payload];
-        queue.push(parts.iter().map(|part| part.len()).sum(), || {
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        let mail = || {
             let [subject, reply, headers, payload] = parts.map(<[u8]>::to_vec);
             Mail { pattern, cid: source.cid, subject, reply, headers, payload }
-        })
+        };
+        match importer(headers) {
+            Some(account) => imported.push(account, bytes, mail),
+            None if patterns[pattern].1 == Senders::Servers => reports.push(bytes, mail),
+            None => requests.push(bytes, mail),
+        }
     }
+}
+
+/// The account that a request has come from through an import, by the header that the importing server has added.
+fn importer(headers: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct RequestInfo {
+        acc: String,
+    }
+    const FIELD: &[u8] = b"Nats-Request-Info:";
+    // Not by lines: the field is appended to the client's header block, which may be malformed.
+    let value = &headers[memchr::memmem::rfind(headers, FIELD)? + FIELD.len()..];
+    let info = RequestInfo::deserialize(&mut serde_json::Deserializer::from_slice(value));
+    Some(info.map(|info| info.acc).unwrap_or_default())
 }
 
 impl Shard {

@@ -6,6 +6,7 @@
 //! no timer while the system account has neither clients nor other servers, and exports no stream.
 
 mod documents;
+pub(crate) mod fair_queue;
 mod options;
 mod reports;
 mod requests;
@@ -21,6 +22,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, TryRecvError
 use serde::Serialize;
 
 use self::documents::{ConnDocument, Origin};
+use self::fair_queue::FairQueue;
 use self::reports::Schedule;
 use self::servers::Servers;
 use self::subjects::Topic;
@@ -28,7 +30,7 @@ use self::subscribers::Polls;
 use crate::auth::AccountNo;
 use crate::monitor::{Facts, Reporter};
 use crate::shard::service::{Letter, Outbox, Purpose};
-use crate::shard::system::{ConnEvent, Mailbox, Queue, Task};
+use crate::shard::system::{ConnEvent, Mailbox, QUEUE_BYTES_MAX, Queue, Task};
 
 /// Longest wait for a shard's answer, and of the control thread for an announcement.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
@@ -76,6 +78,7 @@ impl SystemThread {
             account: facts.access.system_account(),
             patterns,
             requests: Queue::default(),
+            imported: FairQueue::new(2 * QUEUE_BYTES_MAX),
             reports: Queue::default(),
             events: Queue::default(),
             counts_changed,
@@ -161,7 +164,7 @@ impl System {
                 Err(TryRecvError::Empty) => {}
             }
             let reports = std::iter::from_fn(|| mailbox.reports.pop()).take(BATCH_MAX);
-            for mail in reports.chain(mailbox.requests.pop()) {
+            for mail in reports.chain(mailbox.requests.pop()).chain(mailbox.imported.pop()) {
                 self.handle(&mail);
             }
             if self.schedule.takes_changes() {
@@ -179,6 +182,7 @@ impl System {
         let mut select = Select::new();
         select.recv(&signals.announced);
         select.recv(self.mailbox.requests.waiting());
+        select.recv(self.mailbox.imported.ready());
         select.recv(self.mailbox.reports.waiting());
         select.recv(self.mailbox.events.waiting());
         if self.schedule.takes_changes() {
@@ -266,8 +270,9 @@ impl System {
         if self.warned_at.is_some_and(|at| at.elapsed() < WARNING_GAP) {
             return;
         }
-        let Mailbox { requests, reports, events, .. } = &*self.mailbox;
-        let (requests, events) = (requests.take_dropped(), reports.take_dropped() + events.take_dropped());
+        let Mailbox { requests, imported, reports, events, .. } = &*self.mailbox;
+        let requests = requests.take_dropped() + imported.take_dropped();
+        let events = reports.take_dropped() + events.take_dropped();
         if requests + events > 0 {
             tracing::warn!("The system account does not keep up: dropped {requests} requests and {events} events");
             self.warned_at = Some(Instant::now());

@@ -194,7 +194,7 @@ fn data(document: &impl Serialize) -> Outcome {
 fn queues(mailbox: &Mailbox, body: &Body) -> Result<Outcome, String> {
     let (with_empty, filter): (bool, String) = (body.get("all")?, body.get("filter")?);
     let all = [
-        ("System requests", mailbox.requests.waiting().len()),
+        ("System requests", mailbox.requests.waiting().len() + mailbox.imported.count()),
         ("System reports", mailbox.reports.waiting().len()),
         ("System events", mailbox.events.waiting().len()),
     ];

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::System;
 use super::documents::text;
 use super::subjects::{COUNT_SUBSCRIBERS, poll_inbox, token};
+use crate::auth::AccountNo;
 use crate::jetstream::api::headers;
 use crate::monitor::pages::subsz::visit_subscriptions;
 use crate::monitor::{ListedSubscription, Want};
@@ -17,7 +18,7 @@ use crate::subject;
 
 /// How long other servers are waited for.
 const POLL_TIME: Duration = Duration::from_millis(500);
-/// Polls at a time; further requests get no answer.
+/// Polls of one account at a time; further requests get no answer.
 const POLLS_MAX: usize = 1024;
 
 /// Polls that wait for answers, by number and so by age.
@@ -28,6 +29,7 @@ pub(super) struct Polls {
 }
 
 struct Poll {
+    account: AccountNo,
     reply: Vec<u8>,
     sum: u64,
     missing: usize,
@@ -70,7 +72,7 @@ impl Polls {
 impl System {
     /// A client asks about its own account, with a subject and perhaps a queue group behind it.
     pub(super) fn begin_poll(&mut self, mail: &Mail) {
-        let Some(client) = self.sender(mail).filter(|_| self.polls.open.len() < POLLS_MAX) else { return };
+        let Some(client) = self.sender(mail) else { return };
         let asker =
             headers::value(&mail.headers, "Nats-Request-Info").and_then(|said| serde_json::from_slice(said).ok());
         let payload = String::from_utf8_lossy(&mail.payload);
@@ -81,9 +83,12 @@ impl System {
             queue: words.next().map(|queue| BASE64.encode(queue.as_bytes())),
         };
         let Some((account, sum)) = self.account_named(&question.acc).zip(self.count(&question)) else { return };
+        if self.polls.open.values().filter(|poll| poll.account == account).count() >= POLLS_MAX {
+            return;
+        }
         let missing = self.servers.count_with(account);
         self.polls.last += 1;
-        let poll = Poll { reply: mail.reply.clone(), sum, missing, deadline: Instant::now() + POLL_TIME };
+        let poll = Poll { account, reply: mail.reply.clone(), sum, missing, deadline: Instant::now() + POLL_TIME };
         self.polls.open.insert(self.polls.last, poll);
         if missing > 0 {
             let inbox = poll_inbox(&self.facts.server_id, self.polls.last);

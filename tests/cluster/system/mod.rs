@@ -2,6 +2,7 @@
 //! what the reference says in its place, or expected of the reference too.
 
 mod documents;
+mod fairness;
 mod one_server;
 mod several;
 mod tools;
