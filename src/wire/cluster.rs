@@ -22,7 +22,10 @@ use super::parser::{CanonicalPub, Limits, More, ParseError, parse_canonical_argu
 /// Longest INFO: it names all addresses of all servers.
 pub(crate) const INFO_BYTES_MAX: usize = 256 << 10;
 /// Longest other line. Ring items give the length of a name 16 bits, and a subject may get a prefix.
-const LINE_BYTES_MAX: usize = 63 << 10;
+pub(crate) const LINE_BYTES_MAX: usize = 63 << 10;
+/// Longest line of interest or of a message that is skipped instead of ending the connection. nats-server passes on
+/// whatever its `max_control_line` allows.
+const SKIPPED_BYTES_MAX: usize = 2 << 20;
 /// Largest payload that any server can be told to take, and room for the header fields that servers add.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 65 << 20;
 /// Begins the reply subjects of messages that a consumer has sent.
@@ -79,6 +82,8 @@ pub(crate) enum Command<'a> {
     Error(&'a [u8]),
     /// `+OK`, or a CONNECT behind the handshake.
     Ignored,
+    /// Interest or a message with this subject, whose line is longer than [`LINE_BYTES_MAX`].
+    Oversized(&'a [u8]),
     Interest(Interest<'a>),
     Account {
         name: &'a [u8],
@@ -146,7 +151,11 @@ pub(crate) fn parse_canonical<'a>(
 /// # Errors
 /// See [`ParseError`]; the rest of the input is meaningless after one.
 pub(crate) fn parse(buf: &[u8], dialect: Dialect) -> Result<Step<'_>, ParseError> {
-    let bytes_max = if let [b'I' | b'i', ..] = buf { INFO_BYTES_MAX } else { LINE_BYTES_MAX };
+    let bytes_max = match buf.first().map(u8::to_ascii_uppercase) {
+        Some(b'R' | b'L' | b'H') => SKIPPED_BYTES_MAX,
+        Some(b'I') => INFO_BYTES_MAX,
+        _ => LINE_BYTES_MAX,
+    };
     let Some(end) = memchr(b'\n', &buf[..buf.len().min(bytes_max)]) else {
         return if buf.len() < bytes_max { Ok(Step::More(More::Line)) } else { Err(ParseError::ControlLine) };
     };
@@ -174,6 +183,11 @@ pub(crate) fn parse(buf: &[u8], dialect: Dialect) -> Result<Step<'_>, ParseError
         (b"+OK" | b"CONNECT", _) => Command::Ignored,
         _ => return Err(ParseError::UnknownOperation),
     };
+    if let Command::Interest(Interest { subject, .. }) = command
+        && line_bytes > LINE_BYTES_MAX
+    {
+        return Ok(Step::Done(Command::Oversized(subject), line_bytes));
+    }
     Ok(Step::Done(command, line_bytes))
 }
 
@@ -247,6 +261,9 @@ fn message<'a>(
     if !body.ends_with(b"\r\n") {
         return Err(ParseError::UnknownOperation);
     }
+    if line_bytes > LINE_BYTES_MAX {
+        return Ok(Step::Done(Command::Oversized(subject), command_bytes));
+    }
     let header_text = if header_bytes > 0 { sizes[0] } else { b"" };
     let tail = &buf[subject.as_ptr().addr() - buf.as_ptr().addr() + subject.len()..command_bytes];
     // As a client gets them: behind single blanks, and nothing else.
@@ -273,6 +290,12 @@ pub(crate) fn split_shown_subject(reply: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 impl Interest<'_> {
+    /// Most bytes that [`Interest::write`] appends, whatever the weight.
+    pub(crate) fn line_bytes_max(&self) -> usize {
+        const MARKS: usize = b"RS+     4294967295\r\n".len();
+        self.origin.len() + self.account.len() + self.subject.len() + self.queue.map_or(0, <[u8]>::len) + MARKS
+    }
+
     /// Appends its line.
     pub(crate) fn write(&self, out: &mut Vec<u8>, dialect: Dialect) {
         out.push(if dialect.is_leaf || !self.origin.is_empty() { b'L' } else { b'R' });
@@ -309,6 +332,12 @@ impl Envelope<'_> {
         const MARKS: usize = b"L  + @ 0".len();
         let queues: usize = self.queues.iter().map(|queue| 1 + queue.len()).sum();
         message.written_bytes(account) + message.to.len() + self.origin.len() + self.reply_prefix.len() + queues + MARKS
+    }
+
+    /// The same without the body.
+    #[inline]
+    pub(crate) fn line_bytes_max(&self, account: &[u8], message: &Message<'_>) -> usize {
+        self.bytes_max(account, message) - message.inline_tail().len() + message.argument_bytes
     }
 
     /// Appends a message of an account, all but a shared body.

@@ -9,6 +9,7 @@ mod jetstream;
 mod leafnodes;
 mod load;
 mod logins;
+mod long_lines;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;
 mod nodes;

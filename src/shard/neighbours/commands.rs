@@ -86,6 +86,7 @@ impl Shard {
             Command::Ping => self.say(slot, b"PONG\r\n"),
             Command::Pong => self.take_pong(io, slot),
             Command::Error(text) => self.hear_error(io, slot, text),
+            Command::Oversized(subject) => super::log_oversized("A subscription or message of another server", subject),
             Command::Ignored => {}
         }
         if !self.local.large.is_empty() {

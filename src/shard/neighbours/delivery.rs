@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use super::card::{Address, Card, Passage, Side, Stake};
 use super::hearing::is_optimistic;
+use super::log_oversized;
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
@@ -17,7 +18,7 @@ use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::may_leave;
-use crate::wire::cluster::Envelope;
+use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
 use crate::wire::message::Message;
 
 /// A connection to another server is cut off where so many times `max_pending` wait for it.
@@ -198,6 +199,13 @@ impl Shard {
                 envelope.reply_prefix = prefix;
             }
         }
+        let line_bytes = envelope.line_bytes_max(name, message);
+        if line_bytes > LINE_BYTES_MAX {
+            for queues in &split_queues(envelope.queues, line_bytes, message.destination()) {
+                self.write_to_neighbour(address, account, publisher, Envelope { queues, ..envelope }, message);
+            }
+            return;
+        }
         let (pending, dialect) = (conn.out.pending(), neighbour.dialect);
         if message.header_bytes == 0 || conn.options.headers {
             conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, message);
@@ -218,4 +226,34 @@ impl Shard {
         }
         local.gate(pending, publisher);
     }
+}
+
+/// Spreads the queue groups of a message whose line is too long over lines that fit. Only the first of them is for
+/// subscribers outside of groups too. There are none if the subjects alone are too long.
+#[cold]
+fn split_queues<'a>(queues: &[&'a [u8]], line_bytes: usize, subject: &[u8]) -> Vec<Vec<&'a [u8]>> {
+    let bytes_of = |queue: &&[u8]| 1 + queue.len();
+    let fixed_bytes = line_bytes - queues.iter().map(bytes_of).sum::<usize>() + bytes_of(&GROUPS_ONLY);
+    let Some(room) = LINE_BYTES_MAX.checked_sub(fixed_bytes) else {
+        log_oversized("A message", subject);
+        return Vec::new();
+    };
+    let (mut line, groups): (Vec<_>, Vec<_>) = queues.iter().copied().partition(|queue| *queue == GROUPS_ONLY);
+    line.dedup();
+    let (mut lines, mut left) = (Vec::new(), room);
+    for group in groups {
+        let bytes = bytes_of(&group);
+        if bytes > room {
+            log_oversized("A message for a queue group", subject);
+            continue;
+        }
+        if bytes > left {
+            lines.push(std::mem::replace(&mut line, vec![GROUPS_ONLY]));
+            left = room;
+        }
+        line.push(group);
+        left -= bytes;
+    }
+    lines.push(line);
+    lines
 }

@@ -56,7 +56,8 @@ use self::terms::{Event, Role, RouteAccounts};
 use super::slots::ConnSlot;
 use crate::auth::AccountNo;
 use crate::monitor::{ConnKind, ConnSnapshot};
-use crate::wire::cluster::Dialect;
+use crate::wire::cluster::{Dialect, LINE_BYTES_MAX};
+use crate::wire::errors::Quoted;
 
 /// The neighbours of one shard.
 #[derive(Debug, Default)]
@@ -169,4 +170,14 @@ fn sort_if_simulated<T>(entries: &mut [T], key: impl Fn(&T) -> &[u8]) {
     if cfg!(test) {
         entries.sort_unstable_by(|a, b| key(a).cmp(key(b)));
     }
+}
+
+/// Logs what is left out because of its length. The connection stays, since it serves other clients and accounts too.
+#[cold]
+fn log_oversized(what: &str, subject: &[u8]) {
+    let subject = Quoted(&subject[..subject.len().min(64)]);
+    tracing::error!(
+        "{what} is not passed on: its line exceeds the limit of {LINE_BYTES_MAX} bytes between servers; \
+         the subject begins with {subject}"
+    );
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::card::{Card, Holder, Side};
 use super::filter::Filter;
 use super::replies::{self, name_hash};
-use super::sort_if_simulated;
 use super::terms::{Role, RouteAccounts, pool_index};
+use super::{log_oversized, sort_if_simulated};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::StreamImport;
 use crate::shard::Shard;
@@ -18,7 +18,7 @@ use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
 use crate::shard::slots::ConnSlot;
-use crate::wire::cluster::{Interest, ModeSwitch};
+use crate::wire::cluster::{Dialect, Interest, LINE_BYTES_MAX, ModeSwitch};
 
 /// Begins the subject that a server wants from its leafnode connections in order to see whether that comes back.
 pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
@@ -126,6 +126,14 @@ fn line_of<'a>(account: &'a str, key: &'a [u8], weight: u32) -> Interest<'a> {
     Interest { origin, account: account.as_bytes(), subject, queue, weight }
 }
 
+fn write_if_it_fits(line: &Interest<'_>, text: &mut Vec<u8>, dialect: Dialect) {
+    if line.line_bytes_max() <= LINE_BYTES_MAX {
+        line.write(text, dialect);
+    } else if line.weight > 0 {
+        log_oversized("A subscription", line.subject);
+    }
+}
+
 fn may_tell(imports: &Filter, side: Side, line: &Interest<'_>) -> bool {
     let lets = |queue| imports.lets_interest(line.subject, queue, side.is_leaf());
     // The reference, as a hub, hangs up on a subject that is allowed for some groups only.
@@ -205,7 +213,7 @@ impl Shard {
                 let neighbour = self.local.neighbour(*slot);
                 let lines = changes.iter().map(|change| line_of(&name, &change.key, change.new));
                 for line in lines.filter(|line| may_tell(&neighbour.imports, neighbour.card.side, line)) {
-                    line.write(&mut text, neighbour.dialect);
+                    write_if_it_fits(&line, &mut text, neighbour.dialect);
                 }
                 self.say_lines(*slot, &mut text);
             }
@@ -247,7 +255,7 @@ impl Shard {
                     (told(old, imports_before.unwrap_or(&neighbour.imports)), told(new, &neighbour.imports));
                 write_switch(&mut text, false);
                 for (key, weight) in difference(before, after) {
-                    line_of(&name, key, weight).write(&mut text, neighbour.dialect);
+                    write_if_it_fits(&line_of(&name, key, weight), &mut text, neighbour.dialect);
                 }
                 write_switch(&mut text, true);
             }
