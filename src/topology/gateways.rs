@@ -125,14 +125,19 @@ impl Gateways {
 
     async fn accept(self: Rc<Self>, accepted: Accepted) {
         let (Accepted { stream, peer, pending }, settings) = (accepted, self.node.settings());
-        let tls = settings.certificates.gateways.accepting.as_ref();
-        let Some(mut greeting) = Greeting::accept(&self.node, GATEWAY, (stream, peer), tls).await else { return };
-        tracing::info!("{greeting} - Processing inbound gateway connection");
-        let (agreed, remote) = match self.answer(&mut greeting, settings).await {
-            Ok(outcome) => outcome,
-            Err(failure) => return greeting.fail(failure).await,
+        let handshake = async {
+            let tls = settings.certificates.gateways.accepting.as_ref();
+            let mut greeting = Greeting::accept(&self.node, GATEWAY, (stream, peer), tls).await?;
+            tracing::info!("{greeting} - Processing inbound gateway connection");
+            match self.answer(&mut greeting, settings).await {
+                Ok(outcome) => Some((greeting, outcome)),
+                Err(failure) => {
+                    greeting.fail(failure).await;
+                    None
+                }
+            }
         };
-        drop(pending);
+        let Some((greeting, (agreed, remote))) = pending.run(handshake).await.flatten() else { return };
         let Info { gateway, server_id, .. } = &agreed.theirs;
         tracing::info!("{greeting} - Inbound gateway connection from {gateway:?} ({server_id}) registered");
         self.hear_of(&agreed.theirs);

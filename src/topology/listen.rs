@@ -2,23 +2,23 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_local};
 
 use super::leafnodes::Entrances;
 use crate::config::links::LinkOptions;
 use crate::config::listeners::address;
 use crate::config::{Options, PortSpec, host_and_port};
+use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::listen;
 use crate::io::net::upgrades::Upgraded;
 use crate::io::patience::UNTIL_DRAINED;
 use crate::monitor::ports;
 
-/// Handshakes that one listener has under way. Further connections wait in the kernel's queue.
+/// Handshakes that one listener has under way. A further connection evicts one of them.
 pub(super) const HANDSHAKES_MAX: usize = 512;
 /// Pause where no connection can be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
@@ -43,8 +43,8 @@ pub(super) struct Listener {
 pub(super) struct Accepted {
     pub(super) stream: TcpStream,
     pub(super) peer: SocketAddr,
-    /// Its place among the handshakes under way: to be dropped when the handshake is over, which must be bounded.
-    pub(super) pending: OwnedSemaphorePermit,
+    /// Its place among the handshakes under way.
+    pub(super) pending: Permit,
 }
 
 impl Listeners {
@@ -86,11 +86,11 @@ impl Listener {
     where
         F: Future<Output = ()> + 'static,
     {
-        let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        let limit = ConnectionLimit::new(kind, HANDSHAKES_MAX);
         let mut accepting = JoinSet::new();
         for socket in self.sockets {
             match TcpListener::from_std(socket) {
-                Ok(socket) => drop(accepting.spawn_local(accept(socket, kind, places.clone(), task.clone()))),
+                Ok(socket) => drop(accepting.spawn_local(accept(socket, kind, limit.clone(), task.clone()))),
                 Err(error) => tracing::error!("Error listening for {kind} connections: {error}"),
             }
         }
@@ -98,14 +98,15 @@ impl Listener {
     }
 }
 
-async fn accept<F>(socket: TcpListener, kind: &str, places: Arc<Semaphore>, task: impl Fn(Accepted) -> F)
+async fn accept<F>(socket: TcpListener, kind: &str, limit: ConnectionLimit, task: impl Fn(Accepted) -> F)
 where
     F: Future<Output = ()> + 'static,
 {
-    while let Ok(pending) = places.clone().acquire_owned().await {
+    loop {
         match socket.accept().await {
             Ok((stream, peer)) => {
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+                let pending = limit.admit(peer.ip()).await;
                 spawn_local(task(Accepted { stream, peer, pending }));
             }
             Err(error) => {

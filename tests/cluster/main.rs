@@ -21,6 +21,7 @@ mod scripted;
 #[path = "../support/scripts.rs"]
 mod scripts;
 mod semantics;
+mod silent_sockets;
 mod sites;
 mod streaming;
 #[path = "../support/mod.rs"]

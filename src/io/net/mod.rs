@@ -16,6 +16,7 @@
 //! bounded.
 
 pub(crate) mod acceptor;
+pub(crate) mod admission;
 pub(crate) mod compressed;
 pub(crate) mod listen;
 pub(crate) mod logins;

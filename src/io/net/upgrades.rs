@@ -3,7 +3,7 @@
 //!
 //! This runs on a thread of its own. A connection gets to a shard, and gets its id, when it is a WebSocket; one that
 //! does not become one is answered, logged and forgotten. At most `WAITING_MAX` are under way, each for at most the
-//! time of the handshake; more are closed at once.
+//! time of the handshake; a further one evicts one of them.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -14,10 +14,11 @@ use crossbeam_channel::Sender;
 use rustls::ServerConnection;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream as AsyncStream;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use super::admission::ConnectionLimit;
 use super::sockets::Link;
 use super::tls::handshakes;
 use super::tls::session::Session;
@@ -131,14 +132,11 @@ impl Upgrades {
 }
 
 async fn work(mut jobs: mpsc::UnboundedReceiver<Job>, thread: Arc<Thread>) {
-    let places = Arc::new(Semaphore::new(WAITING_MAX));
+    let limit = ConnectionLimit::new("websocket", WAITING_MAX);
     while let Some(Job { stream, peer, shard }) = jobs.recv().await {
-        let Ok(place) = places.clone().try_acquire_owned() else {
-            tracing::error!("{peer} - websocket handshake error: too many are under way");
-            continue;
-        };
+        let permit = limit.admit(peer.ip()).await;
         let thread = thread.clone();
-        tokio::spawn(async move {
+        tokio::spawn(permit.run(async move {
             match timeout(thread.timeout, thread.upgrade(stream, peer)).await {
                 Ok(Ok(upgraded)) => thread.hand_over(upgraded, shard),
                 Ok(Err(Some(text))) => tracing::error!("{text}"),
@@ -146,8 +144,7 @@ async fn work(mut jobs: mpsc::UnboundedReceiver<Job>, thread: Arc<Thread>) {
                 Ok(Err(None)) => tracing::debug!("{peer} - websocket handshake error: EOF"),
                 Err(_) => tracing::debug!("{peer} - websocket handshake error: i/o timeout"),
             }
-            drop(place);
-        });
+        }));
     }
 }
 

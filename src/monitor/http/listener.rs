@@ -1,6 +1,6 @@
 //! Accepts HTTP connections and bounds what each may cost.
 //!
-//! At most [`CONNECTIONS_MAX`] connections are open; further ones wait in the kernel's backlog. A connection is closed
+//! At most [`CONNECTIONS_MAX`] connections are open; a further one evicts one of them. A connection is closed
 //! when it is silent for [`IDLE_MAX`] (which is the time for a TLS handshake and the first byte of a request too), when
 //! a request has not arrived and been answered within [`REQUEST_MAX`], when a request is longer than
 //! [`REQUEST_BYTES_MAX`], which is answered with status 431, or when its reader takes nothing for [`IDLE_MAX`].
@@ -9,17 +9,16 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::request_line::RequestLine;
 use super::transport::Transport;
+use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::tls::Current;
 
 /// Open HTTP connections.
@@ -49,7 +48,7 @@ pub(crate) struct BoundedListener {
     listeners: Vec<TcpListener>,
     /// Connections begin with a TLS handshake.
     tls: Option<Current>,
-    slots: Arc<Semaphore>,
+    slots: ConnectionLimit,
     limits: Limits,
 }
 
@@ -67,7 +66,7 @@ impl BoundedListener {
     }
 
     fn with_limits(listeners: Vec<TcpListener>, tls: Option<Current>, limits: Limits) -> Self {
-        Self { listeners, tls, slots: Arc::new(Semaphore::new(limits.connections)), limits }
+        Self { listeners, tls, slots: ConnectionLimit::new("monitoring", limits.connections), limits }
     }
 
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
@@ -82,13 +81,9 @@ impl axum::serve::Listener for BoundedListener {
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         loop {
-            let Ok(slot) = Arc::clone(&self.slots).acquire_owned().await else {
-                // Never closed; without slots there is nothing to accept.
-                std::future::pending::<()>().await;
-                continue;
-            };
             match poll_fn(|cx| self.poll_accept(cx)).await {
                 Ok((stream, peer)) => {
+                    let slot = self.slots.admit(peer.ip()).await;
                     let stream = Transport::new(stream, peer, self.tls.as_ref());
                     return (BoundedStream::new(stream, slot, self.limits), peer);
                 }
@@ -113,21 +108,24 @@ pub(crate) struct BoundedStream {
     /// The request was too long and has been refused.
     refused: bool,
     limits: Limits,
-    _slot: OwnedSemaphorePermit,
+    slot: Permit,
 }
 
 impl BoundedStream {
-    fn new(stream: Transport, slot: OwnedSemaphorePermit, limits: Limits) -> Self {
+    fn new(stream: Transport, slot: Permit, limits: Limits) -> Self {
         let deadline = Box::pin(sleep(limits.idle));
-        Self { stream, deadline, request_bytes: 0, line: RequestLine::default(), refused: false, limits, _slot: slot }
+        Self { stream, deadline, request_bytes: 0, line: RequestLine::default(), refused: false, limits, slot }
     }
 
     fn allow(&mut self, time: Duration) {
         self.deadline.as_mut().reset(Instant::now() + time);
     }
 
-    /// What a pending operation comes to: it goes on waiting, or its time is over.
+    /// What a pending operation comes to: it goes on waiting, its time is over, or the connection is evicted.
     fn still_pending<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+        if self.slot.poll_evicted(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         match self.deadline.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,
@@ -212,11 +210,13 @@ impl AsyncWrite for BoundedStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        if result.is_pending() { self.still_pending(cx) } else { result }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let result = Pin::new(&mut self.stream).poll_shutdown(cx);
+        if result.is_pending() { self.still_pending(cx) } else { result }
     }
 }
 
@@ -304,7 +304,7 @@ mod tests {
         });
     }
 
-    /// Connections above the limit wait until one ends.
+    /// A connection above the limit is served in place of an earlier one.
     #[test]
     fn connections_are_bounded() {
         run(Limits { connections: 1, idle: HOUR, request: HOUR }, async |addr| {
@@ -314,9 +314,7 @@ mod tests {
             within(first.read_exact(&mut answer)).await.unwrap();
             let mut second = TcpStream::connect(addr).await.unwrap();
             second.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
-            let waiting = tokio::time::timeout(Duration::from_millis(100), second.readable()).await;
-            assert!(waiting.is_err(), "the second connection must wait");
-            drop(first);
+            ends(first).await;
             assert!(ends(second).await.ends_with("ok"));
         });
     }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -19,6 +19,7 @@ use crate::config::compression::{Compression, Mode};
 use crate::config::host_and_port;
 use crate::config::leafnodes::Version;
 use crate::config::listeners::tls::HandshakeFirst;
+use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::tls::handshakes::not_pinned;
 use crate::io::net::upgrades::Upgraded;
 use crate::shard::neighbours::terms::Event;
@@ -103,8 +104,9 @@ impl Hub {
     }
 
     async fn accept_websockets(self, mut upgraded: mpsc::Receiver<Upgraded>) {
-        let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        while let (Ok(pending), Some(mut websocket)) = (places.clone().acquire_owned().await, upgraded.recv().await) {
+        let limit = ConnectionLimit::new(KIND.name, HANDSHAKES_MAX);
+        while let Some(mut websocket) = upgraded.recv().await {
+            let pending = limit.admit(websocket.peer.ip()).await;
             let entrance = Entrance { kind: ConnectionType::LeafnodeWs, deflates: websocket.deflates };
             let tls = websocket.tls.take().map(Arc::from);
             let link = websocket.into_link(self.node().settings().options.max_pending);
@@ -113,19 +115,24 @@ impl Hub {
     }
 
     /// One connection, from its first byte to its end.
-    async fn serve(self, connection: io::Result<Connection>, entrance: Entrance, pending: OwnedSemaphorePermit) {
+    async fn serve(self, connection: io::Result<Connection>, entrance: Entrance, pending: Permit) {
         let mut greeting = match connection {
             Ok(connection) => Greeting::over(self.node(), KIND, connection),
             Err(error) => return tracing::debug!("Error accepting a leafnode connection: {error}"),
         };
         tracing::info!("{greeting} - Leafnode connection created");
         // Boxed, so that the task does not keep the room for it.
-        match Box::pin(self.admit(&mut greeting, entrance)).await {
-            Ok((peer, guest)) => {
-                drop(pending);
-                self.attend(peer.join(self.node(), greeting), guest).await;
+        let handshake = Box::pin(async {
+            match self.admit(&mut greeting, entrance).await {
+                Ok((peer, guest)) => Some((peer.join(self.node(), greeting), guest)),
+                Err(failure) => {
+                    greeting.fail(failure).await;
+                    None
+                }
             }
-            Err(failure) => greeting.fail(failure).await,
+        });
+        if let Some((joined, guest)) = pending.run(handshake).await.flatten() {
+            self.attend(joined, guest).await;
         }
     }
 

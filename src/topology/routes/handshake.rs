@@ -15,8 +15,10 @@
 //! with a nats-server, which always keeps the one that it has dialled.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::rc::Rc;
 
+use tokio::net::TcpStream;
 use tokio::time::timeout_at;
 
 use super::dialler::Dialler;
@@ -52,7 +54,12 @@ impl Drop for Claim<'_> {
 
 impl Routes {
     pub(super) async fn accept(self: Rc<Self>, accepted: Accepted) {
-        let (Accepted { stream, peer, pending: _pending }, in_force) = (accepted, self.in_force());
+        let Accepted { stream, peer, pending } = accepted;
+        pending.run(self.greet(stream, peer)).await;
+    }
+
+    async fn greet(self: Rc<Self>, stream: TcpStream, peer: SocketAddr) {
+        let in_force = self.in_force();
         let tls = in_force.settings.certificates.routes.accepting.as_ref();
         let Some(mut greeting) = Greeting::accept(&self.node, ROUTE, (stream, peer), tls).await else { return };
         tracing::info!("{greeting} - Route connection created");
