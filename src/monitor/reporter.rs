@@ -105,7 +105,8 @@ impl Reporter {
         let want = params.want().filter(|_| facts.stores && facts.options.jetstream.is_some());
         // What a shard that is too busy to answer has is not missing.
         let missing = want.map(|want| self.all_shards(want)).transpose()?.and_then(|shards| params.missing(&shards));
-        Ok(healthz(params, facts.readiness, &faults, missing))
+        let conflict = facts.overview.conflicts.values().next().map(String::as_str);
+        Ok(healthz(params, facts.readiness, &faults, conflict, missing))
     }
 
     /// What a server tells the others of itself, of which it knows so many, itself included.

@@ -210,6 +210,7 @@ impl Gateways {
     async fn attempt(&self, remote: &Remote, attempts: &mut Attempts) -> Result<(Greeting, Agreed), Unreached> {
         let (number, mut urls, mut is_gone) = (attempts.count(), remote.urls(), true);
         let kind = if remote.configured.is_empty() { "implicit" } else { "explicit" };
+        let (peer, mut conflict_may_last) = (format!("gateway {:?}", remote.name), false);
         fastrand::shuffle(&mut urls);
         for url in &urls {
             let settings = self.node.settings();
@@ -224,17 +225,27 @@ impl Gateways {
                 async { Greeting::dial(&self.node, GATEWAY, (&url.host, &addresses?), tls, &remote.urls()).await };
             match dialled.await {
                 Ok(mut greeting) => match self.solicit(&mut greeting, remote, url, settings).await {
-                    Ok(agreed) => return Ok((greeting, agreed)),
+                    Ok(agreed) => {
+                        services::clear_conflict(&self.node, &peer);
+                        return Ok((greeting, agreed));
+                    }
                     Err(failure) => {
-                        is_gone = false;
+                        (is_gone, conflict_may_last) = (false, true);
+                        if !remote.configured.is_empty() {
+                            services::note_conflict(&self.node, &peer, &failure);
+                        }
                         greeting.fail(failure).await;
                     }
                 },
                 Err(error) => {
+                    conflict_may_last |= services::may_be_partitioned(&error);
                     is_gone &= error.kind() == io::ErrorKind::ConnectionRefused;
                     attempts.report(&settings.options, &format!("Error connecting to {whom}: {error}"));
                 }
             }
+        }
+        if !conflict_may_last {
+            services::clear_conflict(&self.node, &peer);
         }
         Err(Unreached { is_gone })
     }

@@ -26,6 +26,9 @@ pub(crate) struct Overview {
     pub(super) served: BTreeSet<String>,
     /// The other clusters by name, configured or learnt of.
     pub(crate) gateways: BTreeMap<String, RemoteGateway>,
+    /// Why configured routes and gateways are refused for a service that this server has too, by what is dialled. The
+    /// server is not ready while there are any.
+    pub(crate) conflicts: BTreeMap<String, String>,
     pub(crate) is_lame_duck: bool,
     /// Clients may know of other servers. They keep those if they are told an empty list.
     pub(super) has_had_members: bool,

@@ -1,12 +1,18 @@
 //! JetStream and NATS Streaming among several servers. Neither is replicated, so a request must reach only one of each.
 
+use std::io;
+
 use super::documents::Info;
 use super::greeting::Failure;
+use super::node::Node;
 use super::settings::Settings;
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 
 /// Requests to JetStream that name no domain.
 const JETSTREAM_API: &str = "$JS.API.>";
+
+/// In the refusals of [`check`], by which the other server recognises them too.
+const BOTH_HAVE: &str = "both have";
 
 /// Says at the start what this server serves to the clients of others.
 pub(super) fn announce(settings: &Settings) {
@@ -53,7 +59,7 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
 
 /// Refuses a server whose services could not be told from those of this one, or of another member of its cluster.
 pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
-    let both = format!("Servers {:?} and {:?} both have", own.server_name, theirs.server_name);
+    let both = format!("Servers {:?} and {:?} {BOTH_HAVE}", own.server_name, theirs.server_name);
     let text = if both_answer(own, theirs) && own.domain == theirs.domain {
         format!(
             "{both} JetStream, and streams are not replicated: switch it off on one, or give each its own domain with \
@@ -65,6 +71,29 @@ pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::violation(text))
+}
+
+/// Makes this server not ready if the handshake with the configured `peer` has failed, on either side, because of a
+/// service that this server has too. Only who dials is affected: a stray server cannot take a healthy one out of service.
+pub(super) fn note_conflict(node: &Node, peer: &str, failure: &Failure) {
+    let (text, own_name) = (failure.text(), format!("{:?}", node.settings().info.server_name));
+    if text.rsplit_once(BOTH_HAVE).is_some_and(|(servers, _)| servers.contains(&own_name)) {
+        node.update(|overview| {
+            if overview.conflicts.insert(peer.to_owned(), text.to_owned()).is_none() {
+                tracing::warn!("Not ready while {peer} cannot be joined: {text}");
+            }
+        });
+    }
+}
+
+/// `peer` has been joined, has gone, or is no longer configured.
+pub(super) fn clear_conflict(node: &Node, peer: &str) {
+    node.update(|overview| drop(overview.conflicts.remove(peer)));
+}
+
+/// Whether a server that cannot be dialled may still be serving, behind a partition. A conflict with it lasts.
+pub(super) fn may_be_partitioned(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
 }
 
 /// What does not pass between these two: each answers the requests of its own clients that name no domain.

@@ -15,6 +15,7 @@ mod node_scripts;
 mod nodes;
 #[path = "../support/python_scripts.rs"]
 mod python_scripts;
+mod readiness;
 mod rolling;
 mod routes;
 mod scripted;

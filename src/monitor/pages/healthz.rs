@@ -14,6 +14,8 @@ pub(crate) struct HealthzParams {
     details: bool,
     /// Accounts and streams do not matter.
     only_server: bool,
+    /// Other servers do not matter either: this is a liveness probe, and a restart would not help.
+    only_enabled: bool,
     sought: Arc<Sought>,
 }
 
@@ -74,6 +76,7 @@ impl Problem {
 /// HTTP status and type of what can be wrong.
 const CONNECTION: (u16, &str) = (500, "CONNECTION");
 const STORAGE: (u16, &str) = (503, "STORAGE");
+const JETSTREAM: (u16, &str) = (503, "JETSTREAM");
 const BAD_REQUEST: (u16, &str) = (400, "BAD_REQUEST");
 /// The texts are the reference's, but for those about storage.
 const NOT_READY: &str = "failed to be ready for connections after 1ms: server";
@@ -83,15 +86,14 @@ const NO_STREAM: &str = "\"stream\" must not be empty when checking consumer hea
 impl HealthzParams {
     /// Decodes a query; the error is the text of the 400 answer.
     pub(crate) fn parse(query: &Query) -> Result<Self, String> {
-        let (mut only_server, text) = (false, |name| query.get(name).to_owned());
-        for (name, is_about_server) in
-            [("js-enabled-only", true), ("js-enabled", true), ("js-server-only", true), ("js-meta-only", false)]
-        {
-            only_server |= query.boolean(name)? && is_about_server;
-        }
+        let text = |name| query.get(name).to_owned();
+        let only_enabled = query.boolean("js-enabled-only")? | query.boolean("js-enabled")?;
+        let only_server = query.boolean("js-server-only")? || only_enabled;
+        query.boolean("js-meta-only")?;
         Ok(Self {
             details: query.boolean("details")?,
             only_server,
+            only_enabled,
             sought: Arc::new(Sought { account: text("account"), stream: text("stream"), consumer: text("consumer") }),
         })
     }
@@ -142,11 +144,12 @@ impl HealthzParams {
     }
 }
 
-/// Judges a request. `faults` are those of storage.
+/// Judges a request. `faults` are those of storage; `conflict` is why a configured server cannot be joined.
 pub(crate) fn healthz(
     params: &HealthzParams,
     readiness: Readiness,
     faults: &[String],
+    conflict: Option<&str>,
     missing: Option<Missing>,
 ) -> Health {
     let Sought { account, stream, consumer } = &*params.sought;
@@ -160,6 +163,8 @@ pub(crate) fn healthz(
         Some(Problem::new(CONNECTION, NOT_READY))
     } else if let Some(fault) = faults.first() {
         Some(Problem::new(STORAGE, fault))
+    } else if let Some(conflict) = conflict.filter(|_| !params.only_enabled) {
+        Some(Problem { status: "unavailable", ..Problem::new(JETSTREAM, conflict) })
     } else {
         missing.map(|missing| params.not_found(missing))
     };
@@ -200,7 +205,7 @@ mod tests {
             ),
         ];
         for (query, readiness, status, body) in cases {
-            let health = healthz(&HealthzParams::parse(&Query::parse(query)).unwrap(), readiness, &faults, None);
+            let health = healthz(&HealthzParams::parse(&Query::parse(query)).unwrap(), readiness, &faults, None, None);
             let text = String::from_utf8(go_json::compact(&health.body).unwrap()).unwrap();
             assert_eq!((health.status, text.as_str()), (status, body), "{query}");
         }
@@ -231,7 +236,7 @@ mod tests {
         ];
         for (query, readiness, status, body) in cases {
             let params = HealthzParams::parse(&Query::parse(query)).unwrap();
-            let health = healthz(&params, readiness, &[], None);
+            let health = healthz(&params, readiness, &[], None, None);
             let text = String::from_utf8(go_json::compact(&health.body).unwrap()).unwrap();
             assert_eq!((health.status, text.as_str()), (status, body), "{query}");
         }

@@ -18,6 +18,7 @@ use super::{InForce, ROUTE, Routes, Slot, gossip};
 use crate::config::links::ServerUrl;
 use crate::topology::dial::{self, Attempts, PAUSE};
 use crate::topology::greeting::Greeting;
+use crate::topology::services;
 use crate::wire::errors::CloseReason;
 
 /// Addresses that are dialled; gossip of more is dropped.
@@ -71,6 +72,7 @@ impl Routes {
             self.diallers.borrow_mut().remove(address);
             dialler.task.get().inspect(|task| task.abort());
             tracing::info!("Removed route {address}");
+            services::clear_conflict(&self.node, address);
             let id = dialler.server.borrow();
             if !self.is_configured(&id) {
                 self.close_all(&id, CloseReason::RouteRemoved);
@@ -148,6 +150,14 @@ impl Routes {
                 break;
             }
         }
+        let conflict_may_last = match &last {
+            Attempt::Refused => true,
+            Attempt::Unreachable(error) => services::may_be_partitioned(error),
+            _ => false,
+        };
+        if is_complete() || !conflict_may_last {
+            services::clear_conflict(&self.node, &dialler.url.borrow().address());
+        }
         if is_complete() {
             attempts.succeed();
             dialler.gossip_mode.set(gossip::DEFAULT);
@@ -210,6 +220,9 @@ impl Routes {
                 }
             }
         };
+        if dialler.is_explicit.get() {
+            services::note_conflict(&self.node, &url.address(), &failure);
+        }
         greeting.fail(failure).await;
         outcome
     }

@@ -175,6 +175,7 @@ impl Routes {
         if !theirs.cluster.is_empty() {
             self.check_name(&theirs.cluster, theirs.cluster_dynamic)?;
         }
+        services::check(own, theirs)?;
         // The name of a member may come again: a server that has been restarted is back before it is missed.
         if theirs.server_name == own.server_name {
             return Err(Failure::duplicate_name(&theirs.server_name));
@@ -184,9 +185,9 @@ impl Routes {
             return Err(Failure::violation(format!("Route pool size {size} is more than {POOL_SIZE_MAX}")));
         }
         let members = self.members.borrow();
-        let others =
+        let mut others =
             members.values().map(|member| &member.info).filter(|other| other.server_name != theirs.server_name);
-        std::iter::once(own).chain(others).try_for_each(|known| services::check(known, theirs))
+        others.try_for_each(|known| services::check(known, theirs))
     }
 
     fn check_name(&self, name: &str, is_dynamic: bool) -> Result<(), Failure> {
