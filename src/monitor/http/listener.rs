@@ -107,6 +107,8 @@ pub(crate) struct BoundedStream {
     line: RequestLine,
     /// The request was too long and has been refused.
     refused: bool,
+    /// The client has finished sending, which is held back until it has its answer.
+    is_half_closed: bool,
     limits: Limits,
     slot: Permit,
 }
@@ -114,7 +116,16 @@ pub(crate) struct BoundedStream {
 impl BoundedStream {
     fn new(stream: Transport, slot: Permit, limits: Limits) -> Self {
         let deadline = Box::pin(sleep(limits.idle));
-        Self { stream, deadline, request_bytes: 0, line: RequestLine::default(), refused: false, limits, slot }
+        Self {
+            stream,
+            deadline,
+            request_bytes: 0,
+            line: RequestLine::default(),
+            refused: false,
+            is_half_closed: false,
+            limits,
+            slot,
+        }
     }
 
     fn allow(&mut self, time: Duration) {
@@ -158,6 +169,9 @@ impl BoundedStream {
             Poll::Ready(Ok(bytes)) => {
                 (self.request_bytes, self.line) = (0, RequestLine::default());
                 self.allow(self.limits.idle);
+                if std::mem::take(&mut self.is_half_closed) {
+                    cx.waker().wake_by_ref();
+                }
                 Poll::Ready(Ok(bytes))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
@@ -173,6 +187,11 @@ impl AsyncRead for BoundedStream {
         }
         let Self { stream, line, .. } = &mut *self;
         match line.poll_read(Pin::new(stream), cx, buf) {
+            // The HTTP library would abandon the request. Probes such as `printf … | nc` end theirs this way.
+            Poll::Ready(Ok(0)) if self.request_bytes > 0 => {
+                self.is_half_closed = true;
+                self.still_pending(cx)
+            }
             Poll::Ready(Ok(bytes)) => {
                 if self.request_bytes == 0 && bytes > 0 {
                     let time = self.limits.request;
