@@ -9,6 +9,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_shutdown_is_announced,
     no_wait_ends_at_max_ack_pending,
     the_largest_numbers_are_served,
+    a_departed_client_keeps_no_consumer_active,
 });
 
 fn a_shutdown_is_announced(shards: usize) {
@@ -49,4 +50,19 @@ fn the_largest_numbers_are_served(shards: usize) {
     worker.api.0.send(request("$JS.API.CONSUMER.MSG.NEXT.S.C", &pull.to_string()));
     assert!(worker.api.0.next_msgs(3).iter().all(|message| message.text() == "x"));
     assert_eq!(worker.info("C")["num_waiting"], 1);
+}
+
+fn a_departed_client_keeps_no_consumer_active(shards: usize) {
+    let mut worker = Worker::start(shards, "limits");
+    for name in ["stays", "leaves"] {
+        worker.consumer(name, &json!({"inactive_threshold": 1000 * MS}));
+        let pull = format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.{name} {name} 1\r\n1\r\n");
+        worker.api.0.send(format!("SUB {name} {name}\r\n{pull}"));
+        assert_eq!(worker.info(name)["num_waiting"], 1);
+    }
+    worker.api.0.send("UNSUB leaves\r\n");
+    // Asking for the consumer's info would drop the request.
+    wait_until("one consumer is deleted", PATIENCE, || {
+        worker.api.expect("CONSUMER.NAMES.S", &Value::Null)["consumers"] == json!(["stays"])
+    });
 }

@@ -150,6 +150,8 @@ enum Timer {
     PushBeat(ConsumerKey),
     /// A pull request may have got nothing for long.
     PullBeat(ConsumerKey, u64),
+    /// The clients whose pull requests keep a consumer active may have gone.
+    PullCheck(ConsumerKey),
     /// A consumer whose receiver had much waiting goes on.
     Resume(ConsumerKey),
     /// The copy of another stream, by its place, is looked after.
@@ -253,13 +255,16 @@ impl Home {
             self.remove_if_inactive(context, key);
         }
         self.bind_receivers(context, around);
-        self.drop_deserted_pulls(context, around);
         self.send_to_listeners(context, around);
         while let Some((due, timer)) = self.timers.first().copied().filter(|(due, _)| *due <= context.now.tick()) {
             self.timers.remove(&(due, timer));
             match timer {
                 Timer::PushBeat(key) => self.beat_push(context, key),
                 Timer::PullBeat(key, request) => self.beat_pull(context, key, request),
+                Timer::PullCheck(key) => {
+                    self.crowded.push(key);
+                    self.plan_pull_check(context.now.tick(), key);
+                }
                 Timer::Resume(key) => context.store.wake_consumer(key),
                 Timer::Follow(of, place) => self.look_after_follower(context, of, place),
                 Timer::EndOfPause(key, until) => self.pause_ended(context, key, until),
@@ -272,6 +277,7 @@ impl Home {
                 Timer::Restore(of) => self.check_restore(context, of),
             }
         }
+        self.drop_deserted_pulls(context, around);
         for (of, marked) in std::mem::take(&mut self.marked) {
             self.republish_marker(context, of, &marked);
         }

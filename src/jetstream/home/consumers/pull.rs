@@ -18,6 +18,8 @@ use crate::store::ConsumerKey;
 const HEARTBEAT_NS_MIN: i64 = 1_000_000;
 /// A heartbeat timer outlives its request. It is set at most this far ahead, so that such timers do not pile up.
 const HEARTBEAT_TIMER_NS_MAX: i64 = 30_000_000_000;
+/// Waiting requests are checked for their clients once per inactive threshold, but not more often than this.
+const CHECK_NS_MIN: i64 = 100_000_000;
 
 /// A request as it came.
 #[derive(Clone, Debug)]
@@ -145,6 +147,9 @@ impl Home {
                 if beat > 0 {
                     self.timers.insert((now + beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
                 }
+                if entry.config.inactive_threshold > 0 {
+                    self.plan_pull_check(now, key);
+                }
             }
             Ok(None) => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
             Err(NotAccepted::NoMessages) => say(context.out, "404 No Messages"),
@@ -165,6 +170,17 @@ impl Home {
         }
     }
 
+    /// Sets the timer that keeps requests of departed clients from holding off the inactive threshold.
+    pub(in crate::jetstream::home) fn plan_pull_check(&mut self, now: Tick, key: ConsumerKey) {
+        let Some(entry) = self.consumers.get(&key) else { return };
+        if entry.config.inactive_threshold > 0 && !entry.requests.is_empty() {
+            let interval = entry.config.inactive_threshold.clamp(CHECK_NS_MIN, HEARTBEAT_TIMER_NS_MAX).unsigned_abs();
+            // All requests of an interval share one timer.
+            let due = Tick::from_nanos((now.nanos() + 1).next_multiple_of(interval));
+            self.timers.insert((due, Timer::PullCheck(key)));
+        }
+    }
+
     /// Closes the requests that came through an import which the configuration no longer has.
     pub(in crate::jetstream) fn close_revoked_pulls(&mut self, access: &AccessTable) {
         let inboxes = self.consumers.values_mut().flat_map(|entry| entry.requests.values_mut());
@@ -173,7 +189,7 @@ impl Home {
         }
     }
 
-    /// Drops the requests whose clients have gone, where somebody wants to know how many there are, or needs a place.
+    /// Drops the requests whose clients have gone, where their number is asked for, a place is needed or a check is due.
     pub(in crate::jetstream::home) fn drop_deserted_pulls(
         &mut self,
         context: &mut Context<'_>,
