@@ -5,6 +5,7 @@ mod answers;
 mod archives;
 mod audit;
 mod bad_input;
+mod beyond_limits;
 mod cases;
 mod chosen_subjects;
 mod differential;

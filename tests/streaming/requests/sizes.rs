@@ -1,14 +1,16 @@
-//! Names far longer than anybody chooses: whatever is taken survives, whatever is not is refused, and nothing ends.
+//! Names and numbers far larger than anybody chooses: what is taken survives, the rest is refused, and nothing ends.
 
 use std::collections::BTreeSet;
 
 use crate::stan::{Stan, Subscription, streaming_on_files};
 use crate::support::shard_suite;
-use crate::wire::Start;
+use crate::wire::{ConnectRequest, Start, SubscriptionRequest};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     names_may_be_larger_than_a_record_of_the_log,
     reply_subjects_are_bounded,
+    numbers_may_be_at_the_ends_of_their_ranges,
+    subjects_in_requests_are_bounded,
 });
 
 /// Three messages come. What came again just before the server ended waits longer than the others after that.
@@ -48,6 +50,50 @@ fn names_may_be_larger_than_a_record_of_the_log(shards: usize) {
         assert_eq!(stan.unsubscribe(subscription), "");
     }
     assert_eq!(stan.close(), "");
+}
+
+fn numbers_may_be_at_the_ends_of_their_ranges(shards: usize) {
+    let mut server = streaming_on_files(shards).start();
+    let mut stan = Stan::connect_on(&server, 0, "c1");
+    stan.publish("foo", "m");
+    let starts = [(Start::Sequence, 0, 2), (Start::TimeDelta, i64::MAX, 1), (Start::TimeDelta, i64::MIN, 1)];
+    let subscriptions = starts.map(|(start, start_time_delta, first)| {
+        let request = SubscriptionRequest {
+            max_in_flight: i32::MAX,
+            ack_wait_in_secs: i32::MAX,
+            start_sequence: u64::MAX,
+            start_time_delta,
+            ..stan.wants("foo").at(start)
+        };
+        (stan.subscribe(&request), first)
+    });
+    stan.publish("foo", "m");
+    for (subscription, first) in &subscriptions {
+        assert_eq!(stan.next(subscription).sequence, *first);
+        stan.ack(subscription, 0);
+        stan.ack(subscription, u64::MAX);
+    }
+    stan.publish("bar", "takes the acknowledgements to the disk");
+    server.restart_same_port();
+    stan.reconnect(&server);
+    stan.publish("foo", "m");
+    for (subscription, _) in &subscriptions {
+        while stan.next(subscription).sequence != 3 {}
+    }
+}
+
+fn subjects_in_requests_are_bounded(shards: usize) {
+    let server = streaming_on_files(shards).start();
+    let mut stan = Stan::connect_on(&server, 0, "c1");
+    let long = "a.".repeat(40_000) + "x";
+    let request = stan.wants(&long);
+    assert_eq!(stan.try_subscribe(&request).err().as_deref(), Some("stan: invalid subject"));
+    // Nothing is sent to such an inbox.
+    let request = SubscriptionRequest { inbox: long.clone(), ..stan.wants("foo") };
+    stan.request(&stan.subjects().sub_requests.clone(), &prost::Message::encode_to_vec(&request));
+    stan.publish("foo", "m");
+    let request = ConnectRequest { heartbeat_inbox: long, ..stan.connect_request() };
+    assert_eq!(stan.register_with(&request).error, "stan: invalid connection request");
 }
 
 /// A reply subject is stored with its message, in one record.
