@@ -16,6 +16,7 @@ use super::api::answers::{self, AccountInfo, ApiUsage, Page, StreamNames, TierIn
 use super::api::config::stream::{STREAM, StreamConfig};
 use super::api::document;
 use super::api::errors::{self, ApiError};
+use super::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
 use super::api::requests::{self, PageRequest, RestoreRequest};
 use super::api::subjects::Call;
 use super::channels::channel_of;
@@ -150,13 +151,17 @@ impl AccountStreams {
     }
 
     /// Whether a stream would take a message of a subject that another one takes too.
-    fn overlaps(&mut self, config: &StreamConfig) -> bool {
+    fn overlaps(&mut self, config: &StreamConfig) -> Result<bool, ApiError> {
         let Self { by_name, subjects, .. } = self;
         let own = by_name.get(&config.name).map(|own| &own.subjects[..]).unwrap_or_default();
         own.iter().for_each(|subject| subjects.remove(subject.as_bytes()));
-        let overlaps = config.subjects.iter().any(|subject| subjects.overlaps(subject.as_bytes()));
+        let mut steps = COMPARISONS_MAX;
+        let overlaps = config
+            .subjects
+            .iter()
+            .try_fold(false, |found, subject| Some(found || subjects.overlaps_within(subject.as_bytes(), &mut steps)?));
         own.iter().for_each(|subject| subjects.insert(subject.as_bytes()));
-        overlaps
+        overlaps.ok_or(TOO_MANY_COMPARISONS)
     }
 }
 
@@ -231,7 +236,7 @@ impl Directory {
         match news {
             ChannelNews::Made { of, created, mut config } => {
                 let streams = self.accounts.entry(DEFAULT_ACCOUNT.to_owned()).or_default();
-                if streams.overlaps(&config) {
+                if streams.overlaps(&config) != Ok(false) {
                     config.subjects.clear();
                 }
                 streams.insert((*config).clone());
@@ -374,10 +379,10 @@ impl Directory {
         if bytes > 0 && exceeds {
             return Err(if is_memory { errors::NO_MEMORY } else { errors::NO_STORAGE });
         }
-        if self.accounts.get_mut(&*account.name).is_some_and(|streams| streams.overlaps(config)) {
+        if self.accounts.get_mut(&*account.name).map_or(Ok(false), |streams| streams.overlaps(config))? {
             return Err(errors::SUBJECTS_OVERLAP);
         }
-        if config.origins().next().is_some() && config.closes_cycle(self.of_account(account)) {
+        if config.origins().next().is_some() && config.closes_cycle(self.of_account(account))? {
             return Err(ApiError::stream_config("detected cycle"));
         }
         Ok(())

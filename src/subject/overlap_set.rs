@@ -59,21 +59,28 @@ impl OverlapSet {
 
     /// Whether any subject matches `pattern` and one of the patterns in the set.
     pub(crate) fn overlaps(&self, pattern: &[u8]) -> bool {
+        let mut steps = usize::MAX;
+        self.overlaps_within(pattern, &mut steps) == Some(true)
+    }
+
+    /// The same, taking a step for each node that is visited; `None` if the steps run out.
+    pub(crate) fn overlaps_within(&self, pattern: &[u8], steps: &mut usize) -> Option<bool> {
         let mut reached = vec![&Node { id: ROOT, patterns: 0, ends: 0 }];
         for token in tokens(pattern) {
             for Node { id, .. } in std::mem::take(&mut reached) {
                 let child = |token: &[u8]| self.nodes.get(&(*id, token.into()));
                 let children = || self.nodes.range((*id, Token::new())..(id + 1, Token::new())).map(|(_, node)| node);
                 match token {
-                    _ if child(REST).is_some() => return true,
-                    REST if children().next().is_some() => return true,
+                    _ if child(REST).is_some() => return Some(true),
+                    REST if children().next().is_some() => return Some(true),
                     REST => {}
                     ONE => reached.extend(children()),
                     _ => reached.extend([token, ONE].into_iter().filter_map(child)),
                 }
             }
+            *steps = steps.checked_sub(reached.len())?;
         }
-        reached.iter().any(|node| node.ends > 0)
+        Some(reached.iter().any(|node| node.ends > 0))
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! They are checked where a value enters, and never on what is read from the store, which may be older than a bound.
 
+use super::errors::{ApiError, fixed};
+
 /// Longest subject, filter or queue group in a configuration. Two of them fit into a protocol line between servers
 /// together with the subject of a message.
 pub(crate) const SUBJECT_BYTES_MAX: usize = 15 << 10;
@@ -10,6 +12,12 @@ pub(crate) const SOURCES_MAX: usize = 10_000;
 /// Highest sequence number that is taken from outside. It is out of reach for a stream that has begun with the highest
 /// `first_seq`, 2⁶² − 1, and leaves as much room below the engine's 2⁶³.
 pub(crate) const SEQ_MAX: u64 = 3 << 61;
+
+/// Steps that one search for overlaps or cycles may take. With wildcards they grow with the square of the subjects, and
+/// the shard serves nobody meanwhile.
+pub(crate) const COMPARISONS_MAX: usize = 1_000_000;
+pub(crate) const TOO_MANY_COMPARISONS: ApiError =
+    fixed(10052, 500, "too many subjects and filters to compare, maximum allowed is 1000000 comparisons");
 
 /// Checks the lengths of subjects, each given with the name of its field.
 ///

@@ -11,6 +11,7 @@ use super::stream_rules::is_valid_name;
 use crate::auth::accounts::mapping::Mappings;
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
 use crate::jetstream::api::errors::{ApiError, fixed};
+use crate::jetstream::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::purpose::ApiSubject;
 use crate::subject::{OverlapSet, intersection, is_valid_literal, is_valid_subscription, overlaps};
@@ -164,7 +165,7 @@ impl StreamSource {
         }
     }
 
-    fn check_external(&self, subjects: &[String]) -> Result<(), ApiError> {
+    fn check_external(&self, subjects: &[String], steps: &mut usize) -> Result<(), ApiError> {
         let Some(External { api, deliver }) = &self.external else { return Ok(()) };
         if !is_valid_literal(api.as_bytes()) {
             let text = format!("stream external api prefix {api:?} must be a valid subject without wildcards");
@@ -185,6 +186,7 @@ impl StreamSource {
             let text = format!("stream external delivery prefix {deliver} must not contain wildcards");
             return Err(ApiError::with(10024, 400, text));
         }
+        *steps = steps.checked_sub(subjects.len()).ok_or(TOO_MANY_COMPARISONS)?;
         let delivered = format!("{deliver}.>");
         match subjects.iter().find(|subject| overlaps(subject.as_bytes(), delivered.as_bytes())) {
             None => Ok(()),
@@ -195,7 +197,7 @@ impl StreamSource {
         }
     }
 
-    fn check(&self, texts: &Texts, subjects: &[String]) -> Result<(), ApiError> {
+    fn check(&self, texts: &Texts, subjects: &[String], steps: &mut usize) -> Result<(), ApiError> {
         if let Some(consumer) = &self.consumer {
             let has_start = self.opt_start_seq != 0 || !self.opt_start_time.is_none();
             let is_good = is_valid_name(&consumer.name) && is_valid_literal(consumer.deliver_subject.as_bytes());
@@ -209,7 +211,7 @@ impl StreamSource {
         if !is_valid_name(&self.name) {
             return Err(texts.name.clone());
         }
-        self.check_external(subjects)?;
+        self.check_external(subjects, steps)?;
         let (source_code, code, what) = texts.transform;
         for change in &self.subject_transforms {
             if !change.src.is_empty() && !is_valid_subscription(change.src.as_bytes()) {
@@ -228,7 +230,7 @@ impl StreamSource {
         let filters = self.filters();
         let mut before = OverlapSet::default();
         for filter in filters {
-            if before.overlaps(filter.as_bytes()) {
+            if before.overlaps_within(filter.as_bytes(), steps).ok_or(TOO_MANY_COMPARISONS)? {
                 return Err(texts.overlap.clone());
             }
             before.insert(filter.as_bytes());
@@ -248,6 +250,7 @@ impl StreamConfig {
     /// # Errors
     /// The first rule that is broken.
     pub(in crate::jetstream::api) fn check_origins(&self) -> Result<(), ApiError> {
+        let mut steps = COMPARISONS_MAX;
         if let Some(mirror) = &self.mirror {
             if self.first_seq > 0 {
                 return Err(fixed(10143, 400, "stream mirrors can not have first sequence configured"));
@@ -271,14 +274,14 @@ impl StreamConfig {
             if self.subject_delete_marker_ttl > 0 {
                 return Err(ApiError::stream_config("subject delete markers forbidden on mirrors"));
             }
-            mirror.check(&OF_MIRROR, &self.subjects)?;
+            mirror.check(&OF_MIRROR, &self.subjects, &mut steps)?;
         }
         if !self.sources.is_empty() && self.allow_msg_schedules {
             return Err(fixed(10187, 400, "stream source can not also schedule messages"));
         }
         let (mut consumers, mut sources) = (HashSet::new(), HashSet::new());
         for source in &self.sources {
-            source.check(&OF_SOURCE, &self.subjects)?;
+            source.check(&OF_SOURCE, &self.subjects, &mut steps)?;
             if source.consumer.as_ref().is_some_and(|consumer| !consumers.insert((source.full_name(), &consumer.name)))
             {
                 return Err(fixed(10216, 400, "duplicate stream source consumer detected"));
@@ -296,7 +299,10 @@ impl StreamConfig {
     }
 
     /// Whether messages of this stream would come back to it through the copies of other streams.
-    pub(crate) fn closes_cycle<'a>(&'a self, others: impl Iterator<Item = &'a Self>) -> bool {
+    ///
+    /// # Errors
+    /// Finding out would take too long.
+    pub(crate) fn closes_cycle<'a>(&'a self, others: impl Iterator<Item = &'a Self>) -> Result<bool, ApiError> {
         let own = self.subjects.iter().map(|subject| subject.as_bytes().to_vec());
         let copied = self.own_origins().flat_map(|origin| {
             let filters = origin.filters();
@@ -315,17 +321,18 @@ impl StreamConfig {
         // Subjects of messages, and the stream that has them.
         let mut found: Vec<(Vec<u8>, &Self)> = own.chain(copied).map(|subject| (subject, self)).collect();
         let mut known: HashSet<(Vec<u8>, &str)> = HashSet::new();
-        let mut next = 0;
+        let (mut next, mut steps) = (0, COMPARISONS_MAX);
         while let Some((subject, holder)) = found.get(next).cloned() {
             next += 1;
             for &(copy, origin) in copies.get(holder.name.as_str()).into_iter().flatten() {
                 let filters = origin.filters();
                 let filters = if filters.is_empty() { vec![">"] } else { filters };
+                steps = steps.checked_sub(filters.len()).ok_or(TOO_MANY_COMPARISONS)?;
                 let met = filters.iter().filter_map(|filter| intersection(filter.as_bytes(), &subject));
                 let changes = origin.subject_transforms.iter().any(|transform| !transform.dest.is_empty());
                 for met in met.map(|met| if changes { b">".to_vec() } else { met }) {
                     if copy.name == self.name {
-                        return true;
+                        return Ok(true);
                     }
                     if known.insert((met.clone(), &copy.name)) {
                         found.push((met, copy));
@@ -333,7 +340,7 @@ impl StreamConfig {
                 }
             }
         }
-        false
+        Ok(false)
     }
 }
 
@@ -396,10 +403,10 @@ mod tests {
         let a = config(r#"{"name":"A","subjects":["a.>"],"sources":[{"name":"B","filter_subject":"b.>"}]}"#);
         let b = config(r#"{"name":"B","subjects":["b.>"],"sources":[{"name":"A","filter_subject":"a.>"}]}"#);
         let all = config(r#"{"name":"B","subjects":["b.>"],"sources":[{"name":"A"}]}"#);
-        assert!(!a.closes_cycle([&b].into_iter()), "what goes there does not come back");
-        assert!(a.closes_cycle([&all].into_iter()));
-        assert!(config(r#"{"name":"A","sources":[{"name":"A"}]}"#).closes_cycle(std::iter::empty()));
+        assert!(!a.closes_cycle([&b].into_iter()).unwrap(), "what goes there does not come back");
+        assert!(a.closes_cycle([&all].into_iter()).unwrap());
+        assert!(config(r#"{"name":"A","sources":[{"name":"A"}]}"#).closes_cycle(std::iter::empty()).unwrap());
         let mirror = config(r#"{"name":"M","mirror":{"name":"A"}}"#);
-        assert!(!mirror.closes_cycle([&a, &b].into_iter()));
+        assert!(!mirror.closes_cycle([&a, &b].into_iter()).unwrap());
     }
 }

@@ -165,7 +165,7 @@ impl StreamConfig {
         if self.subjects.is_empty() && self.origins().next().is_none() {
             self.subjects.push(self.name.clone());
         }
-        let mut later = OverlapSet::default();
+        let (mut later, mut steps) = (OverlapSet::default(), limits::COMPARISONS_MAX);
         self.subjects.iter().for_each(|subject| later.insert(subject.as_bytes()));
         for (index, subject) in self.subjects.iter().enumerate() {
             let bytes = subject.as_bytes();
@@ -186,7 +186,7 @@ impl StreamConfig {
                     return wrong("subjects that overlap with system api require no-ack to be true".to_owned());
                 }
             }
-            if later.overlaps(bytes)
+            if later.overlaps_within(bytes, &mut steps).ok_or(limits::TOO_MANY_COMPARISONS)?
                 && let Some(other) = self.subjects[index + 1..].iter().find(|other| overlaps(other.as_bytes(), bytes))
             {
                 return wrong(format!("subject {subject:?} overlaps with {other:?}"));
@@ -306,6 +306,13 @@ mod tests {
             assert_eq!(error(text), expected, "{text}");
         }
         assert!(config(r#"{"name":"A","subjects":["$JS.EVENT.ADVISORY.>"]}"#).checked(None).is_ok());
+    }
+
+    #[test]
+    fn the_search_for_overlaps_is_bounded() {
+        let subjects = (0..1500).flat_map(|nth| [format!("*.a{nth}"), format!("b{nth}.c")]).collect();
+        let config = StreamConfig { name: "A".to_owned(), subjects, no_ack: true, ..StreamConfig::default() };
+        assert_eq!(config.checked(None), Err(limits::TOO_MANY_COMPARISONS));
     }
 
     #[test]
