@@ -15,6 +15,8 @@ pub(crate) struct Progress {
     pub(crate) ack_floor: Pair,
     /// Messages that wait for their acknowledgement, in the order of the stream.
     pub(crate) pending: Vec<Unacknowledged>,
+    /// Messages that have reached `max_deliver` unacknowledged. An interest stream keeps them.
+    pub(crate) exhausted: Vec<u64>,
 }
 
 /// A message that waits for its acknowledgement.
@@ -37,7 +39,8 @@ impl Consumer {
             consumer_seq: entry.consumer_seq,
             deliveries: entry.deliveries,
         });
-        Progress { delivered: self.delivered, ack_floor: self.floor, pending: pending.collect() }
+        let exhausted = self.exhausted.iter().collect();
+        Progress { delivered: self.delivered, ack_floor: self.floor, pending: pending.collect(), exhausted }
     }
 
     /// A consumer that goes on where another one was. What waits for its acknowledgement has the whole time for it
@@ -66,6 +69,9 @@ impl Consumer {
                 consumer.ledger.push(entry);
                 consumer.repeated += u64::from(held.deliveries > 1);
             }
+        }
+        if consumer.config.ack != AckPolicy::None {
+            consumer.exhausted.extend(progress.exhausted.iter().filter(|seq| (1..=delivered.stream_seq).contains(seq)));
         }
         Ok(consumer)
     }

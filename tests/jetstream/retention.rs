@@ -12,6 +12,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     interest_follows_retention_filters_and_resets,
     many_consumers_keep_their_messages,
     a_lost_memory_consumer_takes_no_messages_along,
+    exhausted_messages_stay_through_a_backup,
 });
 
 fn skipped_jobs_stay(shards: usize) {
@@ -91,4 +92,29 @@ fn a_lost_memory_consumer_takes_no_messages_along(shards: usize) {
     worker.api.store("s.b", 1);
     worker.consume("C", 1);
     worker.across_restarts(|worker| assert_eq!(worker.messages(), 3));
+}
+
+fn exhausted_messages_stay_through_a_backup(shards: usize) {
+    let mut worker = Worker::start(shards, "interest");
+    worker.consumer("C", &json!({"max_deliver": 1}));
+    worker.consumer("deleted", &Value::Null);
+    worker.api.store("s.a", 2);
+    let first = worker.fetch("C");
+    worker.reply(&first, "-NAK");
+    worker.consume("C", 1);
+    assert_eq!(worker.info("C")["num_ack_pending"], 0);
+
+    let mut receiver = worker.server.requester();
+    receiver.send("SUB archive 1\r\n");
+    let backup = worker.api.expect("STREAM.SNAPSHOT.S", &json!({"deliver_subject": "archive"}));
+    let archive = receiver.next_msg().payload;
+    worker.api.expect("STREAM.DELETE.S", &Value::Null);
+    let begun = worker.api.expect("STREAM.RESTORE.S", &json!({"config": backup["config"]}));
+    let subject = begun["deliver_subject"].as_str().expect("a subject");
+    worker.api.0.send([format!("PUB {subject} _JS {}\r\n", archive.len()).as_bytes(), &archive, b"\r\n"].concat());
+    assert_eq!(worker.api.0.next_msg().text(), "");
+    assert_eq!(worker.api.ask(subject, "")["state"]["messages"], 2);
+
+    worker.api.expect("CONSUMER.DELETE.S.deleted", &Value::Null);
+    worker.across_restarts(|worker| assert_eq!(worker.messages(), 1));
 }

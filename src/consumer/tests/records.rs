@@ -200,7 +200,7 @@ fn any_numbers_of_an_archive_can_be_read_back() {
     for (last, consumer_seq) in [(0, 0), (5, u64::MAX), (u64::MAX, 0), (u64::MAX, u64::MAX)] {
         let pending = [1, 2].map(|seq| Unacknowledged { seq, consumer_seq, deliveries: u32::MAX }).to_vec();
         let delivered = Pair { consumer_seq: last, stream_seq: u64::MAX };
-        let progress = Progress { delivered, ack_floor: Pair::default(), pending };
+        let progress = Progress { delivered, pending, ..Progress::default() };
         let mut consumer = Consumer::resumed(&now, Config::default(), &progress).unwrap();
         let (mut first, mut delta) = (Vec::new(), Vec::new());
         consumer.first_record(&mut first);

@@ -117,7 +117,12 @@ impl Importer {
         let pending = pending.iter().filter(|seq| (1..=last_sent).contains(*seq));
         let floor = pending.clone().next().map_or(last_sent, |first| first - 1);
         let held = pending.map(|seq| Unacknowledged { seq: *seq, consumer_seq: *seq, deliveries: 1 });
-        let progress = Progress { delivered: pair(last_sent), ack_floor: pair(floor), pending: held.collect() };
+        let progress = Progress {
+            delivered: pair(last_sent),
+            ack_floor: pair(floor),
+            pending: held.collect(),
+            exhausted: Vec::new(),
+        };
         let Some((key, _)) = store.resume_consumer(now, of, config, &progress, &what.encode_to_vec())? else {
             return Ok(());
         };

@@ -28,7 +28,7 @@ struct State {
     ack_floor: Place,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pending: BTreeMap<u64, Held>,
-    /// How often messages came again.
+    /// How often messages came again. Those that are not pending have reached `max_deliver`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     redelivered: BTreeMap<u64, u64>,
 }
@@ -61,14 +61,15 @@ impl Place {
 }
 
 impl State {
-    fn of(progress: &Progress, now: i64) -> Self {
+    fn of(progress: &Progress, max_deliver: i64, now: i64) -> Self {
         let pending = progress.pending.iter();
         let again = pending.clone().filter(|held| held.deliveries > 1);
+        let exhausted = progress.exhausted.iter().map(|seq| (*seq, max_deliver.max(1).unsigned_abs()));
         Self {
             delivered: progress.delivered.into(),
             ack_floor: progress.ack_floor.into(),
             pending: pending.map(|held| (held.seq, Held { sequence: held.consumer_seq, timestamp: now })).collect(),
-            redelivered: again.map(|held| (held.seq, u64::from(held.deliveries) - 1)).collect(),
+            redelivered: again.map(|held| (held.seq, u64::from(held.deliveries) - 1)).chain(exhausted).collect(),
         }
     }
 
@@ -78,7 +79,12 @@ impl State {
             let deliveries = u32::try_from(again).unwrap_or(u32::MAX).saturating_add(1);
             Unacknowledged { seq: *seq, consumer_seq: held.sequence, deliveries }
         });
-        Progress { delivered: self.delivered.pair(), ack_floor: self.ack_floor.pair(), pending: pending.collect() }
+        Progress {
+            delivered: self.delivered.pair(),
+            ack_floor: self.ack_floor.pair(),
+            pending: pending.collect(),
+            exhausted: self.redelivered.keys().copied().filter(|seq| !self.pending.contains_key(seq)).collect(),
+        }
     }
 }
 
@@ -92,7 +98,8 @@ impl Home {
         let archived = |key: ConsumerKey| {
             let entry = self.consumers.get(&key).filter(|entry| !entry.config.direct)?;
             let progress = context.store.consumer(key)?.how_far();
-            let archived = Archived { config: &*entry.config, state: State::of(&progress, context.now.time()) };
+            let state = State::of(&progress, entry.config.max_deliver, context.now.time());
+            let archived = Archived { config: &*entry.config, state };
             let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");
             Some((entry.name.to_string(), json))
         };
