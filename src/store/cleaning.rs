@@ -113,11 +113,15 @@ impl Store {
     fn record_pending(&mut self, now: &Clock) {
         let streams = self.streams.keys().copied().collect::<Vec<_>>();
         for of in streams {
-            let Some((slot, mut sink)) = self.parts_of(now, of) else { continue };
-            slot.stream.record_pending(&mut sink);
-            self.heed_removals(of);
-            self.expect(of);
+            self.record_pending_of(now, of);
         }
+    }
+
+    fn record_pending_of(&mut self, now: &Clock, of: Incarnation) {
+        let Some((slot, mut sink)) = self.parts_of(now, of) else { return };
+        slot.stream.record_pending(&mut sink);
+        self.heed_removals(of);
+        self.expect(of);
     }
 
     fn is_occupied(&self, segment: SegmentNo) -> bool {
@@ -168,7 +172,7 @@ impl Store {
                     }
                     Err(_) => continue,
                 };
-                if let Some(pending) = self.move_run(now, of, &run, position) {
+                if let Some(pending) = self.move_run(now, of, &run) {
                     work.moved = pending;
                 }
             }
@@ -198,14 +202,15 @@ impl Store {
     }
 
     /// Appends again what is needed of a run, if the stream's index points to it.
-    fn move_run(&mut self, now: &Clock, of: Incarnation, run: &DecodedRun, position: Position) -> Option<Pending> {
+    fn move_run(&mut self, now: &Clock, of: Incarnation, run: &DecodedRun) -> Option<Pending> {
+        // The copy leaves out what was removed. Replay has to know of those removals by then, or it would look for the
+        // messages in the copy.
+        self.record_pending_of(now, of);
         let slot = self.streams.get(&of)?;
         let mut pending = None;
         for index in 0.. {
             let Some((message, _)) = run.get(index) else { break };
-            // A message in parts is moved whole, from whichever segment one of them lies in.
-            let here = |place: Position| place.segment() == position.segment() || run.births().is_some();
-            if !slot.stream.place_of(message.seq).is_some_and(here) {
+            if !slot.stream.is_valid_at(message.seq, run.position) {
                 continue;
             }
             let first_live = slot.stream.first_seq().min(message.seq);
@@ -215,7 +220,7 @@ impl Store {
                 self.log.end_run(of);
             }
             self.cleaner.last = Some((of, message.seq));
-            let births = run.births().unwrap_or(std::slice::from_ref(&position));
+            let births = run.births().unwrap_or(std::slice::from_ref(&run.position));
             pending = Some(self.log.moved(now, of, births, first_live, &message).0);
         }
         pending

@@ -8,9 +8,8 @@ use serde_json::{Map, Value};
 
 use super::describe::{self, Bytes};
 use super::directory::{StoreDirectory, Unusable};
-use super::reading::Reading;
-use crate::log::recovery::survey::survey;
-use crate::log::{Depth, Incarnation, LogId, Message, Step};
+use super::reading::{Reading, open};
+use crate::log::{Incarnation, LogId, Message};
 use crate::stream::{Lookup, NEVER};
 
 /// Which messages of which stream.
@@ -80,24 +79,6 @@ pub(crate) fn find<'a>(
             )))
         }
     }
-}
-
-/// Opens a log as it was when its last batch was written.
-fn open<'a>(directory: &StoreDirectory, log: LogId, on_read: &'a dyn Fn(u64)) -> Result<Reading<'a>, Unusable> {
-    let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
-    let mut files = directory.files(log, on_read);
-    let time = survey(&mut files, log, directory.store(), |survey| {
-        let mut time = 0;
-        if let Some(end) = survey.end() {
-            survey.scan(end.position.segment(), Depth::Indexes, |step| {
-                if let Step::Batch(batch) = step {
-                    time = batch.head().time;
-                }
-            });
-        }
-        time
-    });
-    Reading::open(files, log, directory.store(), time.map_err(refused)?).map_err(refused)
 }
 
 impl Found<'_> {

@@ -6,11 +6,12 @@
 use crate::clock::{Clock, Time};
 use crate::consumer;
 use crate::log::recovery::Refusal;
-use crate::log::{Durable, Incarnation, LogId, Message, Outcome, Request, StoreId};
+use crate::log::recovery::survey::survey;
+use crate::log::{Depth, Durable, Incarnation, LogId, Message, Outcome, Request, Step, StoreId};
 use crate::store::{ConsumerKey, Got, Notice, Options, Outlet, Report, Store};
 use crate::stream::State;
 
-use super::directory::SegmentFiles;
+use super::directory::{SegmentFiles, StoreDirectory, Unusable};
 use crate::log::recovery::Files as _;
 
 /// An opened log. See the module.
@@ -28,6 +29,28 @@ struct Turn {
     busy: bool,
     /// Something could not be read.
     failed: bool,
+}
+
+/// Opens a log as it was when its last batch was written.
+pub(super) fn open<'a>(
+    directory: &StoreDirectory,
+    log: LogId,
+    on_read: &'a dyn Fn(u64),
+) -> Result<Reading<'a>, Unusable> {
+    let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
+    let mut files = directory.files(log, on_read);
+    let time = survey(&mut files, log, directory.store(), |survey| {
+        let mut time = 0;
+        if let Some(end) = survey.end() {
+            survey.scan(end.position.segment(), Depth::Indexes, |step| {
+                if let Step::Batch(batch) = step {
+                    time = batch.head().time;
+                }
+            });
+        }
+        time
+    });
+    Reading::open(files, log, directory.store(), time.map_err(refused)?).map_err(refused)
 }
 
 impl<'a> Reading<'a> {

@@ -1,9 +1,9 @@
 //! Whether all of a store is as it was written.
 //!
 //! Each segment is read from its first block to where it ends: the chain of heads, each head, each directory, the
-//! checksum of each run, each record, and the order of sequence numbers. Then the log is opened as a server would open
+//! checksum of each run, each record, and the order of sequence numbers. The log is also opened as a server would open
 //! it, which tries the checkpoint and makes sense of control records; and each message that the opened log takes for
-//! living must have been found sound in the segment where the log has it.
+//! living must have been found sound where the index of its stream has it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -13,15 +13,15 @@ use roaring::RoaringTreemap;
 
 use super::describe;
 use super::directory::{StoreDirectory, Unusable};
-use super::reading::Reading;
+use super::reading::{self, Reading};
 use crate::disk::layout::{directory_of, file_of};
 use crate::log::checkpoint::parse_chunk;
 use crate::log::recovery::survey::{FoundSegment, HiddenEnd, Survey, survey};
 use crate::log::recovery::{Fileless, Files, Repair};
 use crate::log::{
-    Batch, Depth, Flaw, Incarnation, Kind, LogId, Next, PlacedRun, Position, Run, Seal, SegmentNo, Slot, Step, Time,
-    Transaction,
+    Batch, Depth, Flaw, Incarnation, Kind, LogId, Next, PlacedRun, Position, Run, Seal, Slot, Step, Transaction,
 };
+use crate::store::Store;
 use crate::stream::Lookup;
 
 /// What was found.
@@ -271,10 +271,10 @@ fn verify_log(directory: &StoreDirectory, log: LogId, on_read: &dyn Fn(u64)) -> 
     let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
     let mut audit = Audit::default();
-    survey(&mut files, log, directory.store(), |survey| audit.log(survey)).map_err(refused)?;
-    let reading = Reading::open(files, log, directory.store(), audit.time).map_err(refused)?;
-    audit.opened(&reading);
+    let reading = reading::open(directory, log, on_read)?;
     let store = reading.store();
+    survey(&mut files, log, directory.store(), |survey| audit.log(survey, store)).map_err(refused)?;
+    audit.opened(&reading);
     let name = |of| Some((of, describe::full_name(store.stream_meta(of)?)?));
     let names = store.streams().filter_map(name).collect();
     let Audit { segments, batches, bytes, messages, problems, .. } = audit;
@@ -289,10 +289,8 @@ struct Audit {
     bytes: u64,
     messages: u64,
     problems: Vec<Problem>,
-    /// When the last batch was written.
-    time: Time,
-    /// Messages that are sound, by stream and by the segment in which they, or their first parts, lie.
-    seen: HashMap<(Incarnation, SegmentNo), RoaringTreemap>,
+    /// Messages whose valid records are sound.
+    seen: HashMap<Incarnation, RoaringTreemap>,
     /// The last number of each stream where it was first written.
     last: HashMap<Incarnation, u64>,
     /// The same before batches that were lost.
@@ -302,25 +300,19 @@ struct Audit {
 
 /// A transaction that is not complete.
 struct Open {
-    sound: bool,
-    moved: bool,
-    /// Where it begins.
-    segment: SegmentNo,
     first_seq: u64,
-    last_seq: u64,
-    /// Messages and where they, or their first parts, lie.
-    seqs: Vec<(SegmentNo, u64)>,
-    /// Of a message in parts: the next part, and how many there are.
-    parts: (u32, u32),
+    messages: u64,
+    /// Of a valid message in parts that is sound so far: its number, and that of its next part.
+    next_part: Option<(u64, u32)>,
 }
 
 impl Audit {
-    fn log<F: Files>(&mut self, survey: &mut Survey<'_, '_, F>) {
+    fn log<F: Files>(&mut self, survey: &mut Survey<'_, '_, F>, store: &Store) {
         let mut before: Option<(FoundSegment, Next)> = None;
         let segments = survey.segments();
         for found in &segments {
             self.chain(before.as_ref(), found);
-            before = self.segment(survey, found).map(|next| (*found, next));
+            before = self.segment(survey, found, store).map(|next| (*found, next));
         }
         for slot in survey.aside().to_vec() {
             if let Some(hidden) = survey.hidden_end(slot) {
@@ -347,12 +339,17 @@ impl Audit {
     }
 
     /// Reads a segment. Tells what must follow it, if that is known.
-    fn segment<F: Files>(&mut self, survey: &mut Survey<'_, '_, F>, found: &FoundSegment) -> Option<Next> {
+    fn segment<F: Files>(
+        &mut self,
+        survey: &mut Survey<'_, '_, F>,
+        found: &FoundSegment,
+        store: &Store,
+    ) -> Option<Next> {
         self.segments += 1;
         let (mut sealed, mut lost_end) = (false, false);
         let end = survey.scan(found.head.segment, Depth::Contents, |step| match step {
             Step::Batch(batch) => {
-                sealed = self.batch(&batch, found.slot);
+                sealed = self.batch(&batch, found.slot, store);
                 lost_end = false;
             }
             Step::Damaged(damage) => {
@@ -380,16 +377,15 @@ impl Audit {
     }
 
     /// Looks at a batch. Returns whether it ends its segment.
-    fn batch(&mut self, batch: &Batch<'_>, slot: Slot) -> bool {
+    fn batch(&mut self, batch: &Batch<'_>, slot: Slot, store: &Store) -> bool {
         self.batches += 1;
         self.bytes += u64::from(batch.bytes());
-        self.time = self.time.max(batch.head().time);
         let mut sealed = false;
         for run in batch.runs() {
             sealed |= run.entry.kind == Kind::Seal;
             let position = batch.head().position;
             let outcome = match run.entry.kind {
-                Kind::Messages => self.messages(&run, position, slot),
+                Kind::Messages => self.messages(&run, position, slot, store),
                 _ => self.control(&run, position, slot),
             };
             if let Err(flaw) = outcome {
@@ -403,11 +399,6 @@ impl Audit {
         match run.entry.placed(position) {
             Some(run) => self.problems.push(Problem::Repair(Repair::DamagedRun { slot, run, flaw })),
             None => self.problems.push(Problem::Senseless { slot, position, kind: run.entry.kind }),
-        }
-        if let Some(part) = run.entry.part
-            && let Some(open) = self.open.get_mut(&part.transaction)
-        {
-            open.sound = false;
         }
     }
 
@@ -427,53 +418,29 @@ impl Audit {
         Ok(())
     }
 
-    fn messages(&mut self, run: &Run<'_>, position: Position, slot: Slot) -> Result<(), Flaw> {
-        let entry = &run.entry;
-        let Some(placed) = entry.placed(position) else { return Ok(()) };
-        let Some(part) = entry.part else {
-            let seen = self.seen.entry((placed.stream, position.segment())).or_default();
-            for record in run.records()? {
-                seen.insert(record?.message.seq);
-                self.messages += 1;
-            }
-            self.order(&placed, slot);
-            return Ok(());
-        };
-        let open = self.open.entry(part.transaction).or_insert(Open {
-            sound: true,
-            moved: entry.birth.is_some(),
-            segment: position.segment(),
-            first_seq: entry.first_seq,
-            last_seq: entry.last_seq,
-            seqs: Vec::new(),
-            parts: (0, 0),
-        });
-        open.first_seq = open.first_seq.min(entry.first_seq);
-        open.last_seq = open.last_seq.max(entry.last_seq);
+    fn messages(&mut self, run: &Run<'_>, position: Position, slot: Slot, store: &Store) -> Result<(), Flaw> {
+        let Some(placed) = run.entry.placed(position) else { return Ok(()) };
+        let (part, stream) = (run.entry.part, store.stream(placed.stream));
+        let is_valid = |seq| stream.is_some_and(|stream| stream.is_valid_at(seq, position));
+        let begun = part.and_then(|part| self.open.remove(&part.transaction));
+        let mut open = begun.unwrap_or(Open { first_seq: placed.first_seq, messages: 0, next_part: None });
+        let seen = self.seen.entry(placed.stream).or_default();
         for record in run.records()? {
             let record = record?;
-            match record.fragment {
-                None => open.seqs.push((position.segment(), record.message.seq)),
-                Some(number) => {
-                    open.sound &= number.index == open.parts.0;
-                    open.parts = (number.index + 1, number.count);
-                    if open.parts.0 == open.parts.1 {
-                        open.seqs.push((open.segment, record.message.seq));
-                    }
-                }
+            let seq = record.message.seq;
+            let (index, count) = record.fragment.map_or((0, 1), |number| (number.index, number.count));
+            let counts = if index == 0 { is_valid(seq) } else { open.next_part == Some((seq, index)) };
+            open.next_part = counts.then_some((seq, index + 1));
+            if index + 1 == count {
+                open.messages += 1;
+                seen.extend(counts.then_some(seq));
             }
         }
-        if part.commits
-            && let Some(open) = self.open.remove(&part.transaction)
-        {
-            self.messages += open.seqs.len() as u64;
-            if open.sound && open.parts.0 == open.parts.1 {
-                for (segment, seq) in open.seqs {
-                    self.seen.entry((placed.stream, segment)).or_default().insert(seq);
-                }
-            }
-            let moved_from = placed.moved_from.filter(|_| open.moved);
-            self.order(&PlacedRun { first_seq: open.first_seq, last_seq: open.last_seq, moved_from, ..placed }, slot);
+        if let Some(part) = part.filter(|part| !part.commits) {
+            self.open.insert(part.transaction, open);
+        } else {
+            self.messages += open.messages;
+            self.order(&PlacedRun { first_seq: open.first_seq, ..placed }, slot);
         }
         Ok(())
     }
@@ -512,9 +479,8 @@ impl Audit {
                 continue;
             };
             let (mut from, mut seqs) = (stream.first_seq(), Vec::new());
-            while let Lookup::Found { seq, block } = stream.next(from) {
-                let segment = block.position.map(|position| position.segment());
-                let seen = segment.and_then(|segment| self.seen.get(&(of, segment)));
+            let seen = self.seen.get(&of);
+            while let Lookup::Found { seq, .. } = stream.next(from) {
                 if !seen.is_some_and(|seen| seen.contains(seq)) {
                     describe::push(&mut seqs, seq);
                 }

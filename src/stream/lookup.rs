@@ -236,6 +236,18 @@ impl Stream {
         self.index.stretch(seq).filter(|stretch| stretch.entry.first_seq <= seq).map(|stretch| stretch.entry.position)
     }
 
+    /// Whether a message is needed, and the batch at `batch` may hold its valid record (or the first part of it).
+    #[must_use]
+    pub(crate) fn is_valid_at(&self, seq: u64, batch: Position) -> bool {
+        self.place_of(seq).is_some_and(|entry| entry_covers(entry, batch))
+    }
+
+    /// The last message that shares an index entry with `seq`.
+    #[must_use]
+    pub(crate) fn last_of_entry(&self, seq: u64) -> u64 {
+        self.index.stretch(seq).map_or(seq, |stretch| stretch.upto.min(self.placed).max(seq))
+    }
+
     /// The segments in which a message that [`Stream::is_needed`] lies: several if it is in parts.
     pub(crate) fn segments_of(&self, seq: u64) -> impl Iterator<Item = SegmentNo> + '_ {
         let place = self.place_of(seq).map(Position::segment);

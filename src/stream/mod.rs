@@ -52,6 +52,7 @@ pub use self::removal::record::{Account, Removal};
 pub use config::{
     Accounting, Config, ConfigError, Counted, DUPLICATE_IDS_MAX, Discard, Durability, Marker, Parts, Retention,
 };
+pub(crate) use index::places::entry_covers;
 pub use types::{
     Admitted, Appended, BatchRefused, Block, Checks, Decision, Entry, Full, Inbound, Lookup, Marked, NEVER, Purge,
     Purged, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Sink, State, SubjectSeq,
@@ -157,7 +158,8 @@ struct Grain {
     entry_log_bytes: u32,
 }
 
-const GRAIN: Grain = Grain { head: 1024, head_small: 16, kept_per_subject: 64, entry_log_bytes: 64 * 1024 };
+const GRAIN: Grain =
+    Grain { head: 1024, head_small: 16, kept_per_subject: 64, entry_log_bytes: index::places::ENTRY_LOG_BYTES };
 
 /// Why the bytes of a snapshot or of removed ranges make no sense.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

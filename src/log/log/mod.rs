@@ -70,7 +70,7 @@ impl Default for Options {
 }
 
 /// A batch is closed when it has this size, and the next one opened.
-pub(super) const BATCH_BYTES: usize = 512 << 10;
+pub(crate) const BATCH_BYTES: usize = 512 << 10;
 /// An idle log tells on disk how far it is flushed after this time, so that later damage to the last batch cannot pass
 /// for a torn tail.
 const MARK_NS: i64 = 100_000_000;

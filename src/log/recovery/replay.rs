@@ -9,6 +9,7 @@ use super::scan::{Damage, Depth, Step};
 use super::{Effect, Files, Opening, Repair, Visitor, scan};
 use crate::log::checkpoint::{CheckpointEnd, segment_numbers};
 use crate::log::format::batch::{Batch, Run};
+use crate::log::format::flaw::Flaw;
 use crate::log::format::fragment::Assembler;
 use crate::log::format::record::{control_records, records};
 use crate::log::format::run::{Kind, PlacedRun, RunEntry, Transaction};
@@ -96,7 +97,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
 }
 
 /// A run of a transaction that is not complete.
-type OpenRun = (PlacedRun, Effect, bool, RunEntry, Bytes);
+type OpenRun = (PlacedRun, Effect, RunEntry, Result<Bytes, Flaw>);
 
 /// Tells runs to a visitor, transactions when they are complete.
 struct Teller {
@@ -153,29 +154,27 @@ impl Teller {
         if placed.kind == Kind::Messages {
             *self.walked.records.entry(placed.position.segment()).or_default() += u64::from(placed.content_bytes);
         }
-        let content = match run.content() {
-            Ok(content) => content,
-            Err(flaw) => {
-                self.repairs.push(Repair::DamagedRun { slot: self.slot, run: placed, flaw });
-                if let Some(part) = run.entry.part {
-                    self.open.remove(&part.transaction);
-                }
-                return visitor.damaged(&placed, effect, flaw);
-            }
-        };
-        match run.entry.part {
-            Some(part) => {
-                let content = Bytes::copy_from_slice(content);
+        let content = run.content();
+        if let Err(flaw) = content {
+            self.repairs.push(Repair::DamagedRun { slot: self.slot, run: placed, flaw });
+        }
+        match (run.entry.part, content) {
+            // A damaged run waits for the end of its transaction like any other: if that was torn, its numbers belong to
+            // later messages.
+            (Some(part), _) => {
                 let open = self.open.entry(part.transaction).or_default();
-                open.push((placed, effect, run.entry.fragment, run.entry, content));
+                open.push((placed, effect, run.entry, content.map(Bytes::copy_from_slice)));
                 if part.commits
                     && let Some(runs) = self.open.remove(&part.transaction)
                 {
                     self.tell_transaction(&runs, visitor);
                 }
             }
-            None if placed.kind == Kind::Messages => tell_messages(&placed, effect, &run.entry, content, visitor),
-            None => {
+            (None, Err(flaw)) => visitor.damaged(&placed, effect, flaw),
+            (None, Ok(content)) if placed.kind == Kind::Messages => {
+                tell_messages(&placed, effect, &run.entry, content, visitor)
+            }
+            (None, Ok(content)) => {
                 for record in control_records(content, &run.entry).flatten() {
                     visitor.control(&placed, effect, record);
                 }
@@ -187,8 +186,13 @@ impl Teller {
         let Some((first, effect, ..)) = runs.first() else { return };
         if first.kind != Kind::Messages {
             let mut whole = Vec::new();
-            for (_, _, _, entry, content) in runs {
-                control_records(content, entry).flatten().for_each(|share| whole.extend_from_slice(share));
+            for (_, _, entry, content) in runs {
+                match content {
+                    Ok(content) => {
+                        control_records(content, entry).flatten().for_each(|share| whole.extend_from_slice(share))
+                    }
+                    Err(flaw) => return visitor.damaged(first, *effect, *flaw),
+                }
             }
             return visitor.control(first, *effect, &whole);
         }
@@ -196,13 +200,21 @@ impl Teller {
         let mut record_bytes = 0;
         // Where the message begins whose parts are being put together.
         let mut begins = None;
-        for (index, (placed, effect, is_fragment, entry, content)) in runs.iter().enumerate() {
-            if !is_fragment {
+        for (index, (placed, effect, entry, content)) in runs.iter().enumerate() {
+            let content = match content {
+                Ok(content) => content,
+                Err(flaw) => {
+                    let first = begins.take().filter(|_| placed.piece > 0).unwrap_or(index);
+                    visitor.damaged(&runs[first].0, *effect, *flaw);
+                    continue;
+                }
+            };
+            if !entry.fragment {
                 tell_messages(placed, *effect, entry, content, visitor);
                 continue;
             }
             if placed.piece == 0 {
-                (begins, record_bytes) = (Some(index), 0);
+                (begins, record_bytes, assembler) = (Some(index), 0, Assembler::new(usize::MAX));
             }
             let Some(first) = begins else {
                 // It began before the walk did: the snapshot knows it, and where its beginning is.

@@ -104,13 +104,9 @@ impl Store {
         }
         let begun =
             self.searches.iter().position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
-        let mut search = begun.and_then(|index| self.searches.remove(index)).unwrap_or_else(|| {
-            // The run behind the one at hand usually lies behind it, if it lies in the same segment at all; but one
-            // that cleaning has moved may lie behind those that come after it.
-            let near = near.map(|run| run.position);
-            let near = near.filter(|near| near.segment() == position.segment() && *near > position);
-            MessageSearch::new(of, seq, position, near)
-        });
+        let mut search = begun
+            .and_then(|index| self.searches.remove(index))
+            .unwrap_or_else(|| MessageSearch::new(of, seq, position, near.map(|run| run.position)));
         let looked = self.cache.look(&self.log, &mut search);
         for lead in self.cache.take_leads() {
             self.read_ahead(lead);
@@ -125,13 +121,11 @@ impl Store {
                 self.read(position, bytes, waiter);
                 Fetched::Wait(position)
             }
-            Looked::End => {
-                self.damaged(of, position, Flaw { offset: position.offset(), defect: Defect::Absent });
-                Fetched::Lost(None)
-            }
             Looked::Damaged { position, upto, flaw } => {
                 self.damaged(of, position, flaw);
-                Fetched::Lost(upto)
+                // Messages of other index entries lie elsewhere.
+                let last = self.stream(of).map_or(seq, |stream| stream.last_of_entry(seq));
+                Fetched::Lost(Some(upto.map_or(last, |upto| upto.min(last))))
             }
         }
     }

@@ -8,11 +8,14 @@
 //! Messages are first written in order, so entries are added at the end. When cleaning moves a run, the stretch it
 //! covers is cut out of the entries that pointed to its old place. A reader takes from the runs it meets only numbers
 //! within the stretch it has asked for: what else of the stream lies there belongs to other entries.
+//!
+//! The index also decides which run is valid where several have the same numbers: see [`entry_covers`].
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use crate::log::format::varint::{Reader, put, put_signed};
+use crate::log::log::BATCH_BYTES;
 use crate::log::{PlacedRun, Position, Time};
 use crate::stream::Flaw;
 
@@ -20,6 +23,21 @@ use crate::stream::Flaw;
 const CHUNK: usize = 256;
 /// A mask that excludes nothing.
 pub(crate) const ANY: u64 = u64::MAX;
+
+/// The batches of an entry begin within so many bytes of log. Snapshots hold entries, so this may never shrink.
+pub(crate) const ENTRY_LOG_BYTES: u32 = 64 << 10;
+
+/// Whether the runs in the batch at `batch` are valid for the numbers of the index entry that points to `entry`. Reads,
+/// cleaning and the store tool all decide by this.
+///
+/// The log also holds dead runs with live numbers: originals that cleaning has copied, and the beginning of a
+/// transaction that a crash has torn, whose numbers were given again. Only runs of complete transactions enter the
+/// index, and no entry reaches across a torn one: a transaction is split only where a batch is full, so the next batch
+/// begins too far away to join an earlier entry.
+pub(crate) fn entry_covers(entry: Position, batch: Position) -> bool {
+    const { assert!(ENTRY_LOG_BYTES as usize <= BATCH_BYTES) };
+    is_near(entry, batch, ENTRY_LOG_BYTES)
+}
 
 /// The messages from a number on, up to the next entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use crate::log::{
     Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Incarnation, Kind, Log, LogId, Message, Position,
     RECORD_BYTES_MAX, Run, RunEntry, SegmentNo, Summary, Transaction, parse, parse_index,
 };
-use crate::stream::{Accounting, Counted};
+use crate::stream::{Accounting, Counted, entry_covers};
 pub(in crate::store) use run::DecodedRun;
 
 #[derive(Debug)]
@@ -59,9 +59,9 @@ impl BatchIndex {
         Self { summary: batch.summary(), places }
     }
 
-    /// The places of a stream's runs from `first` on.
-    fn places_of(&self, stream: Incarnation, first: u32) -> impl Iterator<Item = u32> {
-        let begin = self.places.partition_point(|place| *place < (stream, first));
+    /// The places of a stream's runs.
+    fn places_of(&self, stream: Incarnation) -> impl Iterator<Item = u32> {
+        let begin = self.places.partition_point(|(of, _)| *of < stream);
         self.places[begin..].iter().take_while(move |(of, _)| *of == stream).map(|(_, place)| *place)
     }
 
@@ -81,16 +81,15 @@ struct CachedRun {
 pub(in crate::store) enum Looked {
     /// The run that holds it, by its numbers.
     Run(Arc<DecodedRun>),
-    /// There is none before the end of the segment.
-    End,
     /// So many bytes are missing at that place.
     Missing(Position, u32),
-    /// What is there is damaged: where, up to which number of the stream (if that is known), and how.
+    /// What is there is damaged: where, up to which number of the stream (`None`: all of the index entry), and how.
     Damaged { position: Position, upto: Option<u64>, flaw: Flaw },
 }
 
-/// A look for one message: forward from a batch to the first run of its stream that has it. (Runs that cleaning has
-/// moved lie between the others, so that a run with greater numbers means nothing.)
+/// A look for one message: through the batches that its index entry [covers](entry_covers), to the first run of its
+/// stream that has it. (Runs that cleaning has moved lie between the others, so that a run with greater numbers means
+/// nothing.)
 ///
 /// It keeps how far it has come, and the parts of a message that it has met: whatever the cache has let go of when the
 /// bytes come that were missing, it goes on from there.
@@ -100,36 +99,37 @@ pub(in crate::store) struct MessageSearch {
     pub(in crate::store) seq: u64,
     /// The batch where the index says to begin.
     pub(in crate::store) from: Position,
-    /// The batch it has come to, and the first of its runs that was not looked at.
+    /// The batch it has come to.
     at: Position,
-    run: u32,
-    candidate: Option<Candidate>,
+    parts: Option<Box<Parts>>,
     /// It began behind `from`, where the message usually is.
     short_cut: bool,
     /// The first damaged batch that it passed.
     damage: Option<(Position, Flaw)>,
+    /// The lowest number above `seq` that the runs it passed may hold. A loss ends before that.
+    next_seen: Option<u64>,
 }
 
 impl MessageSearch {
+    /// `near` is the batch of the run that the caller has read before. The next run usually lies behind it; but one that
+    /// cleaning has moved may lie before.
     pub(in crate::store) fn new(stream: Incarnation, seq: u64, from: Position, near: Option<Position>) -> Self {
-        let (at, short_cut) = (near.unwrap_or(from), near.is_some());
-        Self { stream, seq, from, at, run: 0, candidate: None, short_cut, damage: None }
+        let at = near.filter(|near| entry_covers(from, *near)).unwrap_or(from);
+        Self { stream, seq, from, at, parts: None, short_cut: at > from, damage: None, next_seen: None }
     }
 }
 
-/// What may be the message, if its transaction was completed: a crash may have left only its beginning.
+/// A large message that is being put together.
 #[derive(Debug)]
-struct Candidate {
+struct Parts {
     transaction: Transaction,
-    /// The next batch to be looked at for more of the transaction.
+    /// The batch of the first part.
+    position: Position,
+    /// The next batch to be looked at for more parts.
     at: Position,
-    what: CandidateContent,
-}
-
-#[derive(Debug)]
-enum CandidateContent {
-    Whole(DecodedRun),
-    Parts { assembler: Box<Assembler>, position: Position, record_bytes: u32, births: Vec<Position> },
+    assembler: Assembler,
+    record_bytes: u32,
+    births: Vec<Position>,
 }
 
 /// The cache of one log.
@@ -280,24 +280,20 @@ impl Cache {
 
     fn find(&mut self, log: &Log, search: &mut MessageSearch) -> Result<Looked, Looked> {
         loop {
-            if let Some(candidate) = &mut search.candidate {
-                match self.complete(log, search.stream, search.seq, candidate)? {
-                    Some(run) => return Ok(Looked::Run(self.keep(search.stream, run))),
-                    None => search.candidate = None,
-                }
+            if let Some(parts) = &mut search.parts {
+                let run = self.assemble(log, search.stream, search.seq, parts)?;
+                return Ok(Looked::Run(self.keep(search.stream, run)));
             }
-            let Some(end) = log.segment_end(search.at.segment()) else {
-                // The index names this segment, so it is needed: its file is missing.
-                let flaw = Flaw { offset: search.from.offset(), defect: Defect::Absent };
-                return Ok(Looked::Damaged { position: search.from, upto: None, flaw });
-            };
-            if search.at.offset() >= end {
+            // The index names this segment, so it is needed: if the log does not have it, its file is missing.
+            let end = log.segment_end(search.at.segment()).unwrap_or(0);
+            if search.at.offset() >= end || !entry_covers(search.from, search.at) {
                 if search.short_cut {
                     *search = MessageSearch::new(search.stream, search.seq, search.from, None);
                     continue;
                 }
-                let Some((position, flaw)) = search.damage else { return Ok(Looked::End) };
-                return Ok(Looked::Damaged { position, upto: None, flaw });
+                let absent = (search.from, Flaw::new(search.from.offset(), Defect::Absent));
+                let (position, flaw) = search.damage.unwrap_or(absent);
+                return Ok(Looked::Damaged { position, upto: search.next_seen.map(|next| next - 1), flaw });
             }
             if let Some(run) = self.find_in_batch(search, end)? {
                 return Ok(Looked::Run(self.keep(search.stream, run)));
@@ -305,139 +301,94 @@ impl Cache {
         }
     }
 
-    /// Looks at the batch that a search has come to. Ends behind it, or with a candidate.
+    /// Looks at the batch that a search has come to. Ends behind it, or at the first part of the message.
     fn find_in_batch(&mut self, search: &mut MessageSearch, end: u32) -> Result<Option<DecodedRun>, Looked> {
         let MessageSearch { stream, seq, at, .. } = *search;
         let (bytes, index) = match self.verified(at, end) {
             Ok(found) => found,
             Err(Looked::Damaged { flaw, .. }) => {
                 search.damage.get_or_insert((at, flaw));
-                (search.at, search.run) = (Position::new(at.segment(), at.offset() + BLOCK_BYTES as u32), 0);
+                search.at = Position::new(at.segment(), at.offset() + BLOCK_BYTES as u32);
                 return Ok(None);
             }
             Err(looked) => return Err(looked),
         };
         let damaged = |upto, flaw| Looked::Damaged { position: at, upto, flaw };
         let batch = Batch::of(index.summary, &bytes);
-        for place in index.places_of(stream, search.run) {
+        for place in index.places_of(stream) {
             let Some(run) = batch.run(place) else { continue };
-            let RunEntry { first_seq, last_seq, fragment, piece, part, birth, .. } = run.entry;
-            if let Some((position, flaw)) = search.damage
-                && birth.is_none()
-                && first_seq > seq
-            {
-                // What is not moved lies in order: what would come before is what was damaged.
-                return Err(Looked::Damaged { position, upto: Some(first_seq - 1), flaw });
+            let RunEntry { first_seq, last_seq, fragment, piece, part, .. } = run.entry;
+            if last_seq > seq {
+                search.next_seen = Some(first_seq.max(seq + 1).min(search.next_seen.unwrap_or(u64::MAX)));
             }
             if !(first_seq..=last_seq).contains(&seq) || fragment && piece > 0 {
                 continue;
             }
-            search.run = place + 1;
-            let uncertain = part.filter(|part| fragment || !part.commits);
-            if let Some(transaction) = uncertain.map(|part| part.transaction).filter(|_| fragment) {
-                let assembler = Box::new(Assembler::new(usize::MAX));
-                let what = CandidateContent::Parts { assembler, position: at, record_bytes: 0, births: Vec::new() };
-                search.candidate = Some(Candidate { transaction, at, what });
+            if let Some(part) = part.filter(|_| fragment) {
+                search.parts = Some(Box::new(Parts {
+                    transaction: part.transaction,
+                    position: at,
+                    at,
+                    assembler: Assembler::new(usize::MAX),
+                    record_bytes: 0,
+                    births: Vec::new(),
+                }));
                 return Ok(None);
             }
             let decoded = self.decode(&run, at, &bytes).map_err(|flaw| damaged(Some(last_seq), flaw))?;
             // A run that was moved may have left out what lies between its messages.
-            if decoded.find(seq).is_none() {
-                continue;
+            if decoded.find(seq).is_some() {
+                return Ok(Some(decoded));
             }
-            let Some(part) = uncertain else { return Ok(Some(decoded)) };
-            let what = CandidateContent::Whole(decoded);
-            search.candidate = Some(Candidate { transaction: part.transaction, at, what });
-            return Ok(None);
         }
-        (search.at, search.run) = (Position::new(at.segment(), at.offset() + batch.bytes()), 0);
+        search.at = Position::new(at.segment(), at.offset() + batch.bytes());
         Ok(None)
     }
 
-    /// Follows a transaction to its end. `None` if it was never completed.
-    fn complete(
-        &mut self,
-        log: &Log,
-        stream: Incarnation,
-        seq: u64,
-        candidate: &mut Candidate,
-    ) -> Result<Option<DecodedRun>, Looked> {
+    /// Follows the parts of a message to the last one.
+    fn assemble(&mut self, log: &Log, stream: Incarnation, seq: u64, parts: &mut Parts) -> Result<DecodedRun, Looked> {
         loop {
-            let Candidate { transaction, at, what } = candidate;
-            let Some(end) = log.segment_end(at.segment()) else {
-                match what {
-                    // The rest of the transaction was needed no longer, and its segment was cleaned away. So the
-                    // transaction was complete.
-                    CandidateContent::Whole(decoded) => return Ok(Some(decoded.take())),
-                    // Each segment with a part of the message is needed: in this one every write has failed.
-                    CandidateContent::Parts { .. } => match log.segment_after(at.segment()) {
-                        Some(segment) => *at = Position::new(segment, BLOCK_BYTES as u32),
-                        None => return Ok(None),
-                    },
-                }
+            let at = parts.at;
+            let damaged = |flaw| Looked::Damaged { position: at, upto: Some(seq), flaw };
+            let absent = || damaged(Flaw::new(at.offset(), Defect::Absent));
+            let Some(end) = log.segment_end(at.segment()).filter(|end| at.offset() < *end) else {
+                parts.at = super::first_batch(log.segment_after(at.segment()).ok_or_else(absent)?);
                 continue;
             };
-            if at.offset() >= end {
-                if log.segment_after(at.segment()).is_none() {
-                    return Ok(None);
-                }
-                *at = Position::new(SegmentNo(at.segment().0 + 1), BLOCK_BYTES as u32);
-                continue;
-            }
-            let damaged = |flaw| Looked::Damaged { position: *at, upto: Some(seq), flaw };
-            let bytes = self.batch(*at, end).map_err(|looked| match looked {
+            let bytes = self.batch(at, end).map_err(|looked| match looked {
                 Looked::Damaged { flaw, .. } => damaged(flaw),
                 looked => looked,
             })?;
-            let batch = parse(&bytes, &self.expect(*at)).map_err(damaged)?;
-            let (mut is_in_it, mut is_strange, mut is_last) = (false, false, false);
-            let mut whole = None;
+            let batch = parse(&bytes, &self.expect(at)).map_err(damaged)?;
+            let (mut has_part, mut has_others, mut is_last) = (false, false, false);
             for run in batch.runs() {
                 is_last |= run.entry.kind == Kind::Seal;
-                if run.entry.part.is_none_or(|part| part.transaction != *transaction) {
-                    is_strange |= run.entry.stream.is_some();
+                if run.entry.first_seq != seq || run.entry.part.is_none_or(|part| part.transaction != parts.transaction)
+                {
+                    has_others |= run.entry.stream.is_some();
                     continue;
                 }
-                is_in_it = true;
-                let commits = run.entry.part.is_some_and(|part| part.commits);
-                match what {
-                    CandidateContent::Whole(decoded) => {
-                        if commits {
-                            return Ok(Some(decoded.take()));
-                        }
-                    }
-                    // Another message of the group.
-                    CandidateContent::Parts { .. } if run.entry.first_seq != seq => {}
-                    CandidateContent::Parts { assembler, position, record_bytes, births } => {
-                        debug_assert_eq!(run.entry.stream, Some(stream), "a transaction is of one stream");
-                        for record in run.records().map_err(damaged)? {
-                            let record = record.map_err(damaged)?;
-                            *record_bytes += record.bytes;
-                            births.push(run.entry.birth.unwrap_or(*at));
-                            if let Some(message) = assembler.add(&run.entry, &record).map_err(damaged)? {
-                                let births = std::mem::take(births).into();
-                                let accounting = self.accounting.get(&stream);
-                                let subject = accounting.map_or(message.subject, |of| of.subject_of(message.subject));
-                                let message = Message { subject, ..message };
-                                whole = Some(DecodedRun::whole(&message, *position, *record_bytes, Some(births)));
-                            }
-                        }
+                has_part = true;
+                for record in run.records().map_err(damaged)? {
+                    let record = record.map_err(damaged)?;
+                    parts.record_bytes += record.bytes;
+                    parts.births.push(run.entry.birth.unwrap_or(at));
+                    if let Some(message) = parts.assembler.add(&run.entry, &record).map_err(damaged)? {
+                        let births = std::mem::take(&mut parts.births).into();
+                        let accounting = self.accounting.get(&stream);
+                        let subject = accounting.map_or(message.subject, |of| of.subject_of(message.subject));
+                        let message = Message { subject, ..message };
+                        return Ok(DecodedRun::whole(&message, parts.position, parts.record_bytes, Some(births)));
                     }
                 }
-                if let Some(whole) = whole.take_if(|_| commits) {
-                    return Ok(Some(whole));
-                }
             }
-            if let Some(whole) = whole {
-                *what = CandidateContent::Whole(whole);
-            }
-            // Its runs lie in neighbouring batches; between them there is only what ends segments.
-            if !is_in_it && is_strange {
-                return Ok(None);
+            // The parts lie in neighbouring batches; between them there is only what ends segments.
+            if !has_part && has_others {
+                return Err(absent());
             }
             // Where the next segment was cleaned away, a log that was opened again does not know the end of this one.
             let next = if is_last { end } else { at.offset() + batch.bytes() };
-            *at = Position::new(at.segment(), next);
+            parts.at = Position::new(at.segment(), next);
         }
     }
 

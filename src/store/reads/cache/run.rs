@@ -106,12 +106,6 @@ impl DecodedRun {
         Ok(Self { position, first_seq, last_seq, bytes, places: SmallVec::from_vec(places), births: None })
     }
 
-    /// Takes the run, and leaves one without messages.
-    pub(super) fn take(&mut self) -> Self {
-        let (position, bytes, places) = (self.position, Bytes::new(), SmallVec::new());
-        std::mem::replace(self, Self { position, first_seq: 1, last_seq: 0, bytes, places, births: None })
-    }
-
     /// A message that is kept in memory.
     pub(in crate::store) fn in_memory(message: &Message<'_>) -> Self {
         Self::whole(message, Position::new(SegmentNo(0), 0), 0, None)
