@@ -519,9 +519,10 @@ impl Cache {
         None
     }
 
-    /// Forgets everything. Readers keep the runs that they hold.
+    /// Forgets all that was read or written. Readers keep the runs that they hold.
     pub(in crate::store) fn clear(&mut self) {
-        *self = Self::new(self.log, self.store_tag, self.bytes_max);
+        let accounting = std::mem::take(&mut self.accounting);
+        *self = Self { accounting, ..Self::new(self.log, self.store_tag, self.bytes_max) };
     }
 
     /// Lets go of the older half of everything when there is too much.
