@@ -72,7 +72,11 @@ impl Store {
         if report.repairs.iter().any(|repair| matches!(repair, Repair::MissingSegments { .. })) {
             report.repairs.extend(recovered.empty.into_iter().map(|slot| Repair::EmptyFile { slot }));
         }
-        if report.repairs.iter().any(|repair| matches!(repair, Repair::NewestMissing { .. })) {
+        if report
+            .repairs
+            .iter()
+            .any(|repair| matches!(repair, Repair::NewestMissing { .. } | Repair::NewestShort { .. }))
+        {
             report.repairs.extend(opened.unknown_ends());
         }
         // Nothing goes on the word of a damaged log.

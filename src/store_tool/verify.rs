@@ -187,6 +187,7 @@ impl fmt::Display for Described<'_> {
                 | Repair::ShortFile { .. }
                 | Repair::EmptyFile { .. }
                 | Repair::NewestMissing { .. }
+                | Repair::NewestShort { .. }
                 | Repair::LateSegment { .. }
                 | Repair::DamagedNote { .. }
                 | Repair::UnreadableNote { .. }

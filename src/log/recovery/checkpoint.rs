@@ -53,17 +53,22 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
 
     /// The checkpoint that was the latest when the one at `position` was written.
     pub(super) fn checkpoint_before(&mut self, position: Position) -> Option<Position> {
-        let found = *self.segments.get(&position.segment())?;
-        let plan = self.plan(position.segment(), &found, found.head.first, BLOCK_BYTES as u32, Depth::Indexes);
-        let mut before = None;
-        scan(self.files, found.slot, &plan, |step| {
-            if let Step::Batch(batch) = step
-                && batch.head().position <= position
-            {
-                before = batch.head().checkpoint.filter(|checkpoint| *checkpoint < position);
+        // The batch at `position` may be damaged, and the first of its segment.
+        for (no, found) in self.segments.range(..=position.segment()).rev() {
+            let plan = self.plan(*no, found, found.head.first, BLOCK_BYTES as u32, Depth::Indexes);
+            let mut last = None;
+            scan(self.files, found.slot, &plan, |step| {
+                if let Step::Batch(batch) = step
+                    && batch.head().position <= position
+                {
+                    last = Some(batch.head().checkpoint);
+                }
+            });
+            if let Some(named) = last {
+                return named.filter(|checkpoint| *checkpoint < position);
             }
-        });
-        before
+        }
+        None
     }
 
     pub(super) fn checkpoint_at(&mut self, mut position: Position) -> Result<CheckpointEnd, &'static str> {

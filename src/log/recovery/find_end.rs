@@ -1,12 +1,12 @@
 //! Second step: where the log ends.
 
 use super::scan::{Depth, Plan, Proven, Step, Tail};
-use super::{Files, Opening, Refusal, Repair, Visitor, scan};
+use super::{Files, Opening, Refusal, Repair, SegmentFile, Visitor, scan};
 use crate::log::format::batch::Next;
 use crate::log::format::note::Note;
 use crate::log::format::run::Kind;
 use crate::log::format::segment::Footer;
-use crate::log::ids::{BLOCK_BYTES, BatchNo, Position, SegmentNo};
+use crate::log::ids::{BLOCK_BYTES, BatchNo, Incarnation, Position, SegmentNo, Time};
 use crate::log::segments::Spare;
 
 /// The last segment of the log, and its end.
@@ -50,16 +50,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 self.miss_newest(SegmentNo(0), BatchNo(0));
                 return Ok(None);
             };
-            let plan = Plan {
-                log: self.log,
-                store_tag: self.store.tag(),
-                segment,
-                from: BLOCK_BYTES as u32,
-                next: found.head.first,
-                end: found.file_bytes,
-                proven: Proven::AtLeast(BatchNo(found.head.first.batch.0 - 1)),
-                depth: Depth::Indexes,
-            };
+            let plan = self.plan_alone(&found);
             // Only the last batch counts for `sealed`, and the last one that names a checkpoint for `checkpoint`.
             let (mut any, mut sealed, mut checkpoint) = (false, false, None);
             let mut footer = Footer::default();
@@ -84,16 +75,27 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             let is_noted = segment <= self.noted();
             any &= found.flaw.is_none() || is_noted || proven >= found.head.first.batch;
             if any {
+                let last = BatchNo(end.next.batch.0 - 1);
+                // A file has its full size before its first commit, so no crash leaves it short.
+                let is_cut = found.is_short() && !sealed && (end.offset >= found.file_bytes || end.tail != Tail::Blank);
                 match end.tail {
                     // Neither may be written over: what lies there may be acknowledged batches that cannot be read now.
                     Tail::Unknown(flaw) => return Err(Refusal::LaterVersion { slot: found.slot, flaw }),
                     Tail::Unreadable => return Err(Refusal::UnreadableEnd { slot: found.slot, offset: end.offset }),
+                    _ if is_cut => self.repairs.push(Repair::NewestShort {
+                        slot: found.slot,
+                        bytes: found.file_bytes,
+                        expected: found.head.bytes,
+                        last,
+                    }),
                     Tail::Torn(_) => self.repairs.push(Repair::TornTail { slot: found.slot, offset: end.offset }),
                     _ => {}
                 }
                 // If a newer segment is lost, this one must not grow. Should that file come back, its head says that
                 // this segment ends here, and recovery would ignore whatever had been appended behind.
-                sealed |= self.miss_newest(segment, BatchNo(end.next.batch.0 - 1));
+                sealed |= self.miss_newest(segment, last);
+                // A short file may have no room for a seal.
+                sealed |= found.is_short();
                 self.drop_abandoned();
                 return Ok(Some(LastSegment {
                     segment,
@@ -132,10 +134,11 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             let between = self.segments.range(SegmentNo(previous + 1)..no).map(|(no, _)| *no).collect::<Vec<_>>();
             for segment in between {
                 let Some(found) = self.segments.remove(&segment) else { continue };
-                let plan = self.plan(segment, &found, found.head.first, BLOCK_BYTES as u32, Depth::Indexes);
-                let plan = Plan { end: found.file_bytes, proven: Proven::AtLeast(BatchNo(0)), ..plan };
-                let (_, proven) = scan(self.files, found.slot, &plan, |_| {});
-                if proven >= found.head.first.batch {
+                let (runs, is_proven) = self.first_runs(&found);
+                // A segment that one commit has filled does not prove its own flush. But a commit that fails is written
+                // again at the beginning of the next segment: if that holds other runs, these are the only copy.
+                let next = self.segments[&no];
+                if is_proven || found.flaw.is_none() && !runs.is_empty() && runs != self.first_runs(&next).0 {
                     self.repairs.push(Repair::LateSegment { slot: found.slot, segment });
                     self.aside.push(found.slot);
                 } else {
@@ -144,7 +147,48 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             }
         }
     }
+
+    /// The runs of the first batch of a segment that has any, and whether a later batch proves the first commit.
+    fn first_runs(&mut self, found: &SegmentFile) -> (Vec<RunDigest>, bool) {
+        let plan = self.plan_alone(found);
+        let mut digests = Vec::new();
+        let (_, proven) = scan(self.files, found.slot, &plan, |step| {
+            if let Step::Batch(batch) = step
+                && digests.is_empty()
+            {
+                let entries = batch.runs().map(|run| run.entry).filter(|entry| entry.kind != Kind::Seal);
+                digests.extend(entries.map(|entry| (entry.stream, entry.first_time, entry.content_crc)));
+            }
+        });
+        (digests, proven >= found.head.first.batch)
+    }
+
+    /// Whether the last batch in the file of a segment is its seal.
+    pub(super) fn ends_with_seal(&mut self, found: &SegmentFile) -> bool {
+        let (plan, mut sealed) = (self.plan_alone(found), false);
+        scan(self.files, found.slot, &plan, |step| {
+            sealed = matches!(step, Step::Batch(batch) if batch.runs().any(|run| run.entry.kind == Kind::Seal));
+        });
+        sealed
+    }
+
+    /// A scan of a whole file that takes nothing from other segments.
+    fn plan_alone(&self, found: &SegmentFile) -> Plan {
+        Plan {
+            log: self.log,
+            store_tag: self.store.tag(),
+            segment: found.head.segment,
+            from: BLOCK_BYTES as u32,
+            next: found.head.first,
+            end: found.file_bytes,
+            proven: Proven::AtLeast(BatchNo(found.head.first.batch.0 - 1)),
+            depth: Depth::Indexes,
+        }
+    }
 }
+
+/// What identifies a run wherever it is written: its stream, its time, and the checksum of its content.
+type RunDigest = (Option<Incarnation>, Time, u32);
 
 #[cfg(test)]
 mod tests {

@@ -3,7 +3,8 @@
 //! 1. Every file's first block tells which segment it holds. Blank files are spare. Files that cannot be understood are
 //!    named and left alone, for ever.
 //! 2. The newest segment with a batch in it is walked to find where the log ends. What a crash has torn is cut. If the
-//!    note ([`super::format::note`]) names a newer one, that is lost and told.
+//!    note ([`super::format::note`]) names a newer one, that is lost and told; so is the end of a file that is shorter
+//!    than its head says.
 //! 3. The last batch names the latest checkpoint. Its snapshots are read; if any is damaged, those of the checkpoint
 //!    before it; if there is none, all there is in the log is replayed from its beginning.
 //! 4. From where the checkpoint says, all batches are walked in order and their runs told to the [`Visitor`]. Damage is
@@ -132,6 +133,13 @@ struct SegmentFile {
     head: SegmentHead,
     /// What is wrong with the head on disk; `head` is then what the first batch tells.
     flaw: Option<Flaw>,
+}
+
+impl SegmentFile {
+    /// Whether the file has lost its end.
+    fn is_short(&self) -> bool {
+        u64::from(self.file_bytes) + BLOCK_BYTES as u64 <= self.head.bytes
+    }
 }
 
 /// A log that is being opened. Its methods are in one file for each step.
@@ -273,8 +281,14 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
             let plan = self.plan(no, &found, found.head.first, BLOCK_BYTES as u32, Depth::Indexes);
             // The walk tells what it misses.
             let is_told = |repair: &Repair| matches!(repair, Repair::LostBatches { slot, .. } if *slot == found.slot);
-            if last.is_none() && plan.end > found.file_bytes && !self.repairs.iter().any(is_told) {
-                self.repairs.push(Repair::ShortFile { slot: found.slot, bytes: found.file_bytes, end: plan.end });
+            if last.is_none() && !self.repairs.iter().any(is_told) {
+                // Where the next segment was cleaned away, only the seal tells that nothing is missing.
+                let is_open_ended =
+                    !matches!(plan.proven, Proven::All(_)) && found.is_short() && !self.ends_with_seal(&found);
+                let end = if is_open_ended { u32::try_from(found.head.bytes).unwrap_or(u32::MAX) } else { plan.end };
+                if end > found.file_bytes {
+                    self.repairs.push(Repair::ShortFile { slot: found.slot, bytes: found.file_bytes, end });
+                }
             }
             table.found(
                 no,

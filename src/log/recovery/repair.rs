@@ -89,7 +89,19 @@ pub enum Repair {
         /// The last batch that is there; zero if there is none at all.
         last: BatchNo,
     },
-    /// The newest segment is missing: there may have been messages of this stream in it.
+    /// The file of the newest segment is shorter than its head says, and its batches reach to the cut. Whatever
+    /// followed is lost, as with [`Repair::NewestMissing`].
+    NewestShort {
+        /// The file.
+        slot: Slot,
+        /// Its size, in whole blocks.
+        bytes: u32,
+        /// The size that it had.
+        expected: u64,
+        /// The last batch that is there.
+        last: BatchNo,
+    },
+    /// The end of the log is missing: there may have been messages of this stream in it.
     EndUnknown {
         /// The stream.
         stream: Incarnation,
@@ -206,6 +218,12 @@ impl fmt::Display for Repair {
                 "{}: segment {}, the newest, is missing: everything after batch {} is lost",
                 file(slot),
                 segment.0,
+                last.0
+            ),
+            Self::NewestShort { slot, bytes, expected, last } => write!(
+                f,
+                "{}: the newest segment is cut at byte {bytes} of {expected}: everything after batch {} is lost",
+                file(slot),
                 last.0
             ),
             Self::EndUnknown { stream, last_seq } => write!(

@@ -39,7 +39,9 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             slot: Slot(0),
         };
         let first = floor.map_or(SegmentNo(0), |(floor, _)| floor.segment());
-        let mut expected: Option<SegmentNo> = None;
+        // Nothing from the floor on is recycled, and nothing at all before the first checkpoint.
+        let is_complete = floor.is_some() || end.checkpoint.is_none();
+        let mut expected = is_complete.then_some(SegmentNo(first.0.saturating_sub(1)));
         let numbers = self.segments.range(first..).map(|(no, _)| *no).collect::<Vec<_>>();
         for no in numbers {
             let Some(&found) = self.segments.get(&no) else { continue };

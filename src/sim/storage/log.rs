@@ -8,8 +8,8 @@ use crate::clock::Clock;
 use crate::log::recovery::{Effect, Recovered, Repair, Visitor, recover};
 use crate::log::segments::Sizes;
 use crate::log::{
-    BatchNo, Durable, Event, Flaw, Incarnation, Kind, Log, LogId, Message, Options, Pending, PlacedRun, SegmentNo,
-    Slot, StoreId, Time, Urgency,
+    BLOCK_BYTES, BatchNo, Durable, Event, Flaw, Incarnation, Kind, Log, LogId, Message, Options, Pending, PlacedRun,
+    SegmentNo, Slot, StoreId, Time, Urgency,
 };
 use crate::sim::seeds::seeds;
 
@@ -259,6 +259,8 @@ fn lose(seed: u64) {
     fill(&mut world, 4);
     world.crash(&format!("seed {seed}, whole"));
     let segments = world.log.segments().map(|open| (open.segment, open.slot)).collect::<Vec<_>>();
+    // A segment that holds only the mark of an idle log cannot be told from one whose first commit has failed.
+    let empty = world.log.segments().last().filter(|open| open.end as usize == 2 * BLOCK_BYTES).map(|open| open.slot);
     let count = world.rng.usize(1..=segments.len());
     let context = format!("seed {seed}, {count} of {} lost", segments.len());
     assert_eq!(world.disk.noted(), segments.last().copied(), "{context}");
@@ -290,7 +292,7 @@ fn lose(seed: u64) {
     let mut back = Vec::new();
     for (segment, slot, file) in lost {
         assert!(world.disk.exchange(slot, file).is_none(), "{context}: another file is in its place");
-        back.push((segment, slot));
+        back.extend((Some(slot) != empty).then_some((segment, slot)));
     }
     let (collected, recovered) = world.open();
     assert_eq!(collected.entries, world.kept, "{context}, back");
@@ -306,6 +308,12 @@ fn lose(seed: u64) {
 #[test]
 fn lost_ends_are_told() {
     seeds(10).for_each(lose);
+}
+
+/// With this seed a single commit fills one of the lost segments, so none of its batches proves another.
+#[test]
+fn a_late_segment_of_one_commit_is_kept() {
+    lose(623_892_930_448);
 }
 
 /// Nothing proven is missing after a crash, nothing comes back changed, and nothing is taken for damage.
