@@ -1,4 +1,7 @@
 //! Opening a store: its streams, consumers and sets from what the log holds.
+//!
+//! No message goes because a configuration cannot be read. Records of a stream that nothing has created make an
+//! *orphan*: a stream without limits and without a face, which cleaning and checkpoints keep like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -12,7 +15,7 @@ use crate::consumer::Consumer;
 use crate::log::format::varint;
 use crate::log::recovery::{Effect, Files, Refusal, Repair, Visitor, recover};
 use crate::log::{Flaw, Incarnation, Kind, LogId, Message, Pending, PlacedRun, SegmentNo, StoreId, Urgency};
-use crate::stream::{Appended, Full, Removal, Sink, Stream};
+use crate::stream::{Appended, Config, Full, Removal, Sink, Stream};
 
 /// A store that was opened.
 #[derive(Debug)]
@@ -63,6 +66,7 @@ impl Store {
                 entry.consumer.opened(now, |_| slot.stream.last_time());
             }
         }
+        opening.streams.retain(|_, slot| !slot.is_orphan() || slot.stream.messages() > 0);
         for slot in opening.streams.values() {
             slot.stream.occupied().for_each(|(segment, bytes)| opened.log.occupied(segment, bytes));
         }
@@ -93,6 +97,11 @@ impl Store {
             }
         }
         for (of, slot) in &opened.streams {
+            if slot.is_orphan() {
+                report.repairs.push(Repair::OrphanedStream { stream: *of, messages: slot.stream.messages() });
+            } else if slot.stream.config().is_fallback {
+                report.repairs.push(Repair::LimitsSuspended { stream: *of });
+            }
             opened.cache.found(*of, slot.stream.config().accounting);
         }
         let streams = opened.streams.keys().copied().collect::<Vec<_>>();
@@ -129,16 +138,38 @@ impl Store {
     }
 }
 
+impl StreamSlot {
+    fn is_orphan(&self) -> bool {
+        self.stream.config().is_fallback && self.meta.is_empty()
+    }
+}
+
 /// Collects the state of a store while its log is read.
 #[derive(Default)]
 struct Opening {
     streams: BTreeMap<Incarnation, Box<StreamSlot>>,
+    /// Streams that began as orphans in this replay: how their records count sizes is not known.
+    orphans: BTreeSet<Incarnation>,
     key_values: KeyValues,
     sink: ReplaySink,
     senseless: u64,
 }
 
 impl Opening {
+    /// Makes an orphan of a stream that is not known. If it was deleted before its snapshot was due, its end follows.
+    fn ensure_stream(&mut self, of: Incarnation) {
+        self.streams.entry(of).or_insert_with(|| {
+            self.orphans.insert(of);
+            StreamSlot::new(Stream::new(Config::default().fallback(), of), &[])
+        });
+    }
+
+    fn config_lost(&mut self, of: Incarnation) {
+        if let Some(slot) = self.streams.get_mut(&of) {
+            slot.stream.replay_update(slot.stream.config().fallback());
+        }
+    }
+
     fn restore(&mut self, of: Incarnation, snapshot: &[u8]) -> Option<()> {
         let (&what, mut rest) = snapshot.split_first()?;
         match what {
@@ -167,11 +198,16 @@ impl Opening {
         let of = run.stream;
         match run.kind {
             Kind::StreamMeta => {
-                let (config, meta) = decode_meta(record)?;
+                let Some((config, meta)) = decode_meta(record) else {
+                    self.config_lost(of);
+                    return None;
+                };
                 match self.streams.get_mut(&of) {
                     Some(slot) => {
                         slot.meta = meta.into();
-                        slot.stream.replay_update(config);
+                        // An orphan gets its name back, and goes on counting as it has begun.
+                        let accounting = slot.stream.config().accounting;
+                        slot.stream.replay_update(Config { accounting, ..config });
                     }
                     None => drop(self.streams.insert(of, StreamSlot::new(Stream::new(config, of), meta))),
                 }
@@ -182,8 +218,13 @@ impl Opening {
                 }
             }
             Kind::Removal => {
-                let Some(slot) = self.streams.get_mut(&of) else { return Some(()) };
-                slot.stream.replay_removal(record, &mut self.sink).ok()?;
+                self.ensure_stream(of);
+                let slot = self.streams.get_mut(&of)?;
+                if self.orphans.contains(&of) {
+                    slot.stream.replay_removal_without_sizes(Removal::decode(record).ok()?, &mut self.sink);
+                } else {
+                    slot.stream.replay_removal(record, &mut self.sink).ok()?;
+                }
                 for range in Removal::decode(record).ok()?.ranges {
                     for entry in slot.consumers.values_mut() {
                         entry.consumer.removed(*range.start(), *range.end());
@@ -241,7 +282,7 @@ impl Visitor for Opening {
         _: Effect,
         messages: &mut dyn Iterator<Item = Result<(Message<'a>, u32), Flaw>>,
     ) {
-        // A stream that has ended since the messages were written.
+        self.ensure_stream(run.stream);
         let Some(slot) = self.streams.get_mut(&run.stream) else { return };
         let mut flawed = false;
         let sound = messages.map_while(|message| message.inspect_err(|_| flawed = true).ok());
@@ -262,6 +303,9 @@ impl Visitor for Opening {
     }
 
     fn damaged(&mut self, run: &PlacedRun, effect: Effect, _: Flaw) {
+        if run.kind == Kind::StreamMeta && effect == Effect::Whole {
+            self.config_lost(run.stream);
+        }
         // No number is given twice, whatever became of its message.
         if run.kind == Kind::Messages
             && effect == Effect::Whole

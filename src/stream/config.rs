@@ -64,6 +64,9 @@ pub struct Config {
     pub marker: Option<Box<Marker>>,
     /// How the size of a message is counted.
     pub accounting: Accounting,
+    /// Whether this stands in for a configuration whose record is damaged or lost: see [`Config::fallback`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_fallback: bool,
 }
 
 impl Default for Config {
@@ -86,6 +89,7 @@ impl Default for Config {
             sealed: false,
             marker: None,
             accounting: Accounting { fixed: 30, headers_extra: 4, counted: Counted::Parts },
+            is_fallback: false,
         }
     }
 }
@@ -268,6 +272,21 @@ impl Config {
     /// The one of all that are equal.
     pub(super) fn shared(self) -> Arc<Self> {
         SHARED.with_borrow_mut(|shared| shared.share(self))
+    }
+
+    /// What applies when the successor of this configuration cannot be read. That one may have raised any limit, so
+    /// none removes messages. A work queue cannot have become anything else.
+    pub(crate) fn fallback(&self) -> Self {
+        Self {
+            max_messages: None,
+            max_bytes: None,
+            max_age: None,
+            max_per_subject: None,
+            discard_new_per_subject: false,
+            retention: if self.retention == Retention::Interest { Retention::Limits } else { self.retention },
+            is_fallback: true,
+            ..self.clone()
+        }
     }
 
     /// Checks what the fields do not say by their types.

@@ -51,11 +51,21 @@ impl Stream {
     /// # Errors
     /// What is wrong with the bytes; nothing has changed.
     pub(crate) fn replay_removal(&mut self, content: &[u8], sink: &mut impl Sink) -> Result<(), Flaw> {
-        let removal = Removal::decode(content)?;
+        self.queue_removal(Removal::decode(content)?, sink);
+        Ok(())
+    }
+
+    /// As [`Stream::replay_removal`], for a record that may count sizes in another way than this stream does: they are
+    /// taken from the messages instead.
+    pub(crate) fn replay_removal_without_sizes(&mut self, mut removal: Removal, sink: &mut impl Sink) {
+        removal.ranges.extend(removal.accounts.drain(..).map(|account| account.seq..=account.seq));
+        self.queue_removal(removal, sink);
+    }
+
+    fn queue_removal(&mut self, removal: Removal, sink: &mut impl Sink) {
         self.queued.get_or_insert_default().push_back(removal);
         self.carry_out(self.last, sink);
         self.forget_records();
-        Ok(())
     }
 
     /// The end of replay: everything is visible, and limits apply again with the next settle.

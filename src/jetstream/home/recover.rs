@@ -22,6 +22,8 @@ impl Home {
     ) -> Self {
         let known = store.streams().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)));
         let (unfinished, known) = known.partition::<Vec<_>, _>(|(_, known)| known.is_restoring);
+        // The record that is lost may be the one that has completed the restore.
+        let is_certain = |of: &Incarnation| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
         let schedule_set = schedules::set_of(store);
         let streams = known.into_iter().map(|(of, known)| {
             let KnownStream { account, created, config, .. } = known;
@@ -57,7 +59,7 @@ impl Home {
             backups: Default::default(),
             unheard: Vec::new(),
             restores: Default::default(),
-            unfinished: unfinished.into_iter().map(|(of, _)| of).collect(),
+            unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
             marked: Vec::new(),
             inactive: Vec::new(),
             turn: 0,

@@ -108,6 +108,18 @@ pub enum Repair {
         /// The last sequence number that is known.
         last_seq: u64,
     },
+    /// The record that created a stream is lost. No protocol serves the stream, and its messages are kept.
+    OrphanedStream {
+        /// The stream.
+        stream: Incarnation,
+        /// How many messages it has.
+        messages: u64,
+    },
+    /// The latest configuration of a stream is lost. The one before it applies, without its limits.
+    LimitsSuspended {
+        /// The stream.
+        stream: Incarnation,
+    },
     /// A segment that had been lost is there again, after the log has gone on without it. It is left alone.
     LateSegment {
         /// The file.
@@ -229,6 +241,16 @@ impl fmt::Display for Repair {
             Self::EndUnknown { stream, last_seq } => write!(
                 f,
                 "stream {}: whatever came after message {last_seq} is lost; new messages get those numbers again",
+                stream.get()
+            ),
+            Self::OrphanedStream { stream, messages } => write!(
+                f,
+                "stream {}: its configuration is lost; its {messages} messages are kept but not served (see leat store dump)",
+                stream.get()
+            ),
+            Self::LimitsSuspended { stream } => write!(
+                f,
+                "stream {}: its latest configuration is lost; its limits remove nothing until it is updated",
                 stream.get()
             ),
             Self::LateSegment { slot, segment } => write!(

@@ -106,7 +106,7 @@ impl World {
             let is_new = stream.created != Pending::NONE;
             let created = if is_new { flush_of(&face, stream.created) } else { Some(0) };
             stream.created = Pending::NONE;
-            let Some(found) = self.store.stream(stream.of) else {
+            let Some(found) = self.store.stream(stream.of).filter(|found| !found.config().is_fallback) else {
                 silent.extend(created.filter(|_| !is_damaged).map(|flush| (flush, 0, "a stream is lost")));
                 return false;
             };

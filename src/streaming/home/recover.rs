@@ -120,7 +120,10 @@ impl Home {
     fn recover_channels(&mut self, store: &mut Store, now: &Clock, options: &Options) {
         for stream in store.streams().collect::<Vec<Incarnation>>() {
             if store.stream_meta(stream).is_some_and(is_unfinished) {
-                let _ = store.delete_stream(now, stream, &mut Quiet);
+                // The record that is lost may be the one that has completed the import.
+                if store.stream(stream).is_some_and(|stream| !stream.config().is_fallback) {
+                    let _ = store.delete_stream(now, stream, &mut Quiet);
+                }
                 continue;
             }
             let Some(name) = store.stream_meta(stream).and_then(channel_of) else { continue };
