@@ -42,6 +42,7 @@ mod sink;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::fmt;
 use std::sync::Arc;
 
 #[cfg(test)]
@@ -522,7 +523,13 @@ impl Store {
     /// There is no such stream.
     pub fn get(&mut self, of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
         let slot = self.streams.get(&of).ok_or(NotFound)?;
-        let Lookup::Found { seq, block } = slot.stream.locate(seq) else { return Ok(Got::Nothing) };
+        let Lookup::Found { seq, block } = slot.stream.locate(seq) else {
+            return Ok(if slot.stream.was_damaged(seq) {
+                Got::Unreadable(ReadError::Damaged(seq))
+            } else {
+                Got::Nothing
+            });
+        };
         Ok(match self.fetch(of, seq, block.position, None, Wake::Stream(of)) {
             reads::Fetched::Run(run) => match run.find(seq) {
                 Some((message, _)) => {
@@ -532,7 +539,7 @@ impl Store {
                 None => Got::Nothing,
             },
             reads::Fetched::Wait(position) => self.take_failed_read(position).map_or(Got::Later, Got::Unreadable),
-            reads::Fetched::Lost(_) => Got::Nothing,
+            reads::Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
         })
     }
 
@@ -557,8 +564,26 @@ pub enum Got {
     Nothing,
     /// It has to be read first.
     Later,
-    /// The device has failed to give it. It may be there: ask again after a while.
-    Unreadable(DiskFault),
+    /// It was stored and not removed, and cannot be read.
+    Unreadable(ReadError),
+}
+
+/// Why a message cannot be read. Never a reason to say that there is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadError {
+    /// The device has failed: ask again after a while.
+    Device(DiskFault),
+    /// The message with this number is damaged or missing on disk: asking again does not help.
+    Damaged(u64),
+}
+
+impl fmt::Display for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Device(fault) => write!(f, "the store cannot be read: {fault}"),
+            Self::Damaged(seq) => write!(f, "message {seq} is damaged"),
+        }
+    }
 }
 
 const NO_STREAM: Refused = Refused { why: stream::RefusalReason::NotFound, after: Pending::NONE };

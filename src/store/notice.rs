@@ -17,7 +17,7 @@ pub enum Notice {
         /// Whether there is none.
         full: bool,
     },
-    /// Messages of a stream are damaged on disk; they count as removed.
+    /// Messages of a stream are damaged on disk; consumers skip them, and whoever asks for one gets an error.
     Damaged {
         /// The stream.
         stream: Incarnation,

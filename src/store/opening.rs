@@ -150,6 +150,8 @@ struct Opening {
     streams: BTreeMap<Incarnation, Box<StreamSlot>>,
     /// Streams that began as orphans in this replay: how their records count sizes is not known.
     orphans: BTreeSet<Incarnation>,
+    /// Streams that have had no new message since batches were lost.
+    behind_gap: BTreeSet<Incarnation>,
     key_values: KeyValues,
     sink: ReplaySink,
     senseless: u64,
@@ -284,6 +286,9 @@ impl Visitor for Opening {
     ) {
         self.ensure_stream(run.stream);
         let Some(slot) = self.streams.get_mut(&run.stream) else { return };
+        if slot.stream.wants(run) && self.behind_gap.remove(&run.stream) {
+            slot.stream.replay_gap(run);
+        }
         let mut flawed = false;
         let sound = messages.map_while(|message| message.inspect_err(|_| flawed = true).ok());
         slot.stream.replay(run, sound, &mut self.sink);
@@ -306,13 +311,16 @@ impl Visitor for Opening {
         if run.kind == Kind::StreamMeta && effect == Effect::Whole {
             self.config_lost(run.stream);
         }
-        // No number is given twice, whatever became of its message.
         if run.kind == Kind::Messages
             && effect == Effect::Whole
             && let Some(slot) = self.streams.get_mut(&run.stream)
         {
-            slot.stream.replay(run, std::iter::empty(), &mut self.sink);
+            slot.stream.replay_damaged(run, &mut self.sink);
         }
+    }
+
+    fn gap(&mut self) {
+        self.behind_gap.extend(self.streams.keys());
     }
 }
 

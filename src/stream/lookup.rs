@@ -12,6 +12,12 @@ impl Stream {
         if self.is_visible(seq) { self.found(seq) } else { Lookup::None }
     }
 
+    /// Whether the message with that number has left the stream because it was damaged.
+    #[must_use]
+    pub(crate) fn was_damaged(&self, seq: u64) -> bool {
+        self.damaged.contains(seq)
+    }
+
     /// The first message at or after `from`.
     #[must_use]
     pub(crate) fn next(&self, from: u64) -> Lookup {

@@ -98,6 +98,8 @@ pub struct Stream {
     owed: Seqs,
     /// Messages whose details nobody could supply.
     lost: u64,
+    /// Numbers whose messages went by damage and not by a removal, until the whole stream is purged.
+    damaged: Seqs,
     /// Living messages that the greatest age does not touch.
     exempt: Seqs,
     /// Living messages that leave no marker.
@@ -203,6 +205,7 @@ impl Stream {
             deleted: Seqs::default(),
             owed: Seqs::default(),
             lost: 0,
+            damaged: Seqs::default(),
             exempt: Seqs::default(),
             unmarked: Seqs::default(),
             overdue: Seqs::default(),

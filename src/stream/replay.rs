@@ -46,6 +46,22 @@ impl Stream {
         self.forget_records();
     }
 
+    /// A run of messages whose content is damaged. No number is given twice, whatever became of its message.
+    pub(crate) fn replay_damaged(&mut self, run: &PlacedRun, sink: &mut impl Sink) {
+        if self.wants(run) {
+            self.damaged.insert_range(run.first_seq.max(self.last + 1)..=run.last_seq);
+        }
+        self.replay(run, std::iter::empty(), sink);
+    }
+
+    /// Batches before this run are lost, and with them the messages whose numbers it skips.
+    pub(crate) fn replay_gap(&mut self, run: &PlacedRun) {
+        let from = run.first_live.max(self.last + 1);
+        if from < run.first_seq {
+            self.damaged.insert_range(from..=run.first_seq - 1);
+        }
+    }
+
     /// The content of a removal record. Those of a batch come before its messages.
     ///
     /// # Errors

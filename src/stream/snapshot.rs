@@ -4,7 +4,8 @@
 //! begins early enough (see [`Stream::snapshot`]).
 //!
 //! Layout: version, configuration (JSON, with its length), then varints and the parts in the order of
-//! [`Stream::snapshot`]. It lies in runs that have their own checksums.
+//! [`Stream::snapshot`]. It lies in runs that have their own checksums. The last part, the numbers of damaged
+//! messages, is there only if there are any.
 
 use super::*;
 use crate::log::format::varint::{Reader, put, put_bytes, put_signed};
@@ -56,6 +57,9 @@ impl Stream {
         }
         self.encode_subjects(out);
         self.encode_head(out);
+        if !self.damaged.is_empty() {
+            self.damaged.encode(out);
+        }
         Ok(())
     }
 
@@ -109,6 +113,9 @@ impl Stream {
         }
         stream.decode_subjects(reader)?;
         stream.decode_head(reader)?;
+        if reader.end().is_err() {
+            stream.damaged = Seqs::decode(reader)?;
+        }
         reader.end()?;
         if stream.live_in(stream.first..=stream.last) != stream.messages {
             return Err(Flaw("number of messages"));

@@ -4,12 +4,12 @@
 //! there are many, and a status ends the batch.
 
 use super::consumers::pull::status;
-use super::messages::send;
+use super::messages::{send, status_of};
 use super::{Asker, Context, Home, Task};
 use crate::clock::Time;
 use crate::jetstream::api::requests::GetRequest;
 use crate::log::{Incarnation, Message};
-use crate::store::{Got, Search};
+use crate::store::{Got, ReadError, Search};
 use crate::stream::Lookup;
 
 /// Subjects whose last messages one request gets.
@@ -38,6 +38,8 @@ pub(super) struct Batch {
     last: u64,
     /// Up to which number last messages were looked for.
     upto: Option<u64>,
+    /// What has ended the search early. The client is told behind the messages that were found.
+    error: Option<ReadError>,
 }
 
 /// What is still to be found out.
@@ -91,19 +93,21 @@ impl Batch {
             more: 0,
             last: 0,
             upto: None,
+            error: None,
         })
     }
 
     /// Goes on looking. `None` if something has to be read first, or there is much to look at: ask again in a later
     /// turn. An error is a status for the client.
-    fn search(&mut self, context: &mut Context<'_>) -> Option<Result<(), &'static str>> {
+    fn search(&mut self, context: &mut Context<'_>) -> Option<Result<(), String>> {
         let store = &mut *context.store;
         loop {
             let next = match &mut self.sought {
                 Sought::Nothing => return Some(Ok(())),
-                Sought::Since(time, subject) => {
-                    Sought::From(store.first_since(self.of, *time)?, std::mem::take(subject))
-                }
+                Sought::Since(time, subject) => match store.search_since(self.of, *time)? {
+                    Ok(first) => Sought::From(first, std::mem::take(subject)),
+                    Err(error) => return Some(Err(status_of(error))),
+                },
                 Sought::From(from, subject) => {
                     for _ in 0..SLICE {
                         if subject.is_empty() && self.found.len() == self.most {
@@ -117,6 +121,14 @@ impl Batch {
                         };
                         match found {
                             Search::Later => return None,
+                            // Behind the batch it only counts as pending.
+                            Search::Failed(ReadError::Damaged(seq)) if self.found.len() == self.most => {
+                                (self.more, *from) = (self.more + 1, seq + 1);
+                            }
+                            Search::Failed(error) => {
+                                // The last message must not say that none follows.
+                                (self.more, self.error, *from) = (self.more + 1, Some(error), u64::MAX);
+                            }
                             Search::Nothing => {
                                 self.found.reverse();
                                 self.sought = Sought::Nothing;
@@ -134,7 +146,10 @@ impl Batch {
                 }
                 Sought::Subjects { filters, from, upto, until } => {
                     if let Some(until) = until {
-                        *upto = store.first_since(self.of, *until)? - 1;
+                        match store.search_since(self.of, *until)? {
+                            Ok(first) => *upto = first - 1,
+                            Err(error) => return Some(Err(status_of(error))),
+                        }
                     }
                     let stream = store.stream(self.of)?;
                     let upto = (*upto).min(stream.visible());
@@ -152,7 +167,7 @@ impl Batch {
                     subjects.sort_unstable();
                     subjects.dedup();
                     if subjects.len() > SUBJECTS_MAX {
-                        return Some(Err("413 Too Many Results"));
+                        return Some(Err("413 Too Many Results".into()));
                     }
                     self.upto = Some(upto);
                     Sought::Last { subjects, from: *from }
@@ -166,6 +181,7 @@ impl Batch {
                                 Search::Later => return None,
                                 Search::Found(seq) => *last = seq,
                                 Search::Nothing => *last = 0,
+                                Search::Failed(error) => return Some(Err(status_of(error))),
                             }
                         }
                         if *last >= (*from).max(1) {
@@ -193,8 +209,8 @@ impl Home {
         let (account, reply) = (batch.asker.account, batch.asker.reply.clone());
         match batch.search(context) {
             None => return self.tasks.push(Task::Batch(batch)),
-            Some(Err(line)) => return status(context.out, account, &reply, line, ""),
-            Some(Ok(())) if batch.found.is_empty() && batch.last == 0 => {
+            Some(Err(line)) => return status(context.out, account, &reply, &line, ""),
+            Some(Ok(())) if batch.found.is_empty() && batch.last == 0 && batch.error.is_none() => {
                 let line = if batch.upto.is_some() { "404 No Results" } else { "404 Message Not Found" };
                 return status(context.out, account, &reply, line, "");
             }
@@ -213,8 +229,9 @@ impl Home {
             match context.store.get(batch.of, seq, take) {
                 Ok(Got::Later) => return self.tasks.push(Task::Batch(batch)),
                 Ok(Got::Message) => batch.last = seq,
+                Ok(Got::Unreadable(error)) => return status(context.out, account, &reply, &status_of(error), ""),
                 // It has gone since it was found.
-                Ok(Got::Nothing | Got::Unreadable(_)) | Err(_) => {}
+                Ok(Got::Nothing) | Err(_) => {}
             }
             batch.max_bytes = batch.max_bytes.saturating_sub(bytes);
             batch.found.pop();
@@ -222,6 +239,9 @@ impl Home {
         if !batch.found.is_empty() && batch.max_bytes > 0 {
             context.store.wake_stream(batch.of);
             return self.tasks.push(Task::Batch(batch));
+        }
+        if let Some(error) = batch.error.filter(|_| batch.found.is_empty()) {
+            return status(context.out, account, &reply, &status_of(error), "");
         }
         let pending = batch.more + batch.found.len() as u64;
         let upto = batch.upto.map(|upto| format!("Nats-UpTo-Sequence: {upto}\r\n")).unwrap_or_default();

@@ -38,7 +38,7 @@ use crate::jetstream::api::subjects::{AckNumbers, AckSubject, FLOW_CONTROL};
 use crate::log::{Incarnation, Message, Pending};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
-use crate::store::Got;
+use crate::store::{Got, ReadError};
 use crate::stream::{Entry, Inbound, Lookup, RefusalReason, Refused, Rollup};
 
 /// Longest silence of an origin.
@@ -726,7 +726,7 @@ fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, u
             found = number.filter(|_| is_its).and_then(|number| Some((number.parse().ok()?, life.to_owned())));
         };
         match context.store.get(of, seq, take) {
-            Ok(Got::Later) => break,
+            Ok(Got::Later | Got::Unreadable(ReadError::Device(_))) => break,
             _ => match found {
                 Some((last, life)) => {
                     (follower.last, follower.life, follower.stage) = (last, life, Stage::Resting);

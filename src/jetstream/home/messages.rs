@@ -13,7 +13,7 @@ use crate::jetstream::api::requests::{self, DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::log::{Incarnation, Message, Pending};
 use crate::shard::service::{Letter, Outbox};
-use crate::store::{Got, Search};
+use crate::store::{Got, ReadError, Search};
 use crate::stream::RefusalReason;
 
 /// A request for a message.
@@ -162,10 +162,11 @@ impl Home {
             Which::Seq(seq) => Search::Found(*seq),
             Which::Last(subject, upto) => store.last_match(get.of, subject, upto),
             Which::Next(subject, from) => store.first_match(get.of, subject, from),
-            Which::Since(time, subject) => match store.first_since(get.of, *time) {
+            Which::Since(time, subject) => match store.search_since(get.of, *time) {
                 None => Search::Later,
-                Some(seq) if subject.is_empty() => Search::Found(seq),
-                Some(seq) => {
+                Some(Err(error)) => Search::Failed(error),
+                Some(Ok(seq)) if subject.is_empty() => Search::Found(seq),
+                Some(Ok(seq)) => {
                     get.which = Which::Next(std::mem::take(subject), seq);
                     return self.get(context, get);
                 }
@@ -174,6 +175,7 @@ impl Home {
         let seq = match found {
             Search::Found(seq) => seq,
             Search::Nothing => return self.got_nothing(context, &get),
+            Search::Failed(error) => return self.read_failed(context, &get, error),
             Search::Later => return self.tasks.push(Task::Get(get)),
         };
         let (asker, form, stream) = (&get.asker, get.form, self.streams.get(&get.of));
@@ -193,7 +195,15 @@ impl Home {
                 }
             }
             Ok(Got::Later) => self.tasks.push(Task::Get(get)),
-            Ok(Got::Nothing | Got::Unreadable(_)) | Err(_) => self.got_nothing(context, &get),
+            Ok(Got::Unreadable(error)) => self.read_failed(context, &get, error),
+            Ok(Got::Nothing) | Err(_) => self.got_nothing(context, &get),
+        }
+    }
+
+    fn read_failed(&mut self, context: &mut Context<'_>, get: &Get, error: ReadError) {
+        match get.form {
+            Form::Json { .. } => self.refuse(context, &get.asker, &error.into()),
+            Form::Direct { .. } => status(context.out, get.asker.account, &get.asker.reply, &status_of(error), ""),
         }
     }
 
@@ -255,6 +265,18 @@ impl Home {
             Err(_) => Err(ApiError::delete("no message found")),
         }
     }
+}
+
+impl From<ReadError> for ApiError {
+    /// The API has no code for a failed read: this is its general error of a stream.
+    fn from(error: ReadError) -> Self {
+        Self { code: 500, err_code: 10051, description: error.to_string().into() }
+    }
+}
+
+/// The status line that ends a direct get whose read has failed.
+pub(super) fn status_of(error: ReadError) -> String {
+    format!("500 {error}")
 }
 
 fn as_json(message: &Message<'_>, without_headers: bool) -> StoredMessage {

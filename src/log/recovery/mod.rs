@@ -110,6 +110,9 @@ pub(crate) trait Visitor {
 
     /// A run that was flushed and whose content is damaged.
     fn damaged(&mut self, run: &PlacedRun, effect: Effect, flaw: Flaw);
+
+    /// Batches that were flushed are missing here. What they held is not known.
+    fn gap(&mut self) {}
 }
 
 /// An opened log.

@@ -50,6 +50,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 && before > last
             {
                 teller.repairs.push(Repair::MissingSegments { first: SegmentNo(last.0 + 1), last: before });
+                self.visitor.gap();
             }
             expected = Some(no);
             // The floor is the first batch that was not flushed when the checkpoint began. Snapshots know the messages
@@ -79,12 +80,15 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 }
                 // What is missed behind the last batch of this segment was in the missing ones. Those are told.
                 Step::Damaged(damage) if sealed && precedes_missing && damage.end >= plan.end => {}
-                Step::Damaged(Damage { offset, end, batches, .. }) => teller.repairs.push(Repair::LostBatches {
-                    slot: found.slot,
-                    offset,
-                    end,
-                    batches: (*batches.start(), *batches.end()),
-                }),
+                Step::Damaged(Damage { offset, end, batches, .. }) => {
+                    visitor.gap();
+                    teller.repairs.push(Repair::LostBatches {
+                        slot: found.slot,
+                        offset,
+                        end,
+                        batches: (*batches.start(), *batches.end()),
+                    });
+                }
                 Step::Read { .. } | Step::End(_) => {}
             });
         }

@@ -6,7 +6,7 @@ use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin, Target};
 use crate::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot};
 use crate::sim::seeds::{are_fixed, seeds};
-use crate::store::{ConsumerKey, Got, Notice, Outlet};
+use crate::store::{ConsumerKey, Got, Notice, Outlet, ReadError};
 use crate::stream::{self, Inbound, Purge, Purged};
 
 fn run(seed: u64, faults: Faults) {
@@ -255,7 +255,7 @@ fn a_device_that_fails_is_told() {
     };
     world.disk.faults.reads = 1000;
     for _ in 0..3 {
-        assert_eq!(get(&mut world), Got::Unreadable(DiskFault::Io(libc::EIO)));
+        assert_eq!(get(&mut world), Got::Unreadable(ReadError::Device(DiskFault::Io(libc::EIO))));
     }
     assert!(matches!(world.face.notices[0], Notice::ReadFailed { .. }), "{:?}", world.face.notices);
     world.disk.faults.reads = 0;

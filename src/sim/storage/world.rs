@@ -9,7 +9,7 @@ use super::stream::{Op, Sent, StreamUnderTest};
 use crate::clock::{Clock, Tick};
 use crate::log::segments::Sizes;
 use crate::log::{Incarnation, LogId, StoreId, Time};
-use crate::store::{Got, Next, Options, Store};
+use crate::store::{Got, Next, Options, ReadError, Store};
 use crate::stream::tests::model::Model;
 use crate::stream::{self, Discard, Purge, Purged, RefusalReason, Retention};
 
@@ -442,7 +442,7 @@ impl World {
             let got = self.store.get(of, seq, |message| {
                 found = Some((message.subject.to_vec(), message.payload.to_vec()));
             });
-            if !matches!(got.expect("is there"), Got::Later | Got::Unreadable(_)) {
+            if !matches!(got.expect("is there"), Got::Later | Got::Unreadable(ReadError::Device(_))) {
                 return found;
             }
             self.step();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use self::cache::{DecodedRun, Looked, MessageSearch, READ_BYTES};
-use super::{FileOf, Notice, Store, StreamSlot, Wake};
+use super::{FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::clock::{Clock, Tick};
 use crate::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Incarnation, Position, RequestId, SegmentNo};
 use crate::stream::{Block, Inbound, Settled};
@@ -342,9 +342,9 @@ impl Store {
     }
 
     /// How the last read at this place has failed, if nobody has been told of it yet.
-    pub(super) fn take_failed_read(&mut self, position: Position) -> Option<DiskFault> {
+    pub(super) fn take_failed_read(&mut self, position: Position) -> Option<ReadError> {
         let index = self.failed_reads.iter().position(|failed| (failed.position..failed.end).contains(&position))?;
-        self.failed_reads.remove(index).map(|failed| failed.fault)
+        self.failed_reads.remove(index).map(|failed| ReadError::Device(failed.fault))
     }
 
     /// Whoever has not asked again by now is not going to.

@@ -6,7 +6,7 @@
 use super::Fetched;
 use crate::clock::Time;
 use crate::log::Incarnation;
-use crate::store::{Got, Store, Wake};
+use crate::store::{Got, ReadError, Store, Wake};
 use crate::stream::{Block, Lookup};
 use crate::subject::matches;
 
@@ -22,40 +22,53 @@ pub enum Search {
     Nothing,
     /// Something has to be read first: ask again after the next turn.
     Later,
+    /// A message that may be the one cannot be read.
+    Failed(ReadError),
 }
 
 impl Store {
-    /// The first message that is not older than `time`, or the number that the next one will get. `None` if something
-    /// has to be read first: ask again after the next turn.
+    /// As [`Store::search_since`], for those who wait until the device works again.
     pub(crate) fn first_since(&mut self, of: Incarnation, time: Time) -> Option<u64> {
-        let Some(stream) = self.stream(of) else { return Some(1) };
+        self.search_since(of, time)?.ok()
+    }
+
+    /// The first message that is not older than `time` (or is damaged, and may not be), or the number that the next one
+    /// will get. `None` if something has to be read first: ask again after the next turn.
+    pub(crate) fn search_since(&mut self, of: Incarnation, time: Time) -> Option<Result<u64, ReadError>> {
+        let Some(stream) = self.stream(of) else { return Some(Ok(1)) };
         let next = stream.last_seq() + 1;
         let (mut low, mut high) = match stream.locate_time(time) {
-            Lookup::Found { seq, .. } => return Some(seq),
+            Lookup::Found { seq, .. } => return Some(Ok(seq)),
             // What is not flushed yet is later than all else.
-            Lookup::None if stream.last_time().is_some_and(|last| last >= time) => return Some(stream.visible() + 1),
-            Lookup::None => return Some(next),
+            Lookup::None if stream.last_time().is_some_and(|last| last >= time) => {
+                return Some(Ok(stream.visible() + 1));
+            }
+            Lookup::None => return Some(Ok(next)),
             Lookup::Read(block) => (block.from, block.upto + 1),
         };
         let mut first = high;
         while low < high {
             let middle = low + (high - low) / 2;
             // A number without a message tells nothing: the next message does.
-            let (mut seq, mut stored) = (middle, None);
-            while seq < high && stored.is_none() {
-                match self.get(of, seq, |message| stored = Some((message.seq, message.time))) {
+            let (mut from, mut candidate, mut stored) = (middle, None, None);
+            while stored.is_none()
+                && let Some(Lookup::Found { seq, .. }) = self.stream(of).map(|stream| stream.next(from))
+                && seq < high
+            {
+                candidate.get_or_insert(seq);
+                match self.get(of, seq, |message| stored = Some(message.time)) {
                     Ok(Got::Later) => return None,
-                    Ok(_) => seq = self.stream(of).and_then(|stream| stream.next_needed(seq + 1)).unwrap_or(high),
-                    Err(_) => return Some(next),
+                    Ok(Got::Unreadable(error @ ReadError::Device(_))) => return Some(Err(error)),
+                    _ => from = seq + 1,
                 }
             }
-            match stored {
-                Some((seq, stored)) if stored < time => low = seq + 1,
-                Some((seq, _)) => (first, high) = (seq, middle),
-                None => high = middle,
+            if stored.is_some_and(|stored| stored < time) {
+                low = from;
+            } else {
+                (first, high) = (candidate.unwrap_or(first), middle);
             }
         }
-        Some(first)
+        Some(Ok(first))
     }
 
     /// The first message from `from` on whose subject `filter` matches. `from` moves on with what has been excluded: a
@@ -69,9 +82,8 @@ impl Store {
                 Lookup::Read(block) => block,
             };
             match self.matches_in(of, &block, filter) {
-                None => return Search::Later,
-                Some(Some((first, _))) => return Search::Found(first),
-                Some(None) => *from = block.upto + 1,
+                Some((first, _)) => return first,
+                None => *from = block.upto + 1,
             }
         }
         self.has_found = true;
@@ -88,24 +100,30 @@ impl Store {
                 Lookup::Read(block) => block,
             };
             match self.matches_in(of, &block, filter) {
-                None => return Search::Later,
-                Some(Some((_, last))) => return Search::Found(last),
-                Some(None) => *upto = block.from - 1,
+                Some((_, last)) => return last,
+                None => *upto = block.from - 1,
             }
         }
         self.has_found = true;
         Search::Later
     }
 
-    /// The first and the last message of a block whose subject `filter` matches; `None` if it is being read.
-    fn matches_in(&mut self, of: Incarnation, block: &Block, filter: &[u8]) -> Option<Option<(u64, u64)>> {
+    /// How the looks for the first and for the last match in a block end; `None` if nothing in it matches.
+    fn matches_in(&mut self, of: Incarnation, block: &Block, filter: &[u8]) -> Option<(Search, Search)> {
         let (mut found, mut near, mut at) = (None, None, block.from);
+        let mut note = |last| found = Some((found.map_or(last, |(first, _)| first), last));
         while let Some(Lookup::Found { seq, .. }) = self.stream(of).map(|stream| stream.next(at))
             && seq <= block.upto
         {
             match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
-                Fetched::Wait(_) => return None,
-                Fetched::Lost(upto) => at = upto.unwrap_or(seq).max(seq) + 1,
+                Fetched::Wait(position) => {
+                    let outcome = self.take_failed_read(position).map_or(Search::Later, Search::Failed);
+                    return Some((outcome, outcome));
+                }
+                Fetched::Lost(upto) => {
+                    note(Search::Failed(ReadError::Damaged(seq)));
+                    at = upto.unwrap_or(seq).max(seq) + 1;
+                }
                 Fetched::Run(run) => {
                     let stream = self.stream(of)?;
                     for index in run.index_of(seq).. {
@@ -113,8 +131,7 @@ impl Store {
                             break;
                         };
                         if stream.is_visible(message.seq) && matches(filter, message.subject) {
-                            let first = found.map_or(message.seq, |(first, _)| first);
-                            found = Some((first, message.seq));
+                            note(Search::Found(message.seq));
                         }
                     }
                     at = run.last_seq.max(seq) + 1;
@@ -122,6 +139,6 @@ impl Store {
                 }
             }
         }
-        Some(found)
+        found
     }
 }

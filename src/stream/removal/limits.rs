@@ -373,6 +373,7 @@ impl Stream {
         while at <= upto {
             if self.is_live(at) {
                 self.vanish(at, None, Cause::Other, sink);
+                self.damaged.insert(at);
             }
             at = self.deleted.next_absent((at + 1).max(self.first));
         }

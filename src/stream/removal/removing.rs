@@ -153,6 +153,7 @@ impl Stream {
         self.bytes = 0;
         // The subjects forget them too.
         self.lost = 0;
+        self.damaged = Seqs::default();
         self.owed = Seqs::default();
         self.exempt = Seqs::default();
         self.unmarked = Seqs::default();

@@ -34,7 +34,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::log::{Incarnation, Pending};
-use crate::store::{ConsumerKey, Search};
+use crate::store::{ConsumerKey, ReadError, Search};
 use crate::version;
 
 const NAMES_PER_PAGE: usize = 1024;
@@ -610,9 +610,10 @@ fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> 
             let mut last = None;
             for (filter, upto) in config.filters().zip(searched) {
                 match store.last_match(*of, filter.as_bytes(), upto) {
-                    Search::Found(seq) => last = last.max(Some(seq)),
+                    // An older message must not pass for the last one.
+                    Search::Found(seq) | Search::Failed(ReadError::Damaged(seq)) => last = last.max(Some(seq)),
                     Search::Nothing => {}
-                    Search::Later => return None,
+                    Search::Later | Search::Failed(ReadError::Device(_)) => return None,
                 }
             }
             Origin::at(last.unwrap_or(next))

@@ -117,6 +117,7 @@ impl Counters {
             Ok(Got::Nothing) if context.store.stream(of).is_some_and(|stream| stream.visible() >= last) => {
                 Ok(Counter::default())
             }
+            Ok(Got::Unreadable(error)) => Err(errors::ApiError::from(error).into()),
             _ => Err(Objection::Later),
         }
     }

@@ -15,7 +15,7 @@ use crate::jetstream::api::schedules::{Pattern, Schedule};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
 use crate::log::{Incarnation, Pending, Urgency};
-use crate::store::{Got, Store};
+use crate::store::{Got, ReadError, Store};
 use crate::stream::{Inbound, RefusalReason, Refused, Rollup};
 use crate::subject::{has_wildcard, is_valid_subscription};
 
@@ -259,7 +259,7 @@ fn last_message(context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> R
         content = Some(Content { seq, headers: message.headers.to_vec(), payload: message.payload.to_vec() });
     });
     match got {
-        Ok(Got::Later) => Err(Undecided),
+        Ok(Got::Later | Got::Unreadable(ReadError::Device(_))) => Err(Undecided),
         // It is not flushed yet.
         Ok(Got::Nothing) if context.store.stream(of).is_some_and(|stream| stream.visible() < seq) => Err(Undecided),
         _ => Ok(content),
