@@ -59,6 +59,8 @@ enum Sought {
     Last {
         subjects: Vec<(Vec<u8>, u64)>,
         from: u64,
+        /// How far back the search for the last of `subjects` has come.
+        cursor: u64,
     },
     Nothing,
 }
@@ -170,14 +172,13 @@ impl Batch {
                         return Some(Err("413 Too Many Results".into()));
                     }
                     self.upto = Some(upto);
-                    Sought::Last { subjects, from: *from }
+                    Sought::Last { subjects, from: *from, cursor: upto }
                 }
-                Sought::Last { subjects, from } => {
+                Sought::Last { subjects, from, cursor } => {
                     let upto = self.upto.unwrap_or(u64::MAX);
                     while let Some((subject, last)) = subjects.last_mut() {
                         if *last > upto {
-                            *last = upto;
-                            match store.last_match(self.of, subject, last) {
+                            match store.last_match(self.of, subject, cursor) {
                                 Search::Later => return None,
                                 Search::Found(seq) => *last = seq,
                                 Search::Nothing => *last = 0,
@@ -188,6 +189,7 @@ impl Batch {
                             self.found.push(*last);
                         }
                         subjects.pop();
+                        *cursor = upto;
                     }
                     self.found.sort_unstable_by(|one, other| other.cmp(one));
                     let too_many = self.found.len().saturating_sub(self.most);
