@@ -17,7 +17,7 @@ use crate::shard::service::{
 };
 use crate::shard::slots::ConnSlot;
 use crate::sim::storage::disk::Disk;
-use crate::store::{self, Store};
+use crate::store::{self, Opened, Store};
 use crate::streaming::{Options, StoreType};
 use crate::subject::matches;
 use crate::wire::info::{ServerInfo, TlsNotice};
@@ -115,6 +115,11 @@ fn config_of_shards(shards: usize) -> shard::Config {
     shard::Config::new(&options, shards, Arc::new(AccessTable::new(&options)), Arc::new(info))
 }
 
+fn assert_sound(opened: &Opened) {
+    let is_damaged = opened.report.repairs.iter().any(crate::log::recovery::Repair::is_damage);
+    assert!(!is_damaged && opened.report.senseless == 0, "{:?}", opened.report);
+}
+
 fn options_of_store() -> store::Options {
     let sizes = crate::log::segments::Sizes { min: 1 << 20, max: 2 << 20 };
     let log = crate::log::Options { sizes, ..Default::default() };
@@ -186,14 +191,31 @@ impl World {
     }
 
     pub(in crate::sim) fn try_kill(&mut self, shards: u16) -> Result<(), CannotStart> {
+        self.kill_with(shards, |opened, _| assert_sound(opened))
+    }
+
+    /// As [`World::kill`]; as time passes from then on, all segments are cleaned.
+    pub(in crate::sim) fn kill_and_clean(&mut self, shards: u16) {
+        let clean = |opened: &mut Opened, now: &Clock| {
+            assert_sound(opened);
+            opened.store.clean_all(now);
+        };
+        self.kill_with(shards, clean).unwrap();
+    }
+
+    /// As [`World::try_kill`]; `each` sees every store before it is served.
+    pub(in crate::sim) fn kill_with(
+        &mut self,
+        shards: u16,
+        each: impl Fn(&mut Opened, &Clock),
+    ) -> Result<(), CannotStart> {
         self.instances.clear();
         let mut stores = Vec::new();
         let now = Clock::new(self.clock.tick(), self.calendar());
         for (log, disk) in &mut self.disks {
             disk.crash();
-            let opened = Store::open(disk, &now, *log, STORE, options_of_store()).expect("opens");
-            let is_damaged = opened.report.repairs.iter().any(crate::log::recovery::Repair::is_damage);
-            assert!(!is_damaged && opened.report.senseless == 0, "{:?}", opened.report);
+            let mut opened = Store::open(disk, &now, *log, STORE, options_of_store()).expect("opens");
+            each(&mut opened, &now);
             let mut store = opened.store;
             if disk.capacity < u64::MAX {
                 store.set_free_space(disk.free());
@@ -417,7 +439,10 @@ impl World {
             if self.instances.iter().all(|instance| instance.service.is_stopped()) {
                 return self.kill(shards);
             }
-            self.turn();
+            // A checkpoint that is under way waits for company.
+            if let (false, Some(due)) = self.turn() {
+                self.skip((due - self.clock.tick()).min(SECOND / 1000));
+            }
         }
         panic!("does not stop");
     }

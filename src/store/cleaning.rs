@@ -109,6 +109,14 @@ impl Store {
         self.cleaner.work = goes_on.then_some(work);
     }
 
+    /// Has every segment cleaned, whatever that gains. Returns the newest of them.
+    #[cfg(test)]
+    pub(crate) fn clean_all(&mut self, now: &Clock) -> Option<SegmentNo> {
+        let segments = self.log.segments().map(|open| open.segment).collect::<Vec<_>>();
+        self.log.erase(now, &segments);
+        segments.last().copied()
+    }
+
     /// Nothing that a segment was needed for is known in memory only.
     fn record_pending(&mut self, now: &Clock) {
         let streams = self.streams.keys().copied().collect::<Vec<_>>();

@@ -1,10 +1,11 @@
 //! What survives: everything that was answered for, whenever the process is killed, with any number of shards.
 
 use super::run::{Counts, Run};
+use super::world::World;
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::sim::storage::disk::Faults;
 
-/// Several lives of a server, each of which ends with a crash.
+/// Several lives of a server, each of which ends with a crash, cleaning, and another crash.
 fn run(seed: u64, faults: Faults, capacity: Option<u64>) -> Counts {
     let mut run = Run::new(seed);
     run.set_faults(faults);
@@ -20,7 +21,9 @@ fn run(seed: u64, faults: Faults, capacity: Option<u64>) -> Counts {
         if run.rng.u8(..3) == 0 {
             run.audit();
         }
-        run.kill();
+        run.kill(World::kill_and_clean);
+        run.audit();
+        run.kill(World::kill);
         run.audit();
     }
     run.context = format!("seed {seed}, at the end");

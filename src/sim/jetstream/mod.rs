@@ -15,6 +15,7 @@
 //! - numbers of messages, also of those that a consumer has not had yet, are exact.
 
 mod audit;
+mod cold_reads;
 mod crashes;
 mod model;
 mod promises;

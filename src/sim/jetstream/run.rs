@@ -522,7 +522,7 @@ impl Run {
     }
 
     /// The process is killed, and started with another number of shards perhaps.
-    pub(super) fn kill(&mut self) {
+    pub(super) fn kill(&mut self, how: fn(&mut World, u16)) {
         // What has left the server has arrived.
         self.collect(Answering::Nothing);
         self.calls.clear();
@@ -530,6 +530,6 @@ impl Run {
             consumer.delivered.clear();
         }
         self.shards = self.rng.u16(1..4);
-        self.world.kill(self.shards);
+        how(&mut self.world, self.shards);
     }
 }

@@ -38,6 +38,34 @@ impl World {
         report
     }
 
+    /// Cleans all segments. Returns whether they have all gone: one with damaged messages stays.
+    pub(super) fn clean_all(&mut self) -> bool {
+        let newest = self.store.clean_all(&Clock::at(self.now));
+        (0..40).any(|_| {
+            self.now += 100_000_000;
+            self.settle();
+            self.store.log().segments().all(|open| Some(open.segment) > newest)
+        })
+    }
+
+    /// Restarts. After a crash it goes on for a little, so that numbers are given again, then cleans and crashes once
+    /// more: whatever the first crash has left in the log must not come back.
+    pub(super) fn restart_and_clean(&mut self, clean: bool) {
+        self.restart(clean);
+        if clean {
+            return;
+        }
+        for _ in 0..10 {
+            self.act();
+        }
+        self.settle();
+        let (faults, capacity) = (std::mem::take(&mut self.disk.faults), self.disk.capacity);
+        let is_cleaned = self.clean_all();
+        assert!(is_cleaned || capacity < u64::MAX, "{}: not cleaned: {}", self.context, self.describe());
+        self.disk.faults = faults;
+        self.restart(false);
+    }
+
     /// Stops, perhaps in the middle of everything, opens again, and compares.
     pub(super) fn restart(&mut self, clean: bool) {
         if clean {

@@ -231,6 +231,12 @@ fn run(seed: u64, misdirected: u32, rots: bool) -> u64 {
         let clean = world.rng.u8(..3) == 0;
         let rot = if rots { world.rng.u32(0..6) } else { 0 };
         world.restart_damaged(clean, rot);
+        if !clean {
+            let faults = std::mem::take(&mut world.disk.faults);
+            world.clean_all();
+            world.restart_damaged(false, 0);
+            world.disk.faults = faults;
+        }
     }
     world.disk.silent
 }

@@ -279,6 +279,28 @@ impl Disk {
         }
     }
 
+    /// Flips a bit wherever these bytes are. Where they are in a batch, `in_head` flips one of its header instead.
+    pub(in crate::sim) fn flip(&mut self, wanted: &[u8], in_head: bool) {
+        assert!(self.contains(wanted), "there is nothing to damage");
+        for file in self.files.values_mut() {
+            for at in memchr::memmem::find_iter(&file.flushed, wanted).collect::<Vec<_>>() {
+                let head = memchr::memmem::rfind(&file.flushed[..at], b"LBAT").filter(|_| in_head);
+                file.flushed[head.map_or(at, |head| head + 48)] ^= 1;
+            }
+        }
+    }
+
+    /// The commit that is on its way reaches the disk without its last batch, as when the process is killed in the
+    /// middle of the write. A crash has to follow.
+    pub(in crate::sim) fn tear(&mut self) {
+        for mut request in std::mem::take(&mut self.pending) {
+            if let Request::Commit { data, .. } = &mut request {
+                data.pop();
+                self.carry_out(request);
+            }
+        }
+    }
+
     /// The machine stops: what was not flushed survives, is gone, or is garbage, sector by sector.
     pub(in crate::sim) fn crash(&mut self) {
         for request in std::mem::take(&mut self.pending) {

@@ -4,7 +4,8 @@
 //! against a list of what was appended and proven. `store` drives streams and consumers on top of it (`world`,
 //! `consumers`), against the naive model that the unit tests of a stream use too (`stream`), and `crash` compares them;
 //! `busy` does much on one stream, `crowds` has many consumers on one, and `damage` works with faults of which nobody is
-//! told. Every opening is done twice, and must find the same.
+//! told. Every opening is done twice, and must find the same. After a crash all segments are cleaned, and another crash
+//! follows. `losses` has single cases of torn batches, shortened files and lost configurations.
 //!
 //! What they check after each crash:
 //!
@@ -23,6 +24,7 @@ mod crowds;
 mod damage;
 pub(super) mod disk;
 mod log;
+mod losses;
 mod retention;
 mod store;
 mod stream;

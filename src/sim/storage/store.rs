@@ -26,7 +26,10 @@ fn run(seed: u64, faults: Faults) {
             check(&mut world);
         }
         let clean = world.rng.u8(..4) == 0;
-        world.restart(clean);
+        if !clean && !world.streams.is_empty() && world.rng.bool() {
+            world.tear_group(0);
+        }
+        world.restart_and_clean(clean);
     }
 }
 
@@ -55,7 +58,7 @@ fn run_full(seed: u64) -> u64 {
         check(&mut world);
         if world.rng.bool() {
             let clean = world.rng.bool();
-            world.restart(clean);
+            world.restart_and_clean(clean);
         }
         // Space comes back when it is asked for, and by itself.
         for index in 0..world.streams.len() {
@@ -75,7 +78,7 @@ fn run_full(seed: u64) -> u64 {
             assert!(takes, "{}: stream {index} takes nothing any more: {:?}", world.context, world.store.log());
         }
         let clean = world.rng.u8(..4) == 0;
-        world.restart(clean);
+        world.restart_and_clean(clean);
     }
     world.refused
 }
@@ -110,7 +113,7 @@ fn run_rich(seed: u64, faults: Faults) -> (u64, u64) {
             _ => {}
         }
         let clean = world.rng.u8(..4) == 0;
-        world.restart(clean);
+        world.restart_and_clean(clean);
     }
     world.repeated
 }
@@ -265,8 +268,8 @@ fn a_device_that_fails_is_told() {
 
 /// Takes note of the numbers that are delivered, and of what is told.
 #[derive(Debug, Default)]
-struct Replay {
-    seqs: Vec<u64>,
+pub(super) struct Replay {
+    pub(super) seqs: Vec<u64>,
     notices: Vec<String>,
 }
 
@@ -282,6 +285,21 @@ impl Outlet for Replay {
     fn notice(&mut self, notice: &Notice) {
         self.notices.push(notice.to_string());
     }
+}
+
+/// Lets consumers deliver up to message `last`, while no time passes.
+pub(super) fn replay(world: &mut World, last: u64) -> Replay {
+    let (mut replay, mut requests, mut turns) = (Replay::default(), Vec::new(), 0);
+    while replay.seqs.last() != Some(&last) {
+        turns += 1;
+        assert!(turns < 2000, "{}: {replay:?} at {:?}", world.context, world.now);
+        world.store.turn(&Clock::at(world.now), &mut replay, &mut requests);
+        world.disk.submit(&mut requests);
+        if let Some((id, outcome)) = world.disk.step() {
+            world.store.completed(&Clock::at(world.now), id, outcome, &mut replay);
+        }
+    }
+    replay
 }
 
 /// What happens to a file.
@@ -324,16 +342,8 @@ fn a_replay_passes_by_what_cannot_be_read() {
         let (key, _) =
             world.store.create_consumer(&Clock::at(world.now), of, config, Origin::at(1), b"").unwrap().unwrap();
         world.store.join(&Clock::at(world.now), key, 1000).unwrap();
-        let (mut replay, mut requests, mut turns) = (Replay::default(), Vec::new(), 0);
-        while replay.seqs.last() != Some(&80) {
-            turns += 1;
-            assert!(turns < 2000, "{what}: {replay:?} at {:?}", world.now);
-            world.store.turn(&Clock::at(world.now), &mut replay, &mut requests);
-            world.disk.submit(&mut requests);
-            if let Some((id, outcome)) = world.disk.step() {
-                world.store.completed(&Clock::at(world.now), id, outcome, &mut replay);
-            }
-        }
+        world.context = what.to_owned();
+        let replay = replay(&mut world, 80);
         let missing = (1..=80).filter(|seq| !replay.seqs.contains(seq)).collect::<Vec<_>>();
         assert!(replay.seqs.is_sorted() && (5..40).contains(&missing.len()), "{what}: {missing:?}");
         assert!(missing.is_sorted_by(|one, next| one + 1 == *next), "{what}: {missing:?}");

@@ -243,6 +243,23 @@ impl World {
         }
     }
 
+    /// Publishes an atomic group that takes more than one batch, and lets the write of it break off.
+    pub(super) fn tear_group(&mut self, index: usize) {
+        self.settle();
+        let payload = vec![self.rng.u8(..); self.rng.usize(150_000..300_000)];
+        let sent = (0..5).map(|nth| Sent { subject: subject_of(nth), payload: payload.len(), ..Sent::default() });
+        let sent = sent.collect::<Vec<_>>();
+        let messages = sent.iter().map(|message| message.inbound(&payload)).collect::<Vec<_>>();
+        let (now, stream) = (self.now, &mut self.streams[index]);
+        let Ok(admitted) = self.store.publish_group(&Clock::at(now), stream.of, &messages) else { return };
+        for message in sent {
+            stream.did(Op::Publish { now, message }, Some(admitted.after));
+            stream.payloads.insert(stream.now.last, payload.clone());
+        }
+        self.turn();
+        self.disk.tear();
+    }
+
     /// A small message, to see whether it is taken.
     pub(super) fn takes(&mut self, index: usize) -> bool {
         let payload = vec![1; 100];

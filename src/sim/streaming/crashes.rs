@@ -176,14 +176,14 @@ impl Run {
         self.world.got.clear();
     }
 
-    fn kill(&mut self) {
+    fn kill(&mut self, how: fn(&mut World, u16)) {
         for durable in self.durables.values_mut() {
             durable.acks.clear();
             durable.got.clear();
         }
         self.world.got.clear();
         self.sent.clear();
-        self.world.kill(self.rng.u16(1..4));
+        how(&mut self.world, self.rng.u16(1..4));
         assert_eq!(self.world.ping(0, "me"), "", "{}", self.context);
     }
 }
@@ -205,7 +205,9 @@ fn run(seed: u64) {
         if run.rng.bool() {
             run.wait_for_flushes();
         }
-        run.kill();
+        run.kill(World::kill_and_clean);
+        run.world.pass(2 * SECOND);
+        run.kill(World::kill);
     }
     // In the end everything comes that was never acknowledged.
     for _ in 0..400 {

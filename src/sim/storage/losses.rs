@@ -1,0 +1,237 @@
+//! What a crash or damage has left costs no other message, also after cleaning and another restart; and a loss is
+//! reported. Each test prepares one such log on the simulated disk.
+
+use super::disk::Faults;
+use super::world::{Shape, World};
+use crate::clock::Clock;
+use crate::consumer::{self, AckPolicy, Origin};
+use crate::log::recovery::Repair;
+use crate::log::{BLOCK_BYTES, Incarnation, Slot};
+use crate::stream::{Accounting, Config, Counted, Inbound};
+
+/// A store with one stream of interest.
+struct Case {
+    world: World,
+    of: Incarnation,
+}
+
+impl Case {
+    fn new(config: Config) -> Self {
+        let mut world = World::new(3, Faults::default(), Shape::Bare);
+        world.settle();
+        let of = world.store.create_stream(&Clock::at(world.now), config, b"CREATED").0;
+        world.settle();
+        Self { world, of }
+    }
+
+    fn now(&self) -> Clock {
+        Clock::at(self.world.now)
+    }
+
+    fn publish(&mut self, payload: &[u8]) -> u64 {
+        let message = Inbound { subject: b"s", payload, ..Default::default() };
+        let seq = self.world.store.publish(&self.now(), self.of, &message).unwrap().seq;
+        self.world.settle();
+        seq
+    }
+
+    /// Appends a group whose payloads begin with `PART-1.`, `PART-2.` and so on.
+    fn group(&mut self, count: usize, bytes: usize) {
+        let payloads = (1..=count).map(|nth| format!("PART-{nth}{}", ".".repeat(bytes))).collect::<Vec<_>>();
+        let messages =
+            payloads.iter().map(|text| Inbound { subject: b"s", payload: text.as_bytes(), ..Default::default() });
+        self.world.store.publish_group(&self.now(), self.of, &messages.collect::<Vec<_>>()).unwrap();
+    }
+
+    fn update(&mut self, config: Config, meta: &[u8]) {
+        self.world.store.update_stream(&self.now(), self.of, config, meta).unwrap();
+        self.world.settle();
+    }
+
+    fn crash(&mut self) -> Vec<Repair> {
+        self.world.disk.crash();
+        self.world.face = Default::default();
+        self.world.open().repairs
+    }
+
+    fn clean_and_crash(&mut self) -> Vec<Repair> {
+        assert!(self.world.clean_all(), "{}", self.world.describe());
+        self.crash()
+    }
+
+    fn cut(&mut self, slot: Slot, bytes: usize) {
+        let mut file = self.world.disk.exchange(slot, None).unwrap();
+        file.cut(bytes);
+        self.world.disk.exchange(slot, Some(file));
+    }
+
+    /// The numbers up to 30 whose payloads begin like that.
+    fn holding(&mut self, prefix: &[u8]) -> Vec<u64> {
+        let holds = |seq: &u64| self.world.get(self.of, *seq).is_some_and(|(_, payload)| payload.starts_with(prefix));
+        (1..=30).filter(holds).collect()
+    }
+}
+
+#[test]
+fn a_torn_group_never_replaces_later_messages() {
+    for (count, bytes, is_damaged) in [(20, 40_000, false), (20, 40_000, true), (3, 280_000, false)] {
+        let mut case = Case::new(Config::default());
+        case.publish(b"GOOD");
+        case.group(count, bytes);
+        case.world.turn();
+        case.world.disk.tear();
+        assert_eq!(case.crash(), [Repair::OpenTransaction { stream: case.of, first_seq: 2 }]);
+        assert_eq!([case.publish(b"GOOD"), case.publish(b"GOOD")], [2, 3]);
+        if is_damaged {
+            case.world.disk.flip(b"PART-1.", false);
+            // The snapshot has this too. Without a checkpoint, replay meets the torn group.
+            case.world.disk.flip(b"CREATED", false);
+            case.crash();
+        }
+        case.clean_and_crash();
+        assert_eq!(case.holding(b"GOOD"), [1, 2, 3], "{count} messages");
+        assert_eq!(case.holding(b"PART"), [0; 0]);
+    }
+}
+
+#[test]
+fn a_damaged_run_of_a_group_costs_only_its_own_messages() {
+    let mut case = Case::new(Config::default());
+    case.group(3, 70_000);
+    case.world.settle();
+    case.publish(b"GOOD");
+    case.world.disk.flip(b"PART-2.", false);
+    assert!(matches!(case.crash()[..], [Repair::DamagedRun { .. }]));
+    case.clean_and_crash();
+    assert_eq!(case.holding(b"PART"), [1, 3]);
+}
+
+/// What follows a copy in the log may have much greater numbers. Those in between lie elsewhere.
+#[test]
+fn a_damaged_copy_hides_no_other_messages_from_a_consumer() {
+    let mut case = Case::new(Config::default());
+    case.publish(b"MOVED");
+    let filler = case.publish(&[0; 250_000]);
+    let mut others = Vec::new();
+    while case.world.store.log().segments().count() < 3 {
+        others.push(case.publish(&[1; 250_000]));
+    }
+    let stream = case.world.store.stream(case.of).unwrap();
+    let place = stream.place_of(1).unwrap();
+    let (beside, elsewhere): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|seq| stream.place_of(*seq).unwrap().segment() == place.segment());
+    for seq in beside.into_iter().chain([filler]) {
+        case.world.store.remove(&case.now(), case.of, seq).unwrap();
+    }
+    case.world.settle();
+    assert_ne!(case.world.store.stream(case.of).unwrap().place_of(1), Some(place));
+    case.publish(b"GOOD");
+    case.world.stop();
+    case.crash();
+    case.world.disk.flip(b"MOVED", true);
+    let config = consumer::Config { ack: AckPolicy::None, ..Default::default() };
+    let (key, _) = case.world.store.create_consumer(&case.now(), case.of, config, Origin::at(1), b"").unwrap().unwrap();
+    case.world.store.join(&case.now(), key, 1000).unwrap();
+    let delivered = super::store::replay(&mut case.world, elsewhere[elsewhere.len() - 1] + 1).seqs;
+    assert_eq!(delivered[..delivered.len() - 1], elsewhere);
+}
+
+#[test]
+fn a_shortened_newest_segment_is_reported() {
+    // Between two batches, within one, and in the blank rest of the file.
+    for (blocks, left) in [(0, 1), (1, 1), (100, 2)] {
+        let mut case = Case::new(Config::default());
+        case.publish(b"GOOD");
+        let newest = case.world.store.log().segments().last().unwrap();
+        case.publish(&b"GOOD".repeat(3000));
+        case.cut(newest.slot, newest.end as usize + blocks * BLOCK_BYTES + 100);
+        let repairs = case.crash();
+        let is_told = matches!(repairs.first(), Some(Repair::NewestShort { slot, .. }) if *slot == newest.slot)
+            && repairs.contains(&Repair::EndUnknown { stream: case.of, last_seq: 1 });
+        assert!(if left == 1 { is_told } else { repairs.is_empty() }, "{blocks}: {repairs:?}");
+        case.publish(b"GOOD");
+        assert_eq!(case.clean_and_crash(), []);
+        assert_eq!(case.holding(b"GOOD").len(), left + 1);
+    }
+}
+
+#[test]
+fn a_shortened_segment_is_reported_when_the_next_one_was_cleaned_away() {
+    let mut case = Case::new(Config::default());
+    while case.world.store.log().segments().count() < 2 {
+        case.publish(&[1; 200_000]);
+    }
+    let segments = case.world.store.log().segments().collect::<Vec<_>>();
+    let erased = case.publish(b"erased");
+    case.world.store.erase(&case.now(), case.of, erased).unwrap();
+    for _ in 0..40 {
+        case.world.now += 100_000_000;
+        case.world.settle();
+    }
+    assert_eq!(case.crash(), []);
+    assert_eq!(case.world.store.log().segment_end(segments[1].segment), None);
+    case.cut(segments[0].slot, 300_000);
+    assert!(matches!(case.crash()[..], [Repair::ShortFile { slot, .. }] if slot == segments[0].slot));
+}
+
+#[test]
+fn messages_outlive_the_record_that_created_their_stream() {
+    for in_head in [false, true] {
+        // Its removals name sizes that an orphan does not count.
+        let accounting = Accounting { fixed: 5000, headers_extra: 0, counted: Counted::Fields };
+        let mut case = Case::new(Config { accounting, first_seq: 11, ..Config::default() });
+        for _ in 0..4 {
+            case.publish(b"GOOD");
+        }
+        case.world.store.remove(&case.now(), case.of, 12).unwrap();
+        case.world.settle();
+        case.world.disk.flip(b"CREATED", in_head);
+        let orphan = Repair::OrphanedStream { stream: case.of, messages: 3 };
+        assert_eq!(case.crash().last(), Some(&orphan));
+        // A segment with a batch that cannot be read is left as it is.
+        assert_eq!(case.world.clean_all(), !in_head);
+        assert_eq!(case.crash().last(), Some(&orphan));
+        assert_eq!(case.holding(b"GOOD"), [11, 13, 14]);
+    }
+}
+
+#[test]
+fn a_later_configuration_gives_an_orphan_its_name_back() {
+    let mut case = Case::new(Config::default());
+    case.publish(b"GOOD");
+    case.update(Config::default(), b"UPDATED");
+    case.world.disk.flip(b"CREATED", false);
+    case.crash();
+    assert_eq!(case.clean_and_crash(), []);
+    assert_eq!(case.world.store.stream_meta(case.of), Some(&b"UPDATED"[..]));
+    assert_eq!(case.holding(b"GOOD"), [1]);
+}
+
+#[test]
+fn limits_before_a_damaged_update_remove_nothing() {
+    let limited = Config { max_messages: Some(1), ..Config::default() };
+    let mut case = Case::new(limited.clone());
+    case.update(Config::default(), b"UPDATED");
+    for _ in 0..3 {
+        case.publish(b"GOOD");
+    }
+    case.world.disk.flip(b"UPDATED", false);
+    case.crash();
+    assert_eq!(case.clean_and_crash(), [Repair::LimitsSuspended { stream: case.of }]);
+    assert_eq!(case.holding(b"GOOD"), [1, 2, 3]);
+    case.update(limited, b"AGAIN");
+    assert_eq!(case.crash(), []);
+    assert_eq!(case.holding(b"GOOD"), [3]);
+}
+
+#[test]
+fn former_subjects_are_understood_after_an_idle_period() {
+    let accounting = Accounting { fixed: 30, headers_extra: 0, counted: Counted::FormerParts };
+    let mut case = Case::new(Config { accounting, ..Config::default() });
+    let message = Inbound { subject: b"$STAN.orders", ..Default::default() };
+    case.world.store.publish(&case.now(), case.of, &message).unwrap();
+    case.world.settle();
+    case.crash();
+    case.world.store.rest();
+    assert_eq!(case.world.get(case.of, 1).unwrap().0, b"orders");
+}
