@@ -16,6 +16,7 @@ mod journal;
 mod kill;
 mod life;
 mod nats_server;
+mod released;
 mod services;
 mod store_tool;
 #[path = "../support/mod.rs"]
