@@ -45,10 +45,6 @@ impl Cleaner {
         Self { bytes_per_second: bytes_per_second.max(1), awake: true, not_before: Tick::MIN, work: None, last: None }
     }
 
-    pub(super) fn pause(&mut self, until: Tick) {
-        self.not_before = self.not_before.max(until);
-    }
-
     /// When it goes on, if it has anything to do.
     pub(super) fn deadline(&self) -> Option<Tick> {
         self.work.as_ref().filter(|_| self.awake).map(|_| self.not_before)

@@ -208,7 +208,7 @@ pub struct Store {
     waiters: BTreeMap<Position, (Position, Vec<Wake>)>,
     /// Looks for messages that wait for a read, the latest at the back.
     searches: VecDeque<MessageSearch>,
-    /// Reads that have failed, oldest first, until somebody is told.
+    /// Reads that have failed, oldest first, until they may be tried again.
     failed_reads: VecDeque<reads::FailedRead>,
     /// Who waits for a flush, in order.
     unproven: VecDeque<(Pending, Wake)>,
@@ -515,7 +515,7 @@ impl Store {
 
     /// Hands a message to `take`. [`Got::Later`] if it has to be read first: ask again after the next turn.
     ///
-    /// A read that fails is told once to whoever asks again ([`Got::Unreadable`]), and begun anew. One that the device
+    /// A read that fails is [`Got::Unreadable`] for a second, and begun anew for whoever asks then. One that the device
     /// never answers is [`Got::Later`] for ever, as it cannot be taken back: its memory is the kernel's. How long to
     /// wait for it is up to whoever asks.
     ///
@@ -538,7 +538,7 @@ impl Store {
                 }
                 None => Got::Nothing,
             },
-            reads::Fetched::Wait(position) => self.take_failed_read(position).map_or(Got::Later, Got::Unreadable),
+            reads::Fetched::Wait(position) => self.failed_read(position).map_or(Got::Later, Got::Unreadable),
             reads::Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
         })
     }

@@ -44,6 +44,7 @@ impl Store {
             self.disarm(wake);
             self.wake(wake);
         }
+        self.retry_failed_reads(now);
         // Woken during this loop: handled next turn.
         for _ in 0..self.dirty.len() {
             let Some(wake) = self.dirty.pop_front() else { break };
@@ -61,7 +62,6 @@ impl Store {
                 break;
             }
         }
-        self.forget_failed_reads(now);
         if self.is_fileless {
             debug_assert!(self.log.is_at_rest(), "nothing is appended where there are no files");
         } else {
@@ -83,7 +83,7 @@ impl Store {
         }
         self.shrunk.drain(..).for_each(|of| outlet.shrunk(of));
         let timer = self.timers.first().map(|(due, _)| *due);
-        let deadlines = [timer, self.log.deadline(), self.cleaner.deadline()];
+        let deadlines = [timer, self.log.deadline(), self.cleaner.deadline(), self.next_retry()];
         let is_held = |wake: &Wake| self.withholds && matches!(wake, Wake::Consumer(_));
         let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
         Next { again, deadline: deadlines.into_iter().flatten().min() }

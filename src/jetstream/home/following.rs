@@ -394,8 +394,8 @@ impl Home {
                 // The last copy would not be found yet, and could still get lost while its origin takes it for safe.
                 Stage::Searching(_) | Stage::Resting if !is_flushed => follower.due = now + RETRY_NS,
                 Stage::Searching(upto) => {
-                    search(context, of, follower, upto);
                     follower.due = now;
+                    search(context, of, follower, upto);
                 }
                 Stage::Resting => {
                     follower.stage = Stage::Asking;
@@ -726,7 +726,11 @@ fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, u
             found = number.filter(|_| is_its).and_then(|number| Some((number.parse().ok()?, life.to_owned())));
         };
         match context.store.get(of, seq, take) {
-            Ok(Got::Later | Got::Unreadable(ReadError::Device(_))) => break,
+            Ok(Got::Later) => break,
+            Ok(Got::Unreadable(ReadError::Device(_))) => {
+                follower.due = context.now.tick() + RETRY_NS;
+                break;
+            }
             _ => match found {
                 Some((last, life)) => {
                     (follower.last, follower.life, follower.stage) = (last, life, Stage::Resting);

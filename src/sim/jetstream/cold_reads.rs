@@ -63,6 +63,7 @@ fn a_failing_device_is_an_error_until_it_works_again() {
             assert_eq!(direct(&mut world, &request), "500", "{request}");
             assert_eq!(error_of(&world.api(0, "STREAM.MSG.GET.S", &json!({"last_by_subj": "S.1"}))), READ_FAILED);
             fail_reads(&mut world, false);
+            world.pass(SECOND);
             assert_eq!(direct(&mut world, &request), expected, "{request}");
         }
     }

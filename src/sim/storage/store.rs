@@ -260,8 +260,11 @@ fn a_device_that_fails_is_told() {
     for _ in 0..3 {
         assert_eq!(get(&mut world), Got::Unreadable(ReadError::Device(DiskFault::Io(libc::EIO))));
     }
-    assert!(matches!(world.face.notices[0], Notice::ReadFailed { .. }), "{:?}", world.face.notices);
+    world.settle();
+    // However often it is asked for, the device is tried once a second.
+    assert!(matches!(world.face.notices[..], [Notice::ReadFailed { .. }]), "{:?}", world.face.notices);
     world.disk.faults.reads = 0;
+    world.now += 1_000_000_000;
     world.settle();
     assert_eq!(get(&mut world), Got::Message);
 }

@@ -15,11 +15,9 @@ use crate::stream::{Block, Inbound, Settled};
 
 /// After a read that failed it is tried again so much later.
 const READ_RETRY_NS: i64 = 1_000_000_000;
-/// That a read has failed is remembered for so long, for whoever asks again.
-const FAILED_READ_NS: i64 = 10 * READ_RETRY_NS;
 /// Reads that are under way or done ahead of a reader.
 const READ_AHEAD: usize = 4;
-/// Searches that wait for a read and are kept; whoever else waits begins again. As many failed reads are remembered.
+/// Searches that wait for a read and are kept; whoever else waits begins again.
 const SEARCHES_MAX: usize = 64;
 
 /// Streams and segments in which messages were missed, that are remembered.
@@ -46,13 +44,13 @@ pub(super) struct Wanted {
     leads_on: bool,
 }
 
-/// A read that has failed as a whole.
+/// A read that has failed as a whole. It counts as under way until `retry_at`, so that nobody repeats it before.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailedRead {
     position: Position,
     end: Position,
     fault: DiskFault,
-    at: Tick,
+    retry_at: Tick,
 }
 
 /// Reading block by block, as one bad sector must not spoil what lies around it.
@@ -268,7 +266,6 @@ impl Store {
 
     fn read_done(&mut self, wanted: Wanted, read: Bytes) {
         let position = wanted.position;
-        self.failed_reads.retain(|failed| failed.position != position);
         self.cache.insert_extent(position, read, wanted.leads_on);
         self.wake_waiters(position);
     }
@@ -325,32 +322,28 @@ impl Store {
     fn read_failed(&mut self, now: &Clock, wanted: Wanted, fault: DiskFault) {
         let position = wanted.position;
         self.notices.push(Notice::ReadFailed { file: self.file_of(position.segment()), fault });
-        self.failed_reads.retain(|failed| failed.position != position);
-        if self.failed_reads.len() >= SEARCHES_MAX {
-            self.failed_reads.pop_front();
-        }
-        self.failed_reads.push_back(FailedRead { position, end: wanted.end(), fault, at: now.tick() });
-        for waiter in self.waiters.remove(&position).into_iter().flat_map(|(_, waiters)| waiters) {
-            match waiter {
-                Wake::Cleaner => {
-                    self.cleaner.awake = true;
-                    self.cleaner.pause(now.tick() + READ_RETRY_NS);
-                }
-                waiter => self.arm(waiter, Some(now.tick() + READ_RETRY_NS)),
-            }
-        }
+        let retry_at = now.tick() + READ_RETRY_NS;
+        self.failed_reads.push_back(FailedRead { position, end: wanted.end(), fault, retry_at });
     }
 
-    /// How the last read at this place has failed, if nobody has been told of it yet.
-    pub(super) fn take_failed_read(&mut self, position: Position) -> Option<ReadError> {
-        let index = self.failed_reads.iter().position(|failed| (failed.position..failed.end).contains(&position))?;
-        self.failed_reads.remove(index).map(|failed| ReadError::Device(failed.fault))
+    /// How the read at this place has failed, if it is not yet time to try again.
+    pub(super) fn failed_read(&self, position: Position) -> Option<ReadError> {
+        let failed = self.failed_reads.iter().find(|failed| (failed.position..failed.end).contains(&position))?;
+        Some(ReadError::Device(failed.fault))
     }
 
-    /// Whoever has not asked again by now is not going to.
-    pub(super) fn forget_failed_reads(&mut self, now: &Clock) {
-        while self.failed_reads.front().is_some_and(|failed| failed.at + FAILED_READ_NS <= now.tick()) {
-            self.failed_reads.pop_front();
+    /// When the oldest failed read may be tried again.
+    pub(super) fn next_retry(&self) -> Option<Tick> {
+        self.failed_reads.front().map(|failed| failed.retry_at)
+    }
+
+    /// Wakes those who wait for a failed read that may be tried again.
+    pub(super) fn retry_failed_reads(&mut self, now: &Clock) {
+        while self.next_retry().is_some_and(|at| at <= now.tick())
+            && let Some(failed) = self.failed_reads.pop_front()
+        {
+            self.wake_waiters(failed.position);
+            self.has_found = true;
         }
     }
 

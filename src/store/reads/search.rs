@@ -117,7 +117,7 @@ impl Store {
         {
             match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
                 Fetched::Wait(position) => {
-                    let outcome = self.take_failed_read(position).map_or(Search::Later, Search::Failed);
+                    let outcome = self.failed_read(position).map_or(Search::Later, Search::Failed);
                     return Some((outcome, outcome));
                 }
                 Fetched::Lost(upto) => {
