@@ -16,7 +16,7 @@ use crate::stream::{self, Discard, Purge, Purged, RefusalReason, Retention};
 pub(super) const STORE: StoreId = StoreId([9; 16]);
 pub(super) const ID: LogId = LogId(0);
 /// As in `stream/removal/expiry.rs`.
-pub(super) const EXPIRY_STEP_BITS: u32 = 27;
+pub(super) const EXPIRY_STEP_BITS: u32 = 22;
 const MS: i64 = 1_000_000;
 
 /// What streams and consumers a world has.
