@@ -83,7 +83,10 @@ impl Store {
             return;
         }
         let goes_on = match work.at {
-            Some((position, run)) => self.move_on(now, &mut work, position, run),
+            Some((position, run)) => {
+                self.move_on(now, &mut work, position, run);
+                true
+            }
             None if !work.moved.is_none() && !self.proof.is_some_and(|proof| proof.covers(work.moved)) => {
                 // Goes on when what was moved is flushed.
                 self.cleaner.awake = false;
@@ -132,9 +135,8 @@ impl Store {
         self.streams.values().any(|slot| slot.stream.occupied().any(|(occupied, _)| occupied == segment))
     }
 
-    /// Moves what is needed of the batches in one chunk, from a run of a batch on. Returns whether the segment can be
-    /// cleaned.
-    fn move_on(&mut self, now: &Clock, work: &mut Work, mut position: Position, mut first_run: u32) -> bool {
+    /// Moves what is needed of the batches in one chunk, from a run of a batch on.
+    fn move_on(&mut self, now: &Clock, work: &mut Work, mut position: Position, mut first_run: u32) {
         let mut bytes = 0;
         while bytes < super::reads::cache::READ_BYTES as usize && position.offset() < work.end {
             let batch = match work.batch.take().map_or_else(|| self.cache.batch(position, work.end), Ok) {
@@ -143,14 +145,15 @@ impl Store {
                     if bytes == 0 {
                         self.cleaner.awake = false;
                         self.read(at, wanted, Wake::Cleaner);
-                        return true;
+                        return;
                     }
                     break;
                 }
                 Err(_) => {
-                    // What cannot be read cannot be moved: the segment stays for whoever can repair it.
-                    self.log.not_worth_cleaning(work.segment);
-                    return false;
+                    // Damage, or the blank rest of a file whose end is not known. The segment stays if anything in it is
+                    // still needed.
+                    work.at = None;
+                    break;
                 }
             };
             for index in first_run.. {
@@ -170,7 +173,7 @@ impl Store {
                             Whole::Wait => {
                                 self.cleaner.awake = false;
                                 (work.at, work.batch) = (Some((position, index)), Some(batch));
-                                return true;
+                                return;
                             }
                         }
                     }
@@ -189,7 +192,6 @@ impl Store {
             let rate = self.cleaner.bytes_per_second as i64;
             self.cleaner.not_before = now.tick() + (bytes as i64).saturating_mul(1_000_000_000) / rate;
         }
-        true
     }
 
     /// A message one part of which has been met in a segment.

@@ -477,6 +477,13 @@ fn failing_disks() {
     }
 }
 
+/// With this seed cleaning reads into the blank rest of a segment whose successor has gone, after its last message has
+/// died.
+#[test]
+fn a_segment_of_unknown_length_is_cleaned() {
+    run(109, Faults { commits: 30, prepares: 30, reads: 30, ..Faults::default() });
+}
+
 /// Streams with limits, times, ids and retention of all kinds, and consumers with members and pull requests, keep to
 /// the model through crashes: duplicates are recognised, nothing that was acknowledged for good comes again, and
 /// everything else does.
