@@ -383,8 +383,12 @@ impl Run {
             if stream.there == There::Coming {
                 stream.there = There::Yes;
             }
+            // An id outlives its message, whose removal an audit has accepted already.
+            let is_removed = is_duplicate && seq <= stream.audited && !stream.known.contains_key(&seq);
             let stream = sent.stream;
-            self.learn(stream, seq, number);
+            if !is_removed {
+                self.learn(stream, seq, number);
+            }
         }
     }
 
