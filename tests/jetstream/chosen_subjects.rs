@@ -13,6 +13,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     an_inbox_does_not_write_into_a_stream,
     a_leafnode_acts_on_the_subject_that_it_may_publish,
     what_would_be_a_request_does_not_leave_for_another_server,
+    a_chain_of_reply_subjects_is_bounded,
 });
 
 const DELETE: &str = "$JS.API.STREAM.DELETE.T";
@@ -129,4 +130,29 @@ fn what_would_be_a_request_does_not_leave_for_another_server(shards: usize) {
     client.fence();
     let sent = String::from_utf8(leaf.fence()).expect("the protocol is text");
     assert!(sent.contains("LMSG $JS.edge.API.INFO inbox") && !sent.contains("DELETE"), "{sent}");
+}
+
+fn a_chain_of_reply_subjects_is_bounded(shards: usize) {
+    let port = free_port();
+    let config = Config::new(&format!(
+        r#"leafnodes {{ listen: "127.0.0.1:{port}", compression: off }}
+        accounts {{ A {{ users: [{{user: a, password: x}}], exports: [{{service: echo}}]
+                         imports: [{{service: {{account: A, subject: echo}}, to: ask}}] }} }}"#
+    ));
+    let server = config.server().shards(shards).start();
+    let mut responder = server.user("a");
+    responder.send("SUB echo 1\r\nSUB inbox 2\r\n");
+    responder.fence();
+    let mut leaf = Client::connect(([127, 0, 0, 1], port).into());
+    leaf.send(format!("CONNECT {}\r\n", json!({"user": "a", "pass": "x", "name": "edge", "server_id": "EDGE"})));
+    leaf.fence();
+    for length in [17, 16] {
+        let mut reply = "inbox".to_owned();
+        for _ in 0..length {
+            leaf.send(format!("LMSG ask {reply} 0\r\n\r\n"));
+            reply = responder.next_msg().reply.expect("only requests arrive");
+        }
+        responder.publish(&reply, length.to_string());
+    }
+    assert_eq!(responder.next_msg().text(), "16");
 }

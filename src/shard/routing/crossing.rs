@@ -296,7 +296,7 @@ impl Shard {
             spread += self.ask_services(account, publisher, &message, status, Caller::Client, 0);
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
-            spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message);
+            spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message, 0);
         }
         // Not earlier: whoever gets the message must not be able to speak of it before it is on its way to all others.
         self.commit_large(io, self.peers.all());
@@ -551,7 +551,7 @@ impl Shard {
         publisher: &Publisher,
         message: &Message<'_>,
     ) -> usize {
-        self.answer_by(Answerer::Elsewhere(said), account, publisher, message)
+        self.answer_by(Answerer::Elsewhere(said), account, publisher, message, 0)
     }
 
     /// A message published in `account` to a reply subject of some shard: passes it on to who waits for it.
@@ -561,7 +561,12 @@ impl Shard {
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
+        depth: usize,
     ) -> usize {
+        // A leafnode may name one pending request as the reply subject of the next, and so build a chain of any length.
+        if depth >= CHAIN_MAX {
+            return 0;
+        }
         let Some((shard, id)) = self.awaited.address(message.destination()) else { return 0 };
         if shard != self.peers.shard() {
             let Some(pos) = self.peers.find(shard) else { return 0 };
@@ -617,7 +622,7 @@ impl Shard {
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
         let mut spread = self.publish_in(asking, publisher, &answer, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
-            spread.taken += self.answer_by(by, asking, publisher, &answer);
+            spread.taken += self.answer_by(by, asking, publisher, &answer, depth + 1);
         } else {
             let caller = Caller::Answer { by, of: account, service: &service };
             spread += self.ask_services(asking, unauthorised, &answer, Status::Unwanted, caller, 0);
