@@ -7,7 +7,10 @@ use crate::support::js_api::JsApi;
 use crate::support::shard_suite;
 use crate::worker::{request, status};
 
-shard_suite!(one_shard = 1, two_shards = 2 => { a_request_acts_on_what_its_subject_names });
+shard_suite!(one_shard = 1, two_shards = 2 => {
+    a_request_acts_on_what_its_subject_names,
+    permissions_apply_under_the_name_of_the_own_domain,
+});
 
 const USERS: &str = r#"
 jetstream { store_dir: jetstream }
@@ -58,4 +61,36 @@ fn a_request_acts_on_what_its_subject_names(shards: usize) {
     let mut admin = connect("admin");
     admin.0.send(request("$JS.ACK._.NUmM6cRx.B.c.1.1.1.1.0", "+NXT"));
     assert_eq!(admin.0.next_msg().text(), "x");
+}
+
+fn permissions_apply_under_the_name_of_the_own_domain(shards: usize) {
+    let config = Config::new(
+        r#"jetstream { store_dir: jetstream, domain: hub }
+        accounts {
+          A { jetstream: enabled, imports: [{service: {account: B, subject: "$JS.hub.API.INFO"}}], users: [
+            { user: denied, password: x, permissions { publish { deny: ["$JS.API.STREAM.>", "$KV.b.>", "$OBJ.>"] } } }
+            { user: plain, password: x, permissions { publish { allow: "$JS.API.>", deny: "$JS.hub.API.*.LIST" } } }
+            { user: domain, password: x, permissions { publish: "$JS.hub.API.>" } }
+          ] }
+          B { exports: [{service: ">"}] }
+        }"#,
+    );
+    let server = config.server().shards(shards).start();
+    for (user, call, is_allowed) in [
+        ("denied", "hub.API.STREAM.DELETE.S", false),
+        ("denied", "hub.API.$KV.b.key", false),
+        ("denied", "hub.API.$OBJ.b.M.name", false),
+        ("denied", "hub.API.$KV.other.key", true),
+        ("plain", "hub.API.STREAM.NAMES", true),
+        ("plain", "edge.API.STREAM.NAMES", false),
+        ("plain", "hub.API.STREAM.LIST", false),
+        ("plain", "hub.API.$KV.b.key", false),
+        ("plain", "hub.API.INFO", false),
+        ("domain", "hub.API.STREAM.NAMES", true),
+    ] {
+        let mut client = server.user(user);
+        client.publish(&format!("$JS.{call}"), "");
+        let said = String::from_utf8(client.fence()).expect("the protocol is text");
+        assert_eq!(!said.contains("Permissions Violation"), is_allowed, "{user} on {call}: {said}");
+    }
 }

@@ -89,6 +89,12 @@ impl Permissions {
         allow.as_ref().is_none_or(|allow| allow.name(subject, looks)) && !deny.name(subject, looks)
     }
 
+    /// The same for a subject with two names: one has to be allowed, and neither may be denied.
+    pub(crate) fn may_publish_aliased(&self, names: [&[u8]; 2], looks: &mut Looks) -> bool {
+        let mut names_any = |rules: &Rules| names.iter().any(|name| rules.name(name, looks));
+        self.publish.allow.as_ref().is_none_or(&mut names_any) && !names_any(&self.publish.deny)
+    }
+
     /// Whether a subscription to `subject` is allowed, alone or in a queue group; `None` if not. Adds to `looks`.
     ///
     /// A pattern must be within one that is allowed. (The reference server lets `s.>` pass where `s.*` is allowed.) One

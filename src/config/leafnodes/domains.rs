@@ -12,6 +12,13 @@ use crate::subject::is_valid_literal;
 /// The subjects of JetStream's clients, and what stands for each behind `$JS.<domain>.API.`.
 pub(crate) const CLIENT_SUBJECTS: [(&str, &str); 3] = [("$JS.API.>", ">"), ("$KV.>", "$KV.>"), ("$OBJ.>", "$OBJ.>")];
 
+/// What a subject stands for on the server that has `domain`; `None` unless it begins with `$JS.<domain>.API.`.
+pub(crate) fn without_domain<'a>(subject: &'a [u8], domain: &str) -> Option<Cow<'a, [u8]>> {
+    let rest = subject.strip_prefix(b"$JS.")?.strip_prefix(domain.as_bytes())?.strip_prefix(b".API.")?;
+    let is_of_bucket = rest.starts_with(b"$KV.") || rest.starts_with(b"$OBJ.");
+    Some(if is_of_bucket { rest.into() } else { [b"$JS.API.", rest].concat().into() })
+}
+
 /// The account with the mappings that lead its clients to its default domain, if it has one and no streams here.
 pub(crate) fn with_mappings<'a>(options: &Options, account: &'a Account) -> Cow<'a, Account> {
     let has_streams = options.jetstream.is_some() && account.storage.is_some();

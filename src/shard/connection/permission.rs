@@ -6,8 +6,10 @@
 use std::rc::Rc;
 
 use crate::auth::{AccountNo, PermissionsId};
+use crate::config::leafnodes::domains::without_domain;
 use crate::shard::Shard;
 use crate::shard::routing::account::Route;
+use crate::shard::service::interest::imports_service;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::Violation;
 
@@ -52,8 +54,18 @@ impl Shard {
 
     /// Asks the client's rules about a publish. It is told if it may not.
     pub(crate) fn permission(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> Permission {
-        let Some(permits) = &mut self.local.conns[conn_slot].permits else { return Permission::Lasting };
-        if permits.may_publish(subject, &mut self.local.looks) {
+        let (conn, looks) = (&mut self.local.conns[conn_slot], &mut self.local.looks);
+        let account = conn.account;
+        let Some(permits) = &mut conn.permits else { return Permission::Lasting };
+        let is_allowed = match self.config.info.domain.as_deref().and_then(|domain| without_domain(subject, domain)) {
+            None => permits.may_publish(subject, looks),
+            // JetStream acts on the subject without the domain, but an import on the subject as it is.
+            Some(plain) => {
+                permits.rules().may_publish_aliased([subject, &plain], looks)
+                    && (!imports_service(&self.config.access, account, subject) || permits.may_publish(subject, looks))
+            }
+        };
+        if is_allowed {
             Permission::Lasting
         } else if permits.may_reply(subject, self.now) {
             Permission::Once
