@@ -14,6 +14,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_leafnode_acts_on_the_subject_that_it_may_publish,
     what_would_be_a_request_does_not_leave_for_another_server,
     a_chain_of_reply_subjects_is_bounded,
+    gateway_prefixes_do_not_hide_a_denied_subject,
 });
 
 const DELETE: &str = "$JS.API.STREAM.DELETE.T";
@@ -155,4 +156,27 @@ fn a_chain_of_reply_subjects_is_bounded(shards: usize) {
         responder.publish(&reply, length.to_string());
     }
     assert_eq!(responder.next_msg().text(), "16");
+}
+
+fn gateway_prefixes_do_not_hide_a_denied_subject(shards: usize) {
+    // The first hash is that of the cluster's name.
+    const PREFIX: &str = "_GR_.Q9nuOZ.server.";
+    let (port, gateway_port) = (free_port(), free_port());
+    let config = Config::new(&format!(
+        r#"leafnodes {{ listen: "127.0.0.1:{port}", compression: off }}
+        gateway {{ name: C2, listen: "127.0.0.1:{gateway_port}" }}
+        system_account: SYS
+        accounts {{ SYS {{}}, A {{ users: [{{user: a, password: x, permissions {{ publish {{ deny: secret }} }}}}] }} }}"#
+    ));
+    let server = config.server().shards(shards).start();
+    let mut witness = server.user("a");
+    witness.subscribe(">", "1");
+    witness.fence();
+    let mut leaf = Client::connect(([127, 0, 0, 1], port).into());
+    leaf.send(format!("CONNECT {}\r\n", json!({"user": "a", "pass": "x", "name": "edge", "server_id": "EDGE"})));
+    leaf.fence();
+    for (count, subject) in [(1, "secret"), (2, "secret"), (3, "secret"), (1, "open")] {
+        leaf.send(format!("LMSG {}{subject} 0\r\n\r\n", PREFIX.repeat(count)));
+    }
+    assert_eq!(witness.next_msg().subject, "open");
 }

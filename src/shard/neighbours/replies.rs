@@ -51,8 +51,12 @@ pub(super) fn split_prefix(subject: &[u8]) -> (&[u8], &[u8]) {
     subject.split_at(if subject.len() > PREFIX_BYTES && subject.starts_with(PREFIX) { PREFIX_BYTES } else { 0 })
 }
 
-pub(crate) fn without_prefix(subject: &[u8]) -> &[u8] {
-    split_prefix(subject).1
+/// The subject that permissions apply to. Each server on the way may take one prefix off, so none is left here.
+pub(crate) fn without_prefix(mut subject: &[u8]) -> &[u8] {
+    while let ([_, ..], rest) = split_prefix(subject) {
+        subject = rest;
+    }
+    subject
 }
 
 /// Those of the cluster and of the server in a prefix.
