@@ -507,8 +507,9 @@ impl Store {
     pub fn state(&mut self, of: Incarnation) -> Result<Option<State>, NotFound> {
         let slot = self.streams.get(&of).ok_or(NotFound)?;
         let state = slot.stream.state().filter(|_| slot.doubtful.is_empty());
-        if state.is_none() {
-            self.wake(Wake::Stream(of));
+        match &state {
+            Some(state) => self.log.expedite(state.after),
+            None => self.wake(Wake::Stream(of)),
         }
         Ok(state)
     }

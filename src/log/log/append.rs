@@ -141,6 +141,13 @@ impl Log {
         pending
     }
 
+    /// Somebody waits for `pending`: records that would ride along with a later commit get one of their own.
+    pub(crate) fn expedite(&mut self, pending: Pending) {
+        if let Some((_, urgency)) = self.open_since.as_mut().filter(|_| pending == self.open_pending) {
+            *urgency = Urgency::Now;
+        }
+    }
+
     fn appended(&mut self, now: &Clock, urgency: Urgency) -> Pending {
         let (since, so_far) = self.open_since.unwrap_or((now.tick(), urgency));
         self.open_since = Some((since, so_far.max(urgency)));

@@ -110,3 +110,19 @@ fn a_consumer_in_memory_is_made_at_once() {
     let info = world.done(0, "CONSUMER.CREATE.S.c", &consumer_request("S", config));
     assert_eq!(info["num_pending"], 16);
 }
+
+/// Neither the steps of deadlines nor a flush that waits for other records delay the end of a TTL.
+#[test]
+fn a_ttl_ends_within_10_ms() {
+    const MILLISECOND: i64 = SECOND / 1000;
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    world.done(0, "STREAM.CREATE.S", &json!({"name": "S", "allow_msg_ttl": true}));
+    for _ in 0..5 {
+        world.publish_with(0, "S", "", b"NATS/1.0\r\nNats-TTL: 1\r\n\r\n", b"x");
+        world.settle();
+        for (time, messages) in [(SECOND - MILLISECOND, 1), (10 * MILLISECOND, 0)] {
+            world.pass(time);
+            assert_eq!(world.done(0, "STREAM.INFO.S", &Value::Null)["state"]["messages"], messages);
+        }
+    }
+}
