@@ -16,8 +16,12 @@ use crate::log::StoreId;
 /// No identity is longer.
 const IDENTITY_BYTES_MAX: usize = 4096;
 /// The format of a store, which tells whether it is encrypted.
-const PLAIN: u32 = 1;
-const ENCRYPTED: u32 = 2;
+const PLAIN: u32 = 3;
+const ENCRYPTED: u32 = 4;
+/// The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
+/// of sequence numbers or marks of damage, and coarser TTLs.
+const EARLIER_PLAIN: u32 = 1;
+const EARLIER_ENCRYPTED: u32 = 2;
 
 /// Which store this is, as its files say.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,13 +115,35 @@ pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
         return Ok(IdentityFile::Damaged);
     }
     let is_encrypted = match identity.format {
-        PLAIN => false,
-        ENCRYPTED => true,
+        PLAIN | EARLIER_PLAIN => false,
+        ENCRYPTED | EARLIER_ENCRYPTED => true,
         later => return Err(IdentityError::Later(path, later)),
     };
     let id = data_encoding::HEXLOWER.decode(identity.store.as_bytes()).ok().and_then(|id| id.try_into().ok());
     let named = |id| IdentityFile::Sound(Named { store: StoreId(id), logs: identity.logs, is_encrypted });
     Ok(id.map_or(IdentityFile::Damaged, named))
+}
+
+/// Gives a sound identity of an earlier format the current one, so that earlier versions refuse the store instead of
+/// taking newer records for damage. On a full disk that is left for a later start: the store has to open to be emptied.
+///
+/// # Errors
+/// When the file cannot be read or written.
+pub(crate) fn raise_format(directory: &Path) -> Result<(), IdentityError> {
+    let IdentityFile::Sound(named) = read(directory)? else { return Ok(()) };
+    let (path, current) = (directory.join(IDENTITY), Identity::new(named));
+    let text = regular_file::read(&path, IDENTITY_BYTES_MAX).map_err(|error| IdentityError::Io(path, error))?;
+    if text.is_some_and(|text| serde_json::from_slice::<Identity>(&text).is_ok_and(|found| found == current)) {
+        return Ok(());
+    }
+    match current.write(directory) {
+        Err(IdentityError::Io(_, error))
+            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+        {
+            Ok(())
+        }
+        written => written,
+    }
 }
 
 /// How a store is used.
@@ -217,13 +243,28 @@ mod tests {
     }
 
     #[test]
+    fn earlier_formats_are_read_and_raised() {
+        let dir = tempfile::tempdir().unwrap();
+        for (format, is_encrypted, raised) in [(1, false, 3), (2, true, 4)] {
+            let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted };
+            let mut earlier = Identity { format, ..Identity::new(named) };
+            earlier.checksum = earlier.sum();
+            earlier.write(dir.path()).unwrap();
+            raise_format(dir.path()).unwrap();
+            assert_eq!(read(dir.path()).unwrap(), IdentityFile::Sound(named));
+            let text = fs::read_to_string(dir.path().join(IDENTITY)).unwrap();
+            assert!(text.starts_with(&format!("{{\"format\":{raised},")), "{text}");
+        }
+    }
+
+    #[test]
     fn a_later_format_is_told_from_damage() {
         let dir = tempfile::tempdir().unwrap();
         let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false };
-        let mut later = Identity { format: 3, ..Identity::new(named) };
+        let mut later = Identity { format: 5, ..Identity::new(named) };
         later.checksum = later.sum();
         later.write(dir.path()).unwrap();
         let untold = read(dir.path()).unwrap_err().to_string();
-        assert!(untold.ends_with("store.json: format 3 is later than 2, which this version knows"), "{untold}");
+        assert!(untold.ends_with("store.json: format 5 is later than 4, which this version knows"), "{untold}");
     }
 }

@@ -193,6 +193,7 @@ impl StoreDirectory {
         if let Some(unlocked) = unlocked.filter(|unlocked| unlocked.file.has_plain) {
             unlocked.encrypt_plain(path, &directories, id)?;
         }
+        [path].into_iter().chain(directories.iter().map(LogDirectory::path)).try_for_each(identity::raise_format)?;
         foreign(path, logs, &mut oddities)?;
         let logs = directories;
         Ok(Self { id, logs, oddities, _lock: lock })
