@@ -343,7 +343,9 @@ impl Home {
         }
         entry.config.check_update(&config)?;
         let moves = entry.is_moved_by(&config);
-        if moves && entry.push.as_ref().is_some_and(|push| push.member.is_some()) {
+        let changes_subject = entry.config.deliver_subject != config.deliver_subject;
+        let is_in_use = |push: &Push| push.member.is_some() || changes_subject && push.has_subscriber;
+        if moves && entry.push.as_deref().is_some_and(is_in_use) {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();

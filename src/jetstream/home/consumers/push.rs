@@ -27,6 +27,8 @@ const TOKEN_CHARS: usize = 4;
 pub(in crate::jetstream::home) struct Push {
     /// The engine's member for whoever listens there; `None` while nobody does.
     pub(in crate::jetstream::home) member: Option<MemberId>,
+    /// Any subscription matches the subject, wildcards included.
+    pub(in crate::jetstream::home) has_subscriber: bool,
     /// Whoever made the consumer knows it: messages may come.
     pub(in crate::jetstream::home) is_told: bool,
     /// Whoever listens hears something so often, nanoseconds; zero for not.
@@ -55,6 +57,7 @@ impl Push {
         let flow_control = FlowControl { window: WINDOW_MIN, under_way: 0, asked: None, unacknowledged };
         Self {
             member: None,
+            has_subscriber: false,
             is_told: false,
             beat: config.idle_heartbeat,
             active_at: Tick::MIN,
@@ -152,6 +155,7 @@ impl Home {
             let Some(push) = entry.push.as_mut().filter(|push| push.is_told) else { continue };
             let config = &entry.config;
             let (subject, group) = (config.deliver_subject.as_bytes(), config.deliver_group.as_bytes());
+            push.has_subscriber = around.interest.is_wanted(entry.account, subject);
             // A wildcard subscriber only looks on, and must not take the messages of a client that is away.
             let is_wanted = around.interest.is_named(entry.account, subject, group);
             let now = context.now.tick();
