@@ -37,6 +37,7 @@ pub(crate) mod atomic;
 mod broken;
 mod check;
 mod client;
+pub(crate) mod fuzz;
 mod history;
 mod jetstream;
 mod network;

@@ -309,7 +309,7 @@ impl World {
         for action in out.actions() {
             match action {
                 ServiceAction::Publish(letter) => {
-                    let text = |text: &[u8]| String::from_utf8(text.to_vec()).expect("text");
+                    let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
                     let (subject, reply) = (text(letter.message.subject), text(letter.message.reply()));
                     let inbox = text(letter.message.destination());
                     let body = letter.message.body().strip_suffix(b"\r\n").expect("it ends so");

@@ -20,6 +20,8 @@ mod channels;
 mod client;
 mod consumers;
 mod found;
+#[cfg(test)]
+mod fuzz;
 mod index;
 mod lock;
 mod stream;
