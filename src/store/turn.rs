@@ -83,7 +83,9 @@ impl Store {
         }
         self.shrunk.drain(..).for_each(|of| outlet.shrunk(of));
         let timer = self.timers.first().map(|(due, _)| *due);
-        let deadlines = [timer, self.log.deadline(), self.cleaner.deadline(), self.next_retry()];
+        // Nothing is cleaned during a stop: the cleaner's deadline would stay in the past, and the shard would spin.
+        let cleaning = self.cleaner.deadline().filter(|_| self.stopping == super::checkpoint::Stopping::No);
+        let deadlines = [timer, self.log.deadline(), cleaning, self.next_retry()];
         let is_held = |wake: &Wake| self.withholds && matches!(wake, Wake::Consumer(_));
         let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
         Next { again, deadline: deadlines.into_iter().flatten().min() }
