@@ -118,7 +118,9 @@ impl Connection {
 
     /// All messages of a stream: number, subject and payload.
     pub(crate) fn everything(&mut self, stream: &str) -> Vec<(u64, String, Vec<u8>)> {
-        let inbox = format!("{}all", self.own);
+        // A push consumer needs a literal subscription, which the connection's wildcard must not match too.
+        let inbox = format!("{}all.{}", self.own, self.next);
+        self.send(format!("SUB {inbox} {inbox}\r\n").as_bytes()).unwrap();
         let config = json!({"deliver_subject": inbox, "ack_policy": "none", "deliver_policy": "all"});
         let body = json!({"stream_name": stream, "config": config});
         let count = self.done(&format!("CONSUMER.CREATE.{stream}"), &body).unwrap()["num_pending"].as_u64().unwrap();
