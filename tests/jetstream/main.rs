@@ -12,6 +12,7 @@ mod differential;
 mod extremes;
 mod future_positions;
 mod listeners;
+mod multi_last;
 mod narrow_permissions;
 mod racing_consumers;
 mod redelivery_times;

@@ -3,6 +3,8 @@
 //! First it is found out which they are, as each message says how many follow. Then they are sent, in several turns if
 //! there are many, and a status ends the batch.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::consumers::pull::status;
 use super::messages::{send, status_of};
 use super::{Asker, Context, Home, Task};
@@ -10,8 +12,11 @@ use crate::clock::Time;
 use crate::jetstream::api::requests::GetRequest;
 use crate::log::{Incarnation, Message};
 use crate::store::{Got, ReadError, Search};
-use crate::stream::Lookup;
+use crate::stream::{Lookup, Stream};
+use crate::subject::{PatternMap, has_wildcard, is_valid_subscription};
 
+/// Wildcard filters that get a scan of their own, each of which may visit all subjects. More share one scan.
+const SCANS_MAX: usize = 16;
 /// Subjects whose last messages one request gets.
 const SUBJECTS_MAX: usize = 1024;
 /// Bytes after which a batch ends, also if more are asked for: far less than a client may have waiting.
@@ -155,19 +160,10 @@ impl Batch {
                     }
                     let stream = store.stream(self.of)?;
                     let upto = (*upto).min(stream.visible());
-                    let mut subjects = Vec::new();
-                    for filter in filters {
-                        let noted = stream.subjects(filter.as_bytes(), |subject, _, last| {
-                            subjects.push((subject.to_vec(), last));
-                            subjects.len() <= SUBJECTS_MAX
-                        });
-                        if noted.is_none() {
-                            store.wake_stream(self.of);
-                            return None;
-                        }
-                    }
-                    subjects.sort_unstable();
-                    subjects.dedup();
+                    let Some(subjects) = last_of_subjects(stream, filters) else {
+                        store.wake_stream(self.of);
+                        return None;
+                    };
                     if subjects.len() > SUBJECTS_MAX {
                         return Some(Err("413 Too Many Results".into()));
                     }
@@ -201,6 +197,29 @@ impl Batch {
             self.sought = next;
         }
     }
+}
+
+/// The subjects that any filter matches, each with its last message; it stops above [`SUBJECTS_MAX`]. `None` if the stream
+/// has to read first.
+fn last_of_subjects(stream: &Stream, filters: &[String]) -> Option<Vec<(Vec<u8>, u64)>> {
+    let mut found = BTreeMap::new();
+    let mut note = |subject: &[u8], last| {
+        found.insert(subject.to_vec(), last);
+        found.len() <= SUBJECTS_MAX
+    };
+    let distinct: BTreeSet<&[u8]> = filters.iter().map(String::as_bytes).collect();
+    let (wildcards, mut one_by_one): (Vec<_>, Vec<_>) = distinct.into_iter().partition(|filter| has_wildcard(filter));
+    if wildcards.len() <= SCANS_MAX {
+        one_by_one.extend(wildcards);
+    } else {
+        let mut patterns = PatternMap::default();
+        wildcards.iter().filter(|filter| is_valid_subscription(filter)).for_each(|filter| patterns.push(filter, ()));
+        stream.subjects(b">", |subject, _, last| patterns.matching(subject).is_empty() || note(subject, last))?;
+    }
+    for filter in one_by_one {
+        stream.subjects(filter, |subject, _, last| note(subject, last))?;
+    }
+    Some(found.into_iter().collect())
 }
 
 impl Home {
