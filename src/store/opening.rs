@@ -321,6 +321,13 @@ impl Visitor for Opening {
 
     fn gap(&mut self) {
         self.behind_gap.extend(self.streams.keys());
+        // Any stream may have had its limits raised in what is lost.
+        for slot in self.streams.values_mut().filter(|slot| !slot.stream.config().is_memory()) {
+            let fallback = slot.stream.config().fallback();
+            if fallback != (Config { is_fallback: true, ..Config::clone(slot.stream.config()) }) {
+                slot.stream.replay_update(fallback);
+            }
+        }
     }
 }
 

@@ -115,7 +115,7 @@ pub enum Repair {
         /// How many messages it has.
         messages: u64,
     },
-    /// The latest configuration of a stream is lost. The one before it applies, without its limits.
+    /// The latest configuration of a stream may be lost. The last known one applies, without its limits.
     LimitsSuspended {
         /// The stream.
         stream: Incarnation,
@@ -250,7 +250,7 @@ impl fmt::Display for Repair {
             ),
             Self::LimitsSuspended { stream } => write!(
                 f,
-                "stream {}: its latest configuration is lost; its limits remove nothing until it is updated",
+                "stream {}: its latest configuration may be lost; its limits remove nothing until it is updated",
                 stream.get()
             ),
             Self::LateSegment { slot, segment } => write!(

@@ -209,19 +209,24 @@ fn a_later_configuration_gives_an_orphan_its_name_back() {
 
 #[test]
 fn limits_before_a_damaged_update_remove_nothing() {
-    let limited = Config { max_messages: Some(1), ..Config::default() };
-    let mut case = Case::new(limited.clone());
-    case.update(Config::default(), b"UPDATED");
-    for _ in 0..3 {
-        case.publish(b"GOOD");
+    for in_head in [false, true] {
+        let limited = Config { max_messages: Some(1), ..Config::default() };
+        let mut case = Case::new(limited.clone());
+        case.update(Config::default(), b"UPDATED");
+        for _ in 0..3 {
+            case.publish(b"GOOD");
+        }
+        case.world.disk.flip(b"UPDATED", in_head);
+        case.crash();
+        // Cleaning cannot pass a damaged head: that segment stays, and is reported at each start.
+        assert_eq!(case.world.clean_all(), !in_head);
+        let lasting = usize::from(in_head);
+        assert_eq!(case.crash()[lasting..], [Repair::LimitsSuspended { stream: case.of }]);
+        assert_eq!(case.holding(b"GOOD"), [1, 2, 3]);
+        case.update(limited, b"AGAIN");
+        assert_eq!(case.crash()[lasting..], []);
+        assert_eq!(case.holding(b"GOOD"), [3]);
     }
-    case.world.disk.flip(b"UPDATED", false);
-    case.crash();
-    assert_eq!(case.clean_and_crash(), [Repair::LimitsSuspended { stream: case.of }]);
-    assert_eq!(case.holding(b"GOOD"), [1, 2, 3]);
-    case.update(limited, b"AGAIN");
-    assert_eq!(case.crash(), []);
-    assert_eq!(case.holding(b"GOOD"), [3]);
 }
 
 #[test]
