@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::checkpoint::{OF_SET, OF_STREAM};
-use super::delivery::candidates::CANDIDATES;
+use super::delivery::candidates::{CANDIDATES, Candidates};
 use super::key_values::KeyValues;
 use super::{CREATE, ConsumerKey, ConsumerSlot, DELTA, END, Options, Store, StreamSlot, decode_meta};
 use crate::clock::Clock;
@@ -91,7 +91,8 @@ impl Store {
                 slot.audience.join(*number, &entry.consumer.config().filters, entry.consumer.config().copies);
             }
             if is_damaged {
-                slot.doubtful.clear();
+                // Acknowledgements too: a checkpoint would hand them to a start that no longer sees the damage.
+                slot.doubtful = Candidates::default();
             } else {
                 slot.doubtful.review_acknowledged();
             }

@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin};
 use crate::log::recovery::Repair;
 use crate::log::{BLOCK_BYTES, Incarnation, Slot};
-use crate::stream::{Accounting, Config, Counted, Inbound};
+use crate::stream::{Accounting, Config, Counted, Inbound, Retention};
 
 /// A store with one stream of interest.
 struct Case {
@@ -227,6 +227,27 @@ fn limits_before_a_damaged_update_remove_nothing() {
         assert_eq!(case.crash()[lasting..], []);
         assert_eq!(case.holding(b"GOOD"), [3]);
     }
+}
+
+#[test]
+fn what_only_a_lost_consumer_needed_stays() {
+    let mut case = Case::new(Config { retention: Retention::Interest, ..Config::default() });
+    let [fast, _] = [b"FAST", b"SLOW"].map(|name| {
+        let config = consumer::Config { ack: AckPolicy::None, ..Default::default() };
+        let (key, _) =
+            case.world.store.create_consumer(&case.now(), case.of, config, Origin::at(1), name).unwrap().unwrap();
+        case.world.settle();
+        key
+    });
+    case.world.store.join(&case.now(), fast, 1000).unwrap();
+    for _ in 0..3 {
+        case.publish(b"GOOD");
+    }
+    assert!(case.world.store.consumer(fast).unwrap().is_done_with(3));
+    case.world.disk.flip(b"SLOW", false);
+    assert!(matches!(case.crash()[..], [Repair::DamagedRun { .. }]));
+    case.clean_and_crash();
+    assert_eq!(case.holding(b"GOOD"), [1, 2, 3]);
 }
 
 #[test]

@@ -35,12 +35,6 @@ impl Candidates {
         self.due.is_empty() && self.sweep.is_empty()
     }
 
-    /// Calls the review off.
-    pub(in crate::store) fn clear(&mut self) {
-        self.due.clear();
-        self.sweep = 0..0;
-    }
-
     /// All acknowledged messages are to be reviewed: whoever still needed them may have gone.
     pub(in crate::store) fn review_acknowledged(&mut self) {
         self.due.clone_from(&self.acknowledged);
