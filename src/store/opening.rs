@@ -258,7 +258,7 @@ impl Opening {
                 let Some(entry) = slot.consumers.get_mut(&number) else { return Some(()) };
                 let acknowledged = entry.consumer.replay(rest).ok()?;
                 entry.consumer.drain_events().for_each(drop);
-                slot.replay_acks(&acknowledged);
+                slot.replay_acks(number, &acknowledged);
             }
             END => {
                 slot.consumers.remove(&number);

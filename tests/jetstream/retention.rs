@@ -2,13 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::support::shard_suite;
+use crate::support::{PATIENCE, shard_suite, wait_until};
 use crate::worker::{Worker, request};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     skipped_jobs_stay,
     acknowledged_jobs_go_whatever_follows,
     a_copier_holds_acknowledged_jobs_until_it_is_deleted,
+    copied_jobs_outlast_their_worker,
     interest_follows_retention_filters_and_resets,
     many_consumers_keep_their_messages,
     a_lost_memory_consumer_takes_no_messages_along,
@@ -54,6 +55,20 @@ fn a_copier_holds_acknowledged_jobs_until_it_is_deleted(shards: usize) {
     worker.across_restarts(|worker| assert_eq!(worker.messages(), 5));
     worker.api.expect("CONSUMER.DELETE.S.JS_COPY_away", &Value::Null);
     assert_eq!(worker.messages(), 3);
+}
+
+fn copied_jobs_outlast_their_worker(shards: usize) {
+    let mut worker = Worker::start(shards, "workqueue");
+    worker.consumer("C", &json!({"filter_subject": "s.a"}));
+    worker.api.store("s.a", 3);
+    worker.api.store("s.b", 1);
+    worker.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "S"}}));
+    wait_until("the mirror has taken the job that no worker wants", PATIENCE, || worker.messages() == 3);
+    worker.api.expect("CONSUMER.DELETE.S.C", &Value::Null);
+    worker.across_restarts(|worker| assert_eq!(worker.messages(), 3));
+    worker.consumer("C", &Value::Null);
+    worker.consume("C", 3);
+    assert_eq!(worker.messages(), 0);
 }
 
 fn interest_follows_retention_filters_and_resets(shards: usize) {

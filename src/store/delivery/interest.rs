@@ -78,6 +78,14 @@ impl StreamSlot {
         self.stream.first_seq()..self.stream.last_seq() + 1
     }
 
+    /// Whether a consumer's acknowledgements are reviewed once, by a sweep, and then forgotten. A copied job that a worker
+    /// still needs must outlast that worker. Only copiers that share a queue without workers wait for each other.
+    fn acks_lapse(&self, number: u32) -> bool {
+        self.stream.config().retention == Retention::WorkQueue
+            && self.consumers.get(&number).is_some_and(|entry| entry.consumer.config().copies)
+            && (self.consumers.len() == 1 || self.consumers.values().any(|entry| !entry.consumer.config().copies))
+    }
+
     /// Recovery has met the end of a consumer. Released versions recorded no sweep beside it.
     pub(in crate::store) fn replay_consumer_end(&mut self) {
         if self.stream.config().retention == Retention::Interest {
@@ -86,13 +94,18 @@ impl StreamSlot {
     }
 
     /// Recovery has met acknowledgements, as ranges of first and last. The removals that followed may be lost.
-    pub(in crate::store) fn replay_acks(&mut self, ranges: &[(u64, u64)]) {
+    pub(in crate::store) fn replay_acks(&mut self, number: u32, ranges: &[(u64, u64)]) {
         if self.stream.config().retention == Retention::Limits {
             return;
         }
+        let lapse = self.acks_lapse(number);
         for &(mut from, last) in ranges {
             while let Some(seq) = self.stream.next_needed(from).filter(|seq| *seq <= last) {
-                self.doubtful.acknowledged.insert(seq);
+                if lapse {
+                    self.doubtful.extend_sweep(seq..seq + 1);
+                } else {
+                    self.doubtful.acknowledged.insert(seq);
+                }
                 from = seq + 1;
             }
         }
@@ -115,6 +128,8 @@ impl Store {
             return;
         }
         let before = self.bytes_of(of);
+        let lapse = self.slot(of).is_some_and(|slot| slot.acks_lapse(key.number));
+        let mut has_sweep = false;
         let Some((slot, mut sink)) = self.parts_of(now, of) else { return };
         let Body { stream, consumers, audience, doubtful, .. } = slot;
         // The consumers of a queue share no subject.
@@ -124,12 +139,17 @@ impl Store {
             if needed == Some(false) {
                 stream.acknowledged(seq, &mut sink);
                 doubtful.removed(seq..=seq);
+            } else if lapse {
+                has_sweep |= doubtful.extend_sweep(seq..seq + 1);
             } else if stream.is_visible(seq) {
                 doubtful.acknowledged.insert(seq);
                 if needed.is_none() {
                     doubtful.due.insert(seq);
                 }
             }
+        }
+        if has_sweep {
+            self.record_sweep(now, of);
         }
         self.heed_removals(of);
         self.note_size(of, before);
