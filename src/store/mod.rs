@@ -232,6 +232,8 @@ pub struct Store {
     has_found: bool,
     /// There are no files: nothing is asked of them.
     is_fileless: bool,
+    /// See [`Store::latest_time`].
+    latest_time: Option<Time>,
 }
 
 impl Store {
@@ -276,6 +278,7 @@ impl Store {
             withholds: false,
             has_found: false,
             is_fileless: false,
+            latest_time: None,
         }
     }
 
@@ -388,10 +391,10 @@ impl Store {
         self.streams.get(&of).map(|slot| &slot.meta[..])
     }
 
-    /// The latest time that a stream has given to a message.
+    /// The latest time that this server had given to a message when the store was opened.
     #[must_use]
     pub(crate) fn latest_time(&self) -> Option<Time> {
-        self.streams.values().filter_map(|slot| slot.stream.last_time()).max()
+        self.latest_time
     }
 
     /// The number of the last message of a subject, flushed or not; 0 if there is none. `None` if something has to be

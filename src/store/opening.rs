@@ -54,8 +54,10 @@ impl Store {
         let mut report =
             Report { repairs: recovered.repairs, senseless: opening.senseless, batches: recovered.batches };
         let latest = opening.streams.values().filter_map(|slot| slot.stream.last_time()).max();
+        // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
+        let latest = latest.min(recovered.written_at);
         let now = &now.clone().go_on_from(latest);
-        let mut opened = Self::with_log(recovered.log, store, options);
+        let mut opened = Self { latest_time: latest, ..Self::with_log(recovered.log, store, options) };
         let mut sink = ReplaySink;
         for slot in opening.streams.values_mut() {
             slot.stream.replayed(&mut sink);

@@ -6,8 +6,13 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::worker::{HOUR, Worker};
 
-shard_suite!(one_shard = 1, two_shards = 2 => { flaws_are_named_and_leave_nothing, gaps_of_any_length_are_passed });
+shard_suite!(one_shard = 1, two_shards = 2 => {
+    flaws_are_named_and_leave_nothing,
+    gaps_of_any_length_are_passed,
+    future_times_expire_nothing_in_other_streams,
+});
 
 const CONFIG: &str = "
     jetstream { store_dir: jetstream }
@@ -98,4 +103,14 @@ fn gaps_of_any_length_are_passed(shards: usize) {
         assert_eq!(api.expect("CONSUMER.INFO.A.c", &Value::Null)["num_pending"], 5);
         api.expect("STREAM.DELETE.A", &Value::Null);
     }
+}
+
+fn future_times_expire_nothing_in_other_streams(shards: usize) {
+    let mut worker = Worker::start(shards, "limits");
+    worker.api.expect("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["s.*"], "allow_msg_ttl": true}));
+    worker.api.0.send("HPUB s.a _JS 26 26\r\nNATS/1.0\r\nNats-TTL: 1h\r\n\r\n\r\n");
+    worker.api.0.next_msg();
+    let ahead = jiff::Timestamp::now().as_nanosecond() as i64 + 2 * HOUR;
+    assert_eq!(error_of(&restore(&mut worker.api, &json!({}), &[entry("a", 1, ahead, "")])), 0);
+    worker.across_restarts(|worker| assert_eq!(worker.messages(), 1));
 }

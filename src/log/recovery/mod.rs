@@ -39,7 +39,7 @@ use super::format::flaw::Flaw;
 use super::format::note::Note;
 use super::format::run::PlacedRun;
 use super::format::segment::{SegmentHead, StoreId};
-use super::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, SegmentNo, Slot};
+use super::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, SegmentNo, Slot, Time};
 use super::log::{Log, Options, RecoveredLog};
 use super::message::Message;
 use super::request::DiskFault;
@@ -126,6 +126,8 @@ pub(crate) struct Recovered {
     pub(crate) empty: Vec<Slot>,
     /// Batches that were walked.
     pub(crate) batches: u64,
+    /// The latest time at which one of them was written.
+    pub(crate) written_at: Option<Time>,
 }
 
 /// A segment on disk.
@@ -159,6 +161,7 @@ struct Opening<'a, F, V> {
     aside: Vec<Slot>,
     repairs: Vec<Repair>,
     batches: u64,
+    written_at: Option<Time>,
 }
 
 /// Opens the log `id` of a store.
@@ -180,7 +183,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         opening.fill(&mut table, None);
         let found = RecoveredLog { noted: opening.noted(), ..RecoveredLog::empty(table) };
         let log = Log::begin(id, store, options, found);
-        return Ok(Recovered { log, repairs: opening.repairs, empty, batches: 0 });
+        return Ok(Recovered { log, repairs: opening.repairs, empty, batches: 0, written_at: None });
     };
     let (content, checkpoints, mut next_incarnation) = opening.restore(&end);
     opening.drop_recycled(content.as_ref(), checkpoints.as_ref());
@@ -214,7 +217,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         noted: opening.noted(),
     };
     let log = Log::begin(id, store, options, found);
-    Ok(Recovered { log, repairs: opening.repairs, empty, batches: opening.batches })
+    Ok(Recovered { log, repairs: opening.repairs, empty, batches: opening.batches, written_at: opening.written_at })
 }
 
 impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
@@ -230,6 +233,7 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
             aside: Vec::new(),
             repairs: Vec::new(),
             batches: 0,
+            written_at: None,
         }
     }
 

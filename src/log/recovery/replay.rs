@@ -74,6 +74,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             scan(self.files, found.slot, &plan, |step| match step {
                 Step::Batch(batch) => {
                     self.batches += 1;
+                    self.written_at = self.written_at.max(Some(batch.head().time));
                     sealed = batch.runs().any(|run| run.entry.kind == Kind::Seal);
                     teller.walked.bytes += u64::from(batch.bytes());
                     teller.tell_batch(&batch, visitor);
