@@ -54,15 +54,16 @@ fn the_largest_numbers_are_served(shards: usize) {
 
 fn a_departed_client_keeps_no_consumer_active(shards: usize) {
     let mut worker = Worker::start(shards, "limits");
-    for name in ["stays", "leaves"] {
-        worker.consumer(name, &json!({"inactive_threshold": 1000 * MS}));
+    for (name, threshold) in [("stays", 1000 * MS), ("leaves", 1000 * MS), ("updated", 0)] {
+        worker.consumer(name, &json!({"inactive_threshold": threshold}));
         let pull = format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.{name} {name} 1\r\n1\r\n");
         worker.api.0.send(format!("SUB {name} {name}\r\n{pull}"));
         assert_eq!(worker.info(name)["num_waiting"], 1);
     }
-    worker.api.0.send("UNSUB leaves\r\n");
+    worker.consumer("updated", &json!({"inactive_threshold": 1000 * MS}));
+    worker.api.0.send("UNSUB leaves\r\nUNSUB updated\r\n");
     // Asking for the consumer's info would drop the request.
-    wait_until("one consumer is deleted", PATIENCE, || {
+    wait_until("two consumers are deleted", PATIENCE, || {
         worker.api.expect("CONSUMER.NAMES.S", &Value::Null)["consumers"] == json!(["stays"])
     });
 }

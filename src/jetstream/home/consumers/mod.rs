@@ -360,6 +360,7 @@ impl Home {
             }
             entry.config = Arc::new(config);
         }
+        self.plan_pull_check(context.now.tick(), key);
         if moves {
             self.bind(context, key);
             context.store.with_consumer(key, |consumer| consumer.redeliver_all());
