@@ -368,7 +368,6 @@ impl Home {
         if remaining(self.consumers[&key].config.pause_until, context.now.time()) > 0 {
             self.tell_pause(context, key);
         }
-        self.plan_pull_check(context.now.tick(), key);
         self.consumer_info_after(context, asker.clone(), key, pending.unwrap_or(Pending::NONE));
         Ok(())
     }
