@@ -15,6 +15,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     what_would_be_a_request_does_not_leave_for_another_server,
     a_chain_of_reply_subjects_is_bounded,
     gateway_prefixes_do_not_hide_a_denied_subject,
+    a_gateway_prefix_in_a_reply_subject_diverts_nothing,
 });
 
 const DELETE: &str = "$JS.API.STREAM.DELETE.T";
@@ -49,8 +50,12 @@ impl Setup {
 
     /// A leafnode connection that has subscribed to `pattern`.
     fn leafnode(&self, pattern: &str) -> Client {
+        self.leafnode_as(false, pattern)
+    }
+
+    fn leafnode_as(&self, is_hub: bool, pattern: &str) -> Client {
         let mut leaf = Client::connect(([127, 0, 0, 1], self.leaf_port).into());
-        let login = json!({"user": "leaf", "pass": "x", "name": "edge", "server_id": "EDGE", "headers": true});
+        let login = json!({"user": "leaf", "pass": "x", "name": "edge", "server_id": "EDGE", "headers": true, "is_hub": is_hub});
         leaf.send(format!("CONNECT {login}\r\nLS+ {pattern}\r\n"));
         leaf.fence();
         leaf
@@ -179,4 +184,20 @@ fn gateway_prefixes_do_not_hide_a_denied_subject(shards: usize) {
         leaf.send(format!("LMSG {}{subject} 0\r\n\r\n", PREFIX.repeat(count)));
     }
     assert_eq!(witness.next_msg().subject, "open");
+}
+
+fn a_gateway_prefix_in_a_reply_subject_diverts_nothing(shards: usize) {
+    let mut setup = Setup::new(shards);
+    let mut sibling = setup.leafnode("s.mine");
+    for (is_hub, seq) in [(false, 1), (true, 2)] {
+        let mut leaf = setup.leafnode_as(is_hub, "nothing");
+        leaf.send("LMSG s.mine _GR_.Q9nuOZ.server.t.key 0\r\n\r\n");
+        let mut sent = String::new();
+        wait_until("the other leafnode gets the request", PATIENCE, || {
+            sent += &String::from_utf8_lossy(&sibling.fence());
+            sent.contains("LMSG s.mine")
+        });
+        assert!(sent.contains("LMSG s.mine t.key 0"), "{sent}");
+        assert_eq!(setup.api.ask("t.key", "")["seq"], seq);
+    }
 }

@@ -136,13 +136,17 @@ impl Shard {
             }
             return;
         };
-        let (reply_prefix, reply) = split_prefix(routed.reply);
+        let (mut reply_prefix, reply) = split_prefix(routed.reply);
         let (reply, subject, to) = match split_shown_subject(reply) {
             Some((reply, shown)) => (reply, shown, routed.subject),
             None => (reply, routed.subject, &b""[..]),
         };
         if !reply_prefix.is_empty() {
-            self.note_way_back(slot, account, reply_prefix, reply);
+            if self.may_claim_answers(slot, reply) {
+                self.note_way_back(slot, account, reply_prefix, reply);
+            } else {
+                reply_prefix = b"";
+            }
         }
         let mut rebuilt = std::mem::take(&mut self.rebuilt);
         let shared = block.map(|block| block.slice_ref(routed.body));

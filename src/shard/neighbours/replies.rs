@@ -220,15 +220,24 @@ impl Shard {
             .or_else(|| find(&|accounts| !matches!(accounts, RouteAccounts::Dedicated(_))))
     }
 
+    /// Whether a neighbour's prefix before `reply` counts, here and on the servers that get the request from here.
+    ///
+    /// A way back takes the messages of a subject from everybody else, streams included. No way leads to a spoke, and
+    /// any leafnode that dials may call itself a hub: that one has to have the right to publish them again.
+    pub(super) fn may_claim_answers(&mut self, slot: ConnSlot, reply: &[u8]) -> bool {
+        let neighbour = self.local.neighbour(slot);
+        match neighbour.card.side {
+            Side::Spoke => false,
+            Side::Hub => neighbour.card.terms.has_dialled || neighbour.imports.lets_message(reply, None),
+            Side::Own | Side::Route | Side::Gateway => true,
+        }
+    }
+
     /// A request has come from a neighbour with `prefix` before its `reply`.
     pub(super) fn note_way_back(&mut self, slot: ConnSlot, account: AccountNo, prefix: &[u8], reply: &[u8]) {
         let sender = self.local.neighbour(slot).card.clone();
         // A leafnode has no gateways: its hub knows the way.
-        let way = if sender.side == Side::Hub {
-            Some(sender)
-        } else {
-            self.gateway_to(prefix).filter(|_| sender.side != Side::Spoke)
-        };
+        let way = if sender.side == Side::Hub { Some(sender) } else { self.gateway_to(prefix) };
         let Some(card) = way.filter(|_| subject::is_valid_literal(reply)) else { return };
         let replies = &mut self.neighbours.replies;
         let last = replies.last_holder.take().filter(|last| {
