@@ -15,6 +15,7 @@ shard_suite!(one_shard = 1, three_shards = 3 => {
     queue_groups_find_the_member_that_may_receive,
     requests_that_nobody_may_receive_are_refused,
     requests_may_be_answered,
+    the_right_to_answer_opens_no_api,
 });
 
 pub(crate) const RULES: &str = "authorization { users: [
@@ -273,4 +274,30 @@ fn requests_may_be_answered(shards: usize) {
     );
     all.expect("MSG _INBOX.1 9 1\r\n1\r\nMSG _INBOX.1 9 1\r\n2\r\n");
     all.expect_nothing();
+}
+
+fn the_right_to_answer_opens_no_api(shards: usize) {
+    if skip_on_peer("nats-server allows any reply subject") {
+        return;
+    }
+    let config = Config::new(
+        "authorization { users: [{ user: service, password: x, permissions: { publish: me, allow_responses: true } }] }",
+    );
+    let server = config.server().shards(shards).start();
+    let mut service = log_in(&server, "service", "x");
+    service.send("SUB me 1\r\n");
+    for (reply, is_allowed) in [
+        ("$JS.API.STREAM.DELETE.S", false),
+        ("$JS.hub.API.STREAM.DELETE.S", false),
+        ("$SYS.REQ.SERVER.PING", false),
+        ("$JS.FC.S.c.x", true),
+    ] {
+        service.send(format!("PUB me {reply} 0\r\n\r\n"));
+        assert_eq!(service.next_msg().reply.as_deref(), Some(reply));
+        service.send(format!("PUB {reply} 0\r\n\r\nPING\r\n"));
+        if !is_allowed {
+            service.expect(format!("-ERR 'Permissions Violation for Publish to \"{reply}\"'\r\n"));
+        }
+        service.expect("PONG\r\n");
+    }
 }

@@ -10,6 +10,7 @@ use crate::config::leafnodes::domains::without_domain;
 use crate::shard::Shard;
 use crate::shard::routing::account::Route;
 use crate::shard::service::interest::imports_service;
+use crate::shard::service::purpose::ApiSubject;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::Violation;
 
@@ -67,7 +68,8 @@ impl Shard {
         };
         if is_allowed {
             Permission::Lasting
-        } else if permits.may_reply(subject, self.now) {
+        } else if ApiSubject::of(subject) != Some(ApiSubject::Request) && permits.may_reply(subject, self.now) {
+            // Not for an API: a client can send itself a message with any reply subject.
             Permission::Once
         } else {
             self.violation(conn_slot, &Violation::Publish(subject));
