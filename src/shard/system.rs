@@ -21,6 +21,7 @@ use crate::auth::AccountNo;
 use crate::clock::Moment;
 use crate::monitor::{ConnKind, ConnSnapshot, Want};
 use crate::system::fair_queue::FairQueue;
+use crate::system::subjects::COUNT_SUBSCRIBERS;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
 
@@ -165,7 +166,9 @@ impl Attached {
             let [subject, reply, headers, payload] = parts.map(<[u8]>::to_vec);
             Mail { pattern, cid: source.cid, subject, reply, headers, payload }
         };
-        match importer(headers) {
+        // Another server passes on the poll of an account as a request of its own.
+        let polled = || (message.destination() == COUNT_SUBSCRIBERS.as_bytes()).then(|| named_account(payload));
+        match importer(headers).or_else(polled) {
             Some(account) => imported.push(account, bytes, mail),
             None if patterns[pattern].1 == Senders::Servers => reports.push(bytes, mail),
             None => requests.push(bytes, mail),
@@ -175,15 +178,18 @@ impl Attached {
 
 /// The account that a request has come from through an import, by the header that the importing server has added.
 fn importer(headers: &[u8]) -> Option<String> {
-    #[derive(Deserialize)]
-    struct RequestInfo {
-        acc: String,
-    }
     const FIELD: &[u8] = b"Nats-Request-Info:";
     // Not by lines: the field is appended to the client's header block, which may be malformed.
-    let value = &headers[memchr::memmem::rfind(headers, FIELD)? + FIELD.len()..];
-    let info = RequestInfo::deserialize(&mut serde_json::Deserializer::from_slice(value));
-    Some(info.map(|info| info.acc).unwrap_or_default())
+    Some(named_account(&headers[memchr::memmem::rfind(headers, FIELD)? + FIELD.len()..]))
+}
+
+/// The field `acc` of the JSON object that `text` begins with; empty if there is none.
+fn named_account(text: &[u8]) -> String {
+    #[derive(Deserialize)]
+    struct Named {
+        acc: String,
+    }
+    Named::deserialize(&mut serde_json::Deserializer::from_slice(text)).map(|named| named.acc).unwrap_or_default()
 }
 
 impl Shard {

@@ -11,7 +11,7 @@ mod options;
 mod reports;
 mod requests;
 mod servers;
-mod subjects;
+pub(crate) mod subjects;
 mod subscribers;
 
 use std::io;
@@ -36,6 +36,8 @@ use crate::shard::system::{ConnEvent, Mailbox, QUEUE_BYTES_MAX, Queue, Task};
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Events, and reports of other servers, that are handled between two requests.
 const BATCH_MAX: usize = 256;
+/// Requests of the system account that go ahead of one of another account, which may take far longer than they do.
+const PRECEDENCE_MAX: usize = 256;
 /// Announcements that wait for the thread; more are dropped.
 const ANNOUNCEMENTS_MAX: usize = 64;
 /// Least time between two warnings of what was dropped.
@@ -145,6 +147,7 @@ impl System {
     fn run(mut self, signals: Signals) {
         let mailbox = self.mailbox.clone();
         self.review_audience();
+        let mut preferred = 0;
         loop {
             self.wait(&signals);
             self.facts = Arc::new(self.reporter.source.facts());
@@ -164,7 +167,9 @@ impl System {
                 Err(TryRecvError::Empty) => {}
             }
             let reports = std::iter::from_fn(|| mailbox.reports.pop()).take(BATCH_MAX);
-            for mail in reports.chain(mailbox.requests.pop()).chain(mailbox.imported.pop()) {
+            let own = (preferred < PRECEDENCE_MAX).then(|| mailbox.requests.pop()).flatten();
+            preferred = if own.is_some() { preferred + 1 } else { 0 };
+            for mail in reports.chain(own.or_else(|| mailbox.imported.pop())) {
                 self.handle(&mail);
             }
             if self.schedule.takes_changes() {

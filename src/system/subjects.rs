@@ -4,7 +4,7 @@ use super::options::{self, PageOptions};
 use crate::shard::system::{Senders, counts_subjects};
 
 /// Where servers are asked how many subscriptions they have to a subject.
-pub(super) const COUNT_SUBSCRIBERS: &str = "$SYS.REQ.ACCOUNT.NSUBS";
+pub(crate) const COUNT_SUBSCRIBERS: &str = "$SYS.REQ.ACCOUNT.NSUBS";
 
 /// What a subscription is for.
 #[derive(Clone, Copy)]

@@ -1,7 +1,9 @@
 //! An account that floods the system account with requests neither delays nor displaces those of others.
 
-use super::{Kind, ask, mesh};
-use crate::support::{PATIENCE, wait_until};
+use serde_json::Value;
+
+use super::{Kind, Site, ask, mesh};
+use crate::support::{Client, Msg, PATIENCE, wait_until};
 
 #[test]
 fn others_are_answered_ahead_of_a_flood() {
@@ -24,4 +26,39 @@ fn others_are_answered_ahead_of_a_flood() {
             });
         }
     }
+}
+
+/// Has the operator ask for the length of the queue many times at once, until all answers come while `flood` waits
+/// and nothing else is answered between the later ones.
+fn await_precedence(site: &Site, flooder: &mut Client, flood: &str) {
+    const BURST: usize = 40;
+    let mut operator = site.user("sys");
+    operator.subscribe("queues", "1");
+    let burst = format!("PUB {} queues 0\r\n\r\n", site.subject("IPQUEUESZ")).repeat(BURST);
+    wait_until("the operator's requests are answered in a row", PATIENCE, || {
+        flooder.send(flood.repeat(1000));
+        flooder.fence();
+        operator.send(&burst);
+        let pending = |answer: &Msg| {
+            let queues: Value = serde_json::from_str(&answer.text()).expect("answers are JSON");
+            queues["data"]["System requests"]["pending"].as_u64().unwrap_or(0)
+        };
+        let pending: Vec<u64> = operator.next_msgs(BURST).iter().map(pending).collect();
+        pending[BURST / 2..].windows(2).all(|pair| pair[1] > 0 && pair[0] == pair[1] + 1)
+    });
+}
+
+#[test]
+fn a_burst_of_the_operator_goes_ahead_of_a_flood() {
+    let site = Site::start(Kind::Leat(1), "S", "");
+    await_precedence(&site, &mut site.user("a"), "PUB $SYS.REQ.SERVER.PING.CONNZ nowhere 0\r\n\r\n");
+}
+
+#[test]
+fn polls_that_another_server_passes_on_wait_with_their_account() {
+    let site = Site::start(Kind::Leat(1), "S", "");
+    let _member = site.user("a");
+    let poll = r#"{"acc":"A","subject":"x"}"#;
+    let flood = format!("PUB $SYS.REQ.ACCOUNT.NSUBS nowhere {}\r\n{poll}\r\n", poll.len());
+    await_precedence(&site, &mut site.user("sys"), &flood);
 }
