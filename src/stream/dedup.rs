@@ -25,6 +25,8 @@ const BUCKETS: i64 = 32;
 /// Ids beyond which there are [`PARTS`] arrays instead of one.
 const SPREAD_AT: usize = 4096;
 const PARTS: usize = 256;
+/// Buckets that begin further behind a sequence number are forgotten when it needs a new base.
+const DISTANCE_MAX: u64 = u32::MAX as u64 / 2;
 
 #[derive(Clone, Copy)]
 struct IdEntry {
@@ -90,7 +92,9 @@ impl Dedup {
     pub(super) fn insert(&mut self, id: u128, seq: u64, time: Time, window: i64, max: u32) {
         match self.buckets.back_mut() {
             Some(last)
-                if time < last.start.saturating_add(window / BUCKETS) && last.count * 16 < u64::from(max) + 16 =>
+                if time < last.start.saturating_add(window / BUCKETS)
+                    && last.count * 16 < u64::from(max) + 16
+                    && seq.saturating_sub(last.first_seq) <= DISTANCE_MAX =>
             {
                 last.last = last.last.max(time);
                 last.count += 1;
@@ -146,8 +150,7 @@ impl Dedup {
 
     /// Makes room for a number that is too far from the others: the oldest are forgotten if they must.
     fn rebase(&mut self, seq: u64) {
-        while self.buckets.front().is_some_and(|bucket| seq.saturating_sub(bucket.first_seq) > u64::from(u32::MAX) / 2)
-        {
+        while self.buckets.front().is_some_and(|bucket| seq.saturating_sub(bucket.first_seq) > DISTANCE_MAX) {
             self.forget_bucket();
         }
         let base = self.buckets.front().map_or(seq, |bucket| bucket.first_seq.min(seq)) - 1;
@@ -164,7 +167,9 @@ impl Dedup {
         let old = std::mem::take(&mut self.parts);
         self.parts.resize_with(count, IdArray::default);
         self.base = base;
-        for entry in old.iter().flat_map(|part| &part.entries).filter(|entry| entry.offset >= oldest) {
+        // `oldest` stops at the greatest offset, which a forgotten id may have.
+        let is_live = |entry: &&IdEntry| entry.offset >= oldest && old_base + u64::from(entry.offset) > base;
+        for entry in old.iter().flat_map(|part| &part.entries).filter(is_live) {
             let seq = old_base + u64::from(entry.offset);
             let hash = hash(join(entry.id), self.keys);
             let part = part_of(hash, count);
@@ -408,5 +413,14 @@ mod tests {
             assert!(dedup.len <= 1000);
         }
         assert_eq!((dedup.find(1), dedup.find(10_000), dedup.find(9_100)), (None, Some(10_000), Some(9_100)));
+    }
+
+    #[test]
+    fn the_newest_id_is_found_behind_any_gap() {
+        let mut dedup = Dedup::new();
+        for seq in [2, 1 << 32, 1 << 62, (1 << 62) + (1 << 40)] {
+            dedup.insert(seq.into(), seq, 0, 1_000_000, 1000);
+            assert_eq!(dedup.find(seq.into()), Some(seq));
+        }
     }
 }
