@@ -22,8 +22,9 @@ pub(super) const SUBJECT: &[u8] = b"$JS.EVENT.ADVISORY.API";
 const ADDRESSED: u8 = b' ';
 /// Bytes of an address: that one, the shard, and the number of the request.
 const ADDRESS_BYTES: usize = 1 + 2 + 8;
-/// Requests whose answers are waited for. Those of older ones are not audited.
+/// Requests whose answers are waited for, and their bytes. Those of older ones are not audited: some never get an answer.
 const AWAITED_MAX: usize = 10_000;
+const AWAITED_BYTES_MAX: usize = 64 << 20;
 
 /// A request whose answer is to be seen.
 #[derive(Debug)]
@@ -36,6 +37,12 @@ struct AuditedRequest {
     refusal_only: bool,
 }
 
+impl AuditedRequest {
+    fn bytes(&self) -> usize {
+        self.subject.len() + self.body.len()
+    }
+}
+
 /// What one shard notes.
 #[derive(Debug, Default)]
 pub(super) struct Audits {
@@ -44,6 +51,7 @@ pub(super) struct Audits {
     /// Accounts in which that may have changed.
     touched: Vec<AccountNo>,
     awaited: BTreeMap<u64, AuditedRequest>,
+    awaited_bytes: usize,
     last: u64,
 }
 
@@ -84,11 +92,14 @@ impl Audits {
         if !self.listened.contains(&account) {
             return None;
         }
-        if self.awaited.len() >= AWAITED_MAX {
-            self.awaited.pop_first();
+        while (self.awaited.len() >= AWAITED_MAX || self.awaited_bytes > AWAITED_BYTES_MAX)
+            && let Some((_, oldest)) = self.awaited.pop_first()
+        {
+            self.awaited_bytes -= oldest.bytes();
         }
         self.last += 1;
         let request = AuditedRequest { account, source, subject: subject.into(), body: body.into(), refusal_only };
+        self.awaited_bytes += request.bytes();
         self.awaited.insert(self.last, request);
         Some([&[ADDRESSED], &source.shard.to_le_bytes()[..], &self.last.to_le_bytes(), reply].concat())
     }
@@ -96,6 +107,7 @@ impl Audits {
     /// A request has been answered so.
     pub(super) fn answered(&mut self, now: &Clock, server: &Server, number: u64, answer: &[u8], out: &mut Outbox) {
         let Some(request) = self.awaited.remove(&number) else { return };
+        self.awaited_bytes -= request.bytes();
         let answer = String::from_utf8_lossy(answer);
         if request.refusal_only && !answer.contains("\"error\":") {
             return;
@@ -116,4 +128,19 @@ pub(super) fn destination<'a>(out: &mut Outbox, reply: &'a [u8], answer: &[u8]) 
     let copy = RelayMessage::Answered { number, answer };
     out.relay(Some(shard), Source::of_service(shard), |bytes| copy.encode(bytes));
     client
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unanswered_requests_do_not_pile_up() {
+        let mut audits = Audits { listened: [AccountNo::DEFAULT].into(), ..Audits::default() };
+        let body = vec![0; 1 << 20];
+        for _ in 0..100 {
+            audits.note(Source::of_service(0), (AccountNo::DEFAULT, b"a", &body), false, b"");
+        }
+        assert_eq!(audits.awaited.len(), 64);
+    }
 }
