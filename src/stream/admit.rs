@@ -298,7 +298,7 @@ impl Stream {
             && let Some(last) = ahead
                 .subjects
                 .iter()
-                .filter(|(subject, _)| crate::subject::matches(filter, subject) || **subject == filter)
+                .filter(|(subject, _)| crate::subject::selects(filter, subject))
                 .map(|(_, (_, last))| *last)
                 .max()
         {

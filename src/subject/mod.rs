@@ -102,6 +102,11 @@ pub(crate) fn matches(pattern: &[u8], literal: &[u8]) -> bool {
     }
 }
 
+/// Whether a filter selects a stored subject. Unlike [`matches()`] it only compares bytes if the filter has no wildcard.
+pub(crate) fn selects(filter: &[u8], subject: &[u8]) -> bool {
+    filter == subject || has_wildcard(filter) && matches(filter, subject)
+}
+
 /// Whether every subject that `pattern` matches is also matched by `of_pattern`. Both are expected to be valid.
 pub(crate) fn is_subset(pattern: &[u8], of_pattern: &[u8]) -> bool {
     let mut narrow = tokens(pattern);

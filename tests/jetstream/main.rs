@@ -8,6 +8,7 @@ mod bad_input;
 mod beyond_limits;
 mod cases;
 mod chosen_subjects;
+mod costly_requests;
 mod differential;
 mod extremes;
 mod future_positions;

@@ -19,6 +19,16 @@ pub(crate) const COMPARISONS_MAX: usize = 1_000_000;
 pub(crate) const TOO_MANY_COMPARISONS: ApiError =
     fixed(10052, 500, "too many subjects and filters to compare, maximum allowed is 1000000 comparisons");
 
+/// Takes the steps for comparing so many bytes of subjects. A long comparison counts as several.
+///
+/// # Errors
+/// The steps have run out.
+pub(crate) fn spend_comparison(steps: &mut usize, bytes: usize) -> Result<(), ApiError> {
+    const STEP_BYTES: usize = 32;
+    *steps = steps.checked_sub(1 + bytes / STEP_BYTES).ok_or(TOO_MANY_COMPARISONS)?;
+    Ok(())
+}
+
 /// Checks the lengths of subjects, each given with the name of its field.
 ///
 /// # Errors

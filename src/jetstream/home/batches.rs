@@ -13,10 +13,12 @@ use crate::jetstream::api::requests::GetRequest;
 use crate::log::{Incarnation, Message};
 use crate::store::{Got, ReadError, Search};
 use crate::stream::{Lookup, Stream};
-use crate::subject::{PatternMap, has_wildcard, is_valid_subscription};
+use crate::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
 
 /// Wildcard filters that get a scan of their own, each of which may visit all subjects. More share one scan.
 const SCANS_MAX: usize = 16;
+/// Arrangements of `*` among the filters of a request. The shared scan compares each subject once for each of them.
+const SHAPES_MAX: usize = 64;
 /// Subjects whose last messages one request gets.
 const SUBJECTS_MAX: usize = 1024;
 /// Bytes after which a batch ends, also if more are asked for: far less than a client may have waiting.
@@ -152,6 +154,9 @@ impl Batch {
                     return None;
                 }
                 Sought::Subjects { filters, from, upto, until } => {
+                    if count_shapes(filters) > SHAPES_MAX {
+                        return Some(Err(format!("413 More Than {SHAPES_MAX} Arrangements Of Wildcards")));
+                    }
                     if let Some(until) = until {
                         match store.search_since(self.of, *until)? {
                             Ok(first) => *upto = first - 1,
@@ -197,6 +202,14 @@ impl Batch {
             self.sought = next;
         }
     }
+}
+
+/// In how many ways the filters place `*`.
+fn count_shapes(filters: &[String]) -> usize {
+    let shape = |filter: &String| -> Vec<usize> {
+        tokens(filter.as_bytes()).enumerate().filter(|(_, token)| *token == ONE).map(|(place, _)| place).collect()
+    };
+    filters.iter().map(shape).collect::<BTreeSet<_>>().len()
 }
 
 /// The subjects that any filter matches, each with its last message; it stops above [`SUBJECTS_MAX`]. `None` if the stream

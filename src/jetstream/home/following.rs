@@ -39,7 +39,7 @@ use crate::log::{Incarnation, Message, Pending};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
 use crate::store::{Got, ReadError};
-use crate::stream::{Entry, Inbound, Lookup, RefusalReason, Refused, Rollup};
+use crate::stream::{Entry, Inbound, Lookup, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX};
 
 /// Longest silence of an origin.
 const PATIENCE_NS: i64 = 10_000_000_000;
@@ -48,7 +48,7 @@ const PATIENCE_ABROAD_NS: i64 = 500_000_000;
 /// Time before another try, which doubles with each failure.
 const RETRY_NS: i64 = 250_000_000;
 const RETRIES_DOUBLED: u32 = 7;
-/// Messages that one turn looks through for the last one of a source.
+/// Messages that one turn looks through for the last ones of a stream's sources, at least one for each.
 const SEARCHED: usize = 2000;
 /// Turns come no sooner while the store has no room.
 const ROOM_NS: i64 = 5_000_000;
@@ -384,6 +384,7 @@ impl Home {
         let now = context.now.tick();
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
+        let sources = entry.followers.len();
         let Some(follower) = entry.followers.get_mut(place) else { return };
         let is_flushed = context
             .store
@@ -395,7 +396,7 @@ impl Home {
                 Stage::Searching(_) | Stage::Resting if !is_flushed => follower.due = now + RETRY_NS,
                 Stage::Searching(upto) => {
                     follower.due = now;
-                    search(context, of, follower, upto);
+                    search(context, of, follower, upto, SEARCHED.div_ceil(sources));
                 }
                 Stage::Resting => {
                     follower.stage = Stage::Asking;
@@ -630,7 +631,9 @@ impl StreamEntry {
         let is_mirror = config.mirror.is_some();
         let renamed = follower.mappings.map(mail.subject, &mut |below| fastrand::u32(..below));
         let subject = renamed.as_deref().unwrap_or(mail.subject);
-        let mapped = if is_mirror { None } else { self.mapped(subject) };
+        // A second transform would multiply the length again. The stream refuses the subject as it is.
+        let is_too_long = subject.len() > SUBJECT_BYTES_MAX;
+        let mapped = if is_mirror || is_too_long { None } else { self.mapped(subject) };
         let subject = mapped.as_deref().unwrap_or(subject);
         let origin = (!is_mirror).then(|| {
             let (name, (filter, dest)) = (follower.origin.full_name(), follower.origin.way());
@@ -705,10 +708,10 @@ fn skip(context: &mut Context<'_>, of: Incarnation, origin: ToldState) {
 }
 
 /// Looks for the last message that came from a source, backwards, as far as nothing has been noted.
-fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, upto: u64) {
+fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, upto: u64, count: usize) {
     let first = context.store.stream(of).map_or(1, |stream| stream.first_seq());
     let mut seq = upto;
-    for _ in 0..SEARCHED {
+    for _ in 0..count {
         if seq < first || seq <= follower.noted.stored {
             (follower.last, follower.life) = (follower.noted.last, follower.noted.life.clone());
             follower.stage = Stage::Resting;

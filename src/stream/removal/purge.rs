@@ -5,7 +5,7 @@
 
 use super::removing::{Cause, known_of};
 use crate::stream::*;
-use crate::subject::matches;
+use crate::subject::selects;
 
 /// Purges that one stream looks up messages for at the same time; others wait.
 const GATHERS_MAX: usize = 16;
@@ -34,7 +34,7 @@ impl Gather {
         if seq < self.next || seq > self.upto {
             return;
         }
-        if *self.filter == *subject || matches(&self.filter, subject) {
+        if selects(&self.filter, subject) {
             self.found.insert(seq);
         }
     }

@@ -153,6 +153,9 @@ impl ConsumerConfig {
         if self.priority_groups.is_empty() {
             return Err(errors::POLICY_WITHOUT_GROUP);
         }
+        if self.priority_groups.len() > LIST_MAX {
+            return Err(ApiError::consumer(Invalid::TooLong("priority groups").to_string()));
+        }
         if self.priority_groups.iter().any(String::is_empty) {
             return Err(errors::EMPTY_GROUP);
         }
@@ -338,13 +341,18 @@ impl ConsumerConfig {
             return Err(ApiError::stream_config("invalid subject"));
         }
         let within = |one: &str, other: &str| is_subset(one.as_bytes(), other.as_bytes());
-        let mut before = OverlapSet::default();
+        let (mut before, mut steps) = (OverlapSet::default(), limits::COMPARISONS_MAX);
         for (index, filter) in self.filter_subjects.iter().enumerate() {
-            let meets = before.overlaps(filter.as_bytes());
+            let meets = before.overlaps_within(filter.as_bytes(), &mut steps).ok_or(limits::TOO_MANY_COMPARISONS)?;
             before.insert(filter.as_bytes());
-            if meets && self.filter_subjects[..index].iter().any(|other| within(filter, other) || within(other, filter))
-            {
-                return Err(errors::FILTERS_OVERLAP);
+            if !meets {
+                continue;
+            }
+            for other in &self.filter_subjects[..index] {
+                limits::spend_comparison(&mut steps, filter.len().max(other.len()))?;
+                if within(filter, other) || within(other, filter) {
+                    return Err(errors::FILTERS_OVERLAP);
+                }
             }
         }
         Ok(())
@@ -380,15 +388,21 @@ impl ConsumerConfig {
         if self.deliver_policy != DeliverPolicy::All {
             return Err(errors::WORKQUEUE_NOT_ALL);
         }
+        let (mut own, mut steps) = (OverlapSet::default(), limits::COMPARISONS_MAX);
+        self.filters().for_each(|filter| own.insert(filter.as_bytes()));
         for other in others.filter(|other| !self.direct && !other.direct) {
             if self.filters().next().is_none() {
                 return Err(errors::WORKQUEUE_NOT_FILTERED);
             }
-            let meet = |filter: &String| {
-                other.filters().any(|other| crate::subject::overlaps(filter.as_bytes(), other.as_bytes()))
-            };
-            if other.filters().next().is_none() || self.filters().any(meet) {
+            if other.filters().next().is_none() {
                 return Err(errors::WORKQUEUE_NOT_UNIQUE);
+            }
+            for filter in other.filters() {
+                // One pass over each filter is free, so that the bound does not limit the number of consumers.
+                steps += filter.len();
+                if own.overlaps_within(filter.as_bytes(), &mut steps).ok_or(limits::TOO_MANY_COMPARISONS)? {
+                    return Err(errors::WORKQUEUE_NOT_UNIQUE);
+                }
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use super::stream_rules::is_valid_name;
 use crate::auth::accounts::mapping::Mappings;
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
 use crate::jetstream::api::errors::{ApiError, fixed};
-use crate::jetstream::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
+use crate::jetstream::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS, spend_comparison};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::purpose::ApiSubject;
 use crate::subject::{OverlapSet, intersection, is_valid_literal, is_valid_subscription, overlaps};
@@ -327,7 +327,10 @@ impl StreamConfig {
             for &(copy, origin) in copies.get(holder.name.as_str()).into_iter().flatten() {
                 let filters = origin.filters();
                 let filters = if filters.is_empty() { vec![">"] } else { filters };
-                steps = steps.checked_sub(filters.len()).ok_or(TOO_MANY_COMPARISONS)?;
+                let unfiltered = origin.subject_transforms.len().saturating_sub(filters.len());
+                steps = steps.checked_sub(unfiltered).ok_or(TOO_MANY_COMPARISONS)?;
+                // This bounds memory too: each intersection is kept.
+                filters.iter().try_for_each(|filter| spend_comparison(&mut steps, filter.len() + subject.len()))?;
                 let met = filters.iter().filter_map(|filter| intersection(filter.as_bytes(), &subject));
                 let changes = origin.subject_transforms.iter().any(|transform| !transform.dest.is_empty());
                 for met in met.map(|met| if changes { b">".to_vec() } else { met }) {

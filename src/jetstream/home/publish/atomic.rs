@@ -15,16 +15,19 @@ use crate::jetstream::accounts::OpenBatch;
 use crate::jetstream::advisories;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish};
+use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
 use crate::log::{Incarnation, Pending};
-use crate::stream::{Admitted, BatchRefused, Inbound, RefusalReason};
-use crate::subject::matches;
+use crate::stream::{Admitted, BatchRefused, Inbound, RefusalReason, Rollup};
+use crate::subject::{has_wildcard, selects};
 
 /// Longest id.
 const ID_BYTES_MAX: usize = 64;
 /// Bytes of the messages of all open batches of one stream.
 const BYTES_MAX: usize = 128 << 20;
+/// Rollups with wildcards in one batch. Each may match every stored message, and all matches are collected first.
+const WILDCARD_ROLLUPS_MAX: usize = 16;
 const REQUIRED_LEVEL: &str = "Nats-Required-Api-Level";
 
 /// Whether a message asks for a level of the API that this server does not have.
@@ -209,9 +212,10 @@ impl Home {
         let last = context.store.stream(of).map_or(0, |stream| stream.last_seq());
         let mut inbound: Vec<Inbound<'_>> = Vec::with_capacity(messages.len());
         let mut objections = Vec::with_capacity(messages.len());
+        let mut steps = COMPARISONS_MAX;
         for publish in parts() {
             let said = PublishHeaders::parse(publish.headers);
-            check_place(&inbound, &said, &publish, last)?;
+            check_place(&inbound, &said, &publish, last, &mut steps)?;
             let (mut message, objection) = entry.inbound(context, of, &publish, &said)?;
             if !inbound.is_empty() {
                 // Looked at above.
@@ -357,6 +361,7 @@ fn check_place(
     said: &PublishHeaders<'_>,
     publish: &Publish<'_>,
     last: u64,
+    steps: &mut usize,
 ) -> Result<(), Objection> {
     if said.expected_last_id.is_some() {
         return Err(ApiError::unsupported_in_batch("Nats-Expected-Last-Msg-Id").into());
@@ -367,12 +372,22 @@ fn check_place(
         Some(_) => return Err(ApiError::wrong_last_sequence(so_far).into()),
         None => {}
     }
-    let writes = |filter: &[u8]| before.iter().any(|message| matches(filter, message.subject));
+    let writes = |filter: &[u8]| before.iter().any(|message| selects(filter, message.subject));
     let expected = said.expected_last_subject_seq.map(|_| said.expected_subject.unwrap_or(publish.subject));
+    if expected.is_some_and(has_wildcard) {
+        before.iter().try_for_each(|message| spend_comparison(steps, message.subject.len()))?;
+    }
     if expected.is_some_and(writes) {
         return Err(errors::WRONG_LAST_SEQUENCE.into());
     }
+    let is_wide = |message: &&Inbound<'_>| message.rollup == Rollup::Subject && has_wildcard(message.subject);
     match said.rollup() {
+        Ok(Some(RollupWish::Subject))
+            if has_wildcard(publish.subject) && before.iter().filter(is_wide).count() >= WILDCARD_ROLLUPS_MAX =>
+        {
+            let text = format!("too many rollups with wildcards in a batch, maximum allowed is {WILDCARD_ROLLUPS_MAX}");
+            Err(ApiError::rollup(text).into())
+        }
         Ok(Some(RollupWish::Subject)) if writes(publish.subject) => {
             Err(ApiError::rollup("batch rollup sub invalid").into())
         }

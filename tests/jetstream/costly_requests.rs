@@ -1,0 +1,110 @@
+//! Requests whose cost grows with the product of their parts are answered soon, or refused with the limit.
+
+use serde_json::{Value, json};
+
+use crate::support::config::Config;
+use crate::support::js_api::{JsApi, error_of};
+use crate::support::{PATIENCE, wait_until};
+
+const CONFIG: &str = "jetstream { store_dir: jetstream }";
+
+#[track_caller]
+fn assert_refused(answer: &Value, text: &str) {
+    assert!(answer["error"]["description"].as_str().is_some_and(|told| told.contains(text)), "{}", answer["error"]);
+}
+
+/// Publishes an atomic batch whose messages all have the `more` headers.
+fn batch(api: &mut JsApi, subjects: &[String], more: &[&str]) -> Value {
+    let (last, others) = subjects.split_last().expect("a message");
+    for (number, subject) in (1..).zip(others) {
+        let number = format!("Nats-Batch-Sequence: {number}");
+        api.send_with(subject, "", &[&["Nats-Batch-Id: b", &number], more].concat(), "");
+    }
+    let number = format!("Nats-Batch-Sequence: {}", subjects.len());
+    api.ask_with(last, &[&["Nats-Batch-Id: b", &number, "Nats-Batch-Commit: 1"], more].concat(), "")
+}
+
+#[test]
+fn long_filters_count_in_the_search_for_cycles() {
+    let server = Config::new(CONFIG).server().start();
+    let mut api = JsApi::new(server.requester());
+    let subjects: Vec<_> = (0..1000).map(|nth| format!("a{nth}.*.*")).collect();
+    let filters: Vec<_> = (0..5).map(|nth| json!({"src": format!("*.b{nth}.{}", "x".repeat(15_000))})).collect();
+    api.create_stream("B", &json!({"sources": [{"name": "A", "subject_transforms": filters}]}));
+    let config = json!({"subjects": subjects, "sources": [{"name": "Z", "filter_subject": "z"}]});
+    assert_refused(&api.create_stream("A", &config), "comparisons");
+}
+
+#[test]
+fn lists_of_consumers_are_bounded() {
+    let server = Config::new(CONFIG).server().start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({"subjects": ["a.>"], "retention": "workqueue"}));
+    let prefix = "a.".repeat(100);
+    let mut create = |name: &str, ending: &dyn Fn(usize) -> String| {
+        let filters: Vec<_> = (0..1024).map(|nth| format!("{prefix}{}", ending(nth))).collect();
+        api.create_consumer("A", name, &json!({"ack_policy": "explicit", "filter_subjects": filters}))
+    };
+    let crossing = |nth: usize| if nth.is_multiple_of(2) { format!("*.{nth}") } else { format!("{nth}.*") };
+    assert_refused(&create("crossing", &crossing), "comparisons");
+    for name in ["c", "d"] {
+        assert_eq!(error_of(&create(name, &|nth| format!("{name}.{nth}"))), 0);
+    }
+    assert_refused(&create("e", &|nth| format!("*.{}", nth + 1023)), "not unique");
+    let groups = json!({"priority_policy": "overflow", "priority_groups": vec!["a"; 1025], "ack_policy": "explicit"});
+    assert_refused(&api.create_consumer("A", "groups", &groups), "priority groups");
+}
+
+#[test]
+fn wildcards_in_a_batch_are_bounded() {
+    let server = Config::new(CONFIG).server().start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({"subjects": ["a.>"], "allow_atomic": true, "allow_rollup_hdrs": true}));
+    let wide: Vec<_> = (0..17).map(|nth| format!("a.*.{nth}")).collect();
+    assert_refused(&batch(&mut api, &wide, &["Nats-Rollup: sub"]), "too many rollups with wildcards");
+    assert_eq!(batch(&mut api, &wide[..16], &["Nats-Rollup: sub"])["count"], 16);
+    let long: Vec<_> = (0..1000).map(|nth| format!("{}{nth}", "a.".repeat(200))).collect();
+    let expects = ["Nats-Expected-Last-Subject-Sequence: 0", "Nats-Expected-Last-Subject-Sequence-Subject: b.*"];
+    assert_eq!(batch(&mut api, &long, &expects[..1])["count"], 1000);
+    let long: Vec<_> = (0..200).map(|nth| format!("a.{}{nth}", "x".repeat(3000))).collect();
+    assert_refused(&batch(&mut api, &long, &expects), "comparisons");
+}
+
+#[test]
+fn arrangements_of_wildcards_in_a_multi_get_are_bounded() {
+    let server = Config::new(CONFIG).server().start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({"allow_direct": true}));
+    for (count, status) in [(64, "404"), (65, "413")] {
+        let filters: Vec<_> = (0..count).map(|nth| "a.".repeat(nth) + "*").collect();
+        let request = json!({"multi_last": filters}).to_string();
+        api.0.send(format!("PUB $JS.API.DIRECT.GET.A _JS {}\r\n{request}\r\n", request.len()));
+        let answer = api.0.next_msg().headers.expect("a status");
+        assert!(answer.starts_with(format!("NATS/1.0 {status}").as_bytes()), "{}", answer.escape_ascii());
+    }
+}
+
+#[test]
+fn transforms_of_a_copy_do_not_multiply() {
+    let server = Config::new(CONFIG).server().start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({"subjects": ["a.*"]}));
+    api.store(&format!("a.{}", "x".repeat(4000)), 1);
+    let source = json!({"name": "A", "subject_transforms": [{"src": "a.*", "dest": (["$1"; 1000].join("."))}]});
+    let hashing = json!({"src": ">", "dest": "{{partition(9)}}.".repeat(880) + ">"});
+    api.create_stream("B", &json!({"sources": [source], "subject_transform": hashing}));
+    wait_until("the copy is refused", PATIENCE, || {
+        api.expect("STREAM.INFO.B", &Value::Null)["sources"][0]["error"].is_object()
+    });
+}
+
+#[test]
+fn new_sources_share_the_search_for_their_last_messages() {
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({}));
+    api.store("A", 2000);
+    let sources: Vec<_> = (0..10_000).map(|nth| json!({"name": format!("Z{nth}")})).collect();
+    api.expect("STREAM.UPDATE.A", &json!({"name": "A", "subjects": ["A"], "sources": sources}));
+    assert_eq!(api.ask("A", "")["seq"], 2001);
+}
