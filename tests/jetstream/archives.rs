@@ -12,6 +12,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     flaws_are_named_and_leave_nothing,
     gaps_of_any_length_are_passed,
     future_times_expire_nothing_in_other_streams,
+    a_schedule_without_a_valid_target_publishes_nothing,
 });
 
 const CONFIG: &str = "
@@ -21,13 +22,18 @@ const CONFIG: &str = "
     no_auth_user: a
 ";
 
-/// An entry without headers.
 fn entry(name: &str, seq: u64, time: i64, payload: &str) -> Vec<u8> {
+    entry_with_headers(name, seq, time, "", payload)
+}
+
+fn entry_with_headers(name: &str, seq: u64, time: i64, headers: &str, payload: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for number in [name.len() as u64, ((time << 1) ^ (time >> 63)) as u64, seq, 0, payload.len() as u64] {
+    for number in
+        [name.len() as u64, ((time << 1) ^ (time >> 63)) as u64, seq, headers.len() as u64, payload.len() as u64]
+    {
         encode_varint(number, &mut bytes);
     }
-    [&bytes, name.as_bytes(), payload.as_bytes()].concat()
+    [&bytes, name.as_bytes(), headers.as_bytes(), payload.as_bytes()].concat()
 }
 
 fn consumer(name: &str, durable: &str) -> Vec<u8> {
@@ -52,6 +58,10 @@ fn flaws_are_named_and_leave_nothing(shards: usize) {
     let server = Config::new(CONFIG).server().shards(shards).start();
     let mut api = JsApi::new(server.requester());
     let messages = |count, bytes| (1..=count).map(|seq| entry("a", seq, 1, &"x".repeat(bytes))).collect::<Vec<_>>();
+    let with_groups = |count| {
+        let config = json!({"priority_policy": "overflow", "priority_groups": vec!["a"; count]});
+        entry("consumers/c", 0, 0, &json!({"config": config, "state": {}}).to_string())
+    };
     let last = i64::MAX as u64 - 1;
     for (entries, flaw) in [
         (vec![entry("a\r\nb", 1, 1, "")], "message 1 has no valid subject"),
@@ -63,6 +73,7 @@ fn flaws_are_named_and_leave_nothing(shards: usize) {
         (messages(60, 10_000), "resource limits exceeded for account"),
         (vec![consumer("", "")], "a consumer has no valid name"),
         (vec![consumer("c", "d")], "does not match durable name in request"),
+        (vec![with_groups(600_000)], "its configuration is too large"),
         (vec![consumer("c", "c"); 2], "consumer c comes twice"),
         (["c", "d", "e"].map(|name| consumer(name, name)).to_vec(), "maximum consumers limit reached"),
     ] {
@@ -113,4 +124,47 @@ fn future_times_expire_nothing_in_other_streams(shards: usize) {
     let ahead = jiff::Timestamp::now().as_nanosecond() as i64 + 2 * HOUR;
     assert_eq!(error_of(&restore(&mut worker.api, &json!({}), &[entry("a", 1, ahead, "")])), 0);
     worker.across_restarts(|worker| assert_eq!(worker.messages(), 1));
+}
+
+fn a_schedule_without_a_valid_target_publishes_nothing(shards: usize) {
+    let server = Config::new(CONFIG).server().shards(shards).start();
+    let mut api = JsApi::new(server.requester());
+    let schedule = |seq, year, target| {
+        let headers =
+            format!("NATS/1.0\r\nNats-Schedule: @at {year}-01-01T00:00:00Z\r\nNats-Schedule-Target: {target}\r\n\r\n");
+        entry_with_headers(&format!("a.{seq}"), seq, 1, &headers, "")
+    };
+    let config = json!({"subjects": ["a.*"], "allow_msg_schedules": true});
+    assert_eq!(error_of(&restore(&mut api, &config, &[schedule(1, 2020, "a.x y"), schedule(2, 2021, "a.z")])), 0);
+    let mut third = || api.request("STREAM.MSG.GET.A", &json!({"seq": 3}))["message"]["subject"].take();
+    wait_until("a schedule has run", PATIENCE, || third().is_string());
+    assert_eq!(third(), "a.z");
+}
+
+/// Each restore announces an entry of 256 MiB and stops after half of it.
+#[test]
+fn restores_share_a_bound_for_memory() {
+    let server = Config::new("jetstream { store_dir: jetstream }").server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    let frame = |kind: u32, data: &[u8], body: &[u8]| {
+        let checksum = crc32c::crc32c(data).rotate_right(15).wrapping_add(0xa282_ead8);
+        [&(((body.len() as u32 + 4) << 8) | kind).to_le_bytes(), &checksum.to_le_bytes(), body].concat()
+    };
+    let mut head = b"NATSARC1".to_vec();
+    [1, 0, 1, 128 << 20, 128 << 20].into_iter().for_each(|number| encode_varint(number, &mut head));
+    let zeros = vec![0; 1 << 20];
+    let data = [frame(1, &head, &head), frame(0, &zeros, &minlz::s2::encode(&zeros)).repeat(130)].concat();
+    let mut subjects = Vec::new();
+    for nth in 0..5 {
+        let begun = api.expect(&format!("STREAM.RESTORE.A{nth}"), &json!({"config": {}}));
+        subjects.push(begun["deliver_subject"].as_str().expect("a subject").to_owned());
+        for (place, subject) in subjects.iter().enumerate() {
+            // The earlier ones get a frame without data, so that they do not time out.
+            let chunk = if place == nth { &data[..] } else { b"\xff\x06\0\0S2sTwO" };
+            api.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+            api.0.next_msg();
+        }
+    }
+    let answer = api.ask(&subjects[4], "").to_string();
+    assert!(answer.contains("the restores under way need too much memory"), "{answer}");
 }

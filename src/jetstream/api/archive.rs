@@ -132,6 +132,11 @@ impl ArchiveReader {
         Ok(())
     }
 
+    /// The memory that its buffers take.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.packed.capacity() + self.plain.capacity()
+    }
+
     /// Whether the last entry has come.
     pub(crate) fn is_complete(&self) -> bool {
         self.is_complete

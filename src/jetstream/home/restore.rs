@@ -35,6 +35,8 @@ const SLICE: usize = 1024;
 const SLICE_BYTES: usize = 4 << 20;
 /// Restores of one log that may be under way: each has buffers of its own.
 const RESTORES_MAX: usize = 64;
+/// Memory that they may hold together. A few packed bytes can stand for an entry of any allowed size.
+const HELD_BYTES_MAX: usize = 1 << 30;
 /// Chunks that may wait for their answer.
 const CHUNKS_MAX: usize = 64 << 10;
 /// By how much a stored message may exceed `max_payload`: servers add headers.
@@ -68,6 +70,18 @@ pub(super) struct Restore {
     bytes: u64,
     heard_at: Tick,
     begun: Time,
+}
+
+impl Restore {
+    fn held_bytes(&self) -> usize {
+        self.archive.held_bytes() + self.consumer_bytes
+    }
+
+    /// Frees its data at once: the client may take long to come to the end, where it is told.
+    fn fail(&mut self, why: String) {
+        (self.archive, self.consumers, self.consumer_bytes) = Default::default();
+        self.failure = Some(why);
+    }
 }
 
 /// Where the data is to be sent.
@@ -156,12 +170,12 @@ impl Home {
         } else {
             restore.waiting.push(mail.reply.into());
             if restore.waiting.len() > CHUNKS_MAX {
-                restore.failure = Some("too many chunks came without waiting for an answer".to_owned());
+                restore.fail("too many chunks came without waiting for an answer".to_owned());
             }
             if restore.failure.is_none()
                 && let Err(damage) = restore.archive.push(mail.payload)
             {
-                restore.failure = Some(damage.to_owned());
+                restore.fail(damage.to_owned());
             }
         }
         self.go_on_restoring(context, of);
@@ -171,9 +185,12 @@ impl Home {
     pub(super) fn go_on_restoring(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(mut restore) = self.restores.remove(&of) else { return };
         if restore.failure.is_none() {
-            match self.take_entries(context, of, &mut restore) {
+            let taken = self.take_entries(context, of, &mut restore);
+            let held: usize = self.restores.values().chain([&restore]).map(|restore| restore.held_bytes()).sum();
+            match taken {
+                Err(Halt::Failed(what)) => restore.fail(what),
+                _ if held > HELD_BYTES_MAX => restore.fail("the restores under way need too much memory".to_owned()),
                 Ok(()) => {}
-                Err(Halt::Failed(what)) => restore.failure = Some(what),
                 Err(Halt::Later) => {
                     self.restores.insert(of, restore);
                     context.store.wake_stream(of);

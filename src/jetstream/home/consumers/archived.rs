@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use super::ceilings;
 use crate::auth::AccountNo;
@@ -13,6 +14,9 @@ use crate::jetstream::home::{Context, Home};
 use crate::jetstream::records::ConsumerRecord;
 use crate::log::{Incarnation, Pending};
 use crate::store::ConsumerKey;
+
+/// Longest configuration, unless `max_payload` is larger. Parsed, it may take many times as much.
+const CONFIG_BYTES_MAX: usize = 2 << 20;
 
 /// A consumer as its entry has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -120,9 +124,12 @@ impl Home {
     ) -> Result<Pending, String> {
         let failed = |what: String| format!("consumer {name}: {what}");
         let Some(entry) = self.streams.get(&of) else { return Ok(Pending::NONE) };
-        let archived: Archived<ConsumerConfig> =
-            serde_json::from_slice(json).map_err(|error| failed(error.to_string()))?;
-        let config = ConsumerConfig { name: name.to_owned(), ..archived.config };
+        let archived: Archived<&RawValue> = serde_json::from_slice(json).map_err(|error| failed(error.to_string()))?;
+        if archived.config.get().len() > CONFIG_BYTES_MAX.max(context.server.max_payload) {
+            return Err(failed("its configuration is too large".to_owned()));
+        }
+        let config = serde_json::from_str(archived.config.get()).map_err(|error| failed(error.to_string()))?;
+        let config = ConsumerConfig { name: name.to_owned(), ..config };
         let checked = config.checked(&entry.config, None, &ceilings(context.server, account), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let record = ConsumerRecord { name, created: context.now.time(), config: &config }.encode();

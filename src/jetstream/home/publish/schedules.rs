@@ -17,7 +17,7 @@ use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
 use crate::log::{Incarnation, Pending, Urgency};
 use crate::store::{Got, ReadError, Store};
 use crate::stream::{Inbound, RefusalReason, Refused, Rollup};
-use crate::subject::{has_wildcard, is_valid_subscription};
+use crate::subject::{has_wildcard, is_valid_literal, is_valid_subscription};
 
 /// The key by which the set is found.
 const IDENTITY: &[u8] = b"jetstream schedules";
@@ -198,7 +198,9 @@ impl Home {
             self.note_schedule(context, of, subject, None);
             return Ok(());
         };
-        let Ok(Some(schedule)) = Schedule::read(&last.headers) else {
+        // Restored schedules have not been checked, and the target becomes part of protocol lines.
+        let schedule = Schedule::read(&last.headers).ok().flatten();
+        let Some(schedule) = schedule.filter(|schedule| is_valid_literal(schedule.target)) else {
             self.note_schedule(context, of, subject, None);
             return Ok(());
         };
