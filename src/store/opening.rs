@@ -324,12 +324,10 @@ impl Visitor for Opening {
 
     fn gap(&mut self) {
         self.behind_gap.extend(self.streams.keys());
-        // Any stream may have had its limits raised in what is lost.
-        for slot in self.streams.values_mut().filter(|slot| !slot.stream.config().is_memory()) {
-            let fallback = slot.stream.config().fallback();
-            if fallback != (Config { is_fallback: true, ..Config::clone(slot.stream.config()) }) {
-                slot.stream.replay_update(fallback);
-            }
+        // Any stream may have been updated in what is lost. That matters without limits too: an update completes a restore
+        // or an import, and faces delete what is certainly incomplete.
+        for slot in self.streams.values_mut() {
+            slot.stream.replay_update(slot.stream.config().fallback());
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::log::recovery::Repair;
 use crate::log::{Kind, Pending};
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::store::{Notice, Report};
+use crate::stream::Config;
 use crate::stream::tests::model::{Model, Stored};
 
 /// What a stream holds after a crash, whatever of it that was not proven has survived.
@@ -106,7 +107,13 @@ impl World {
             let is_new = stream.created != Pending::NONE;
             let created = if is_new { flush_of(&face, stream.created) } else { Some(0) };
             stream.created = Pending::NONE;
-            let Some(found) = self.store.stream(stream.of).filter(|found| !found.config().is_fallback) else {
+            // The model holds for neither an orphan nor a stream whose limits are suspended.
+            let is_modelled = |config: &Config| {
+                self.store.stream_meta(stream.of) != Some(&[])
+                    && stream.base.config == Config { is_fallback: false, ..config.clone() }
+            };
+            let found = self.store.stream(stream.of);
+            let Some(found) = found.filter(|found| !found.config().is_fallback || is_modelled(found.config())) else {
                 silent.extend(created.filter(|_| !is_damaged).map(|flush| (flush, 0, "a stream is lost")));
                 return false;
             };

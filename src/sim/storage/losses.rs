@@ -220,12 +220,28 @@ fn limits_before_a_damaged_update_remove_nothing() {
         case.crash();
         // Cleaning cannot pass a damaged head: that segment stays, and is reported at each start.
         assert_eq!(case.world.clean_all(), !in_head);
-        let lasting = usize::from(in_head);
+        // A lost batch may have held an update of the world's other stream too.
+        let lasting = 2 * usize::from(in_head);
         assert_eq!(case.crash()[lasting..], [Repair::LimitsSuspended { stream: case.of }]);
         assert_eq!(case.holding(b"GOOD"), [1, 2, 3]);
         case.update(limited, b"AGAIN");
         assert_eq!(case.crash()[lasting..], []);
         assert_eq!(case.holding(b"GOOD"), [3]);
+    }
+}
+
+/// Faces delete a stream whose restore or import is incomplete, unless its configuration is uncertain.
+#[test]
+fn a_stream_without_limits_knows_that_its_update_may_be_lost() {
+    let mut case = Case::new(Config::default());
+    case.update(Config::default(), b"COMPLETED");
+    case.publish(b"GOOD");
+    case.publish(b"GOOD");
+    case.world.disk.flip(b"COMPLETED", true);
+    for _ in 0..2 {
+        assert_eq!(case.crash().last(), Some(&Repair::LimitsSuspended { stream: case.of }));
+        assert!(case.world.store.stream(case.of).unwrap().config().is_fallback);
+        case.world.clean_all();
     }
 }
 
