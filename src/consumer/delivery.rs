@@ -324,6 +324,17 @@ impl Consumer {
 }
 
 impl Consumer {
+    /// The message of [`Want::Again`] or [`Want::This`] cannot be read. It is given up, and so not acknowledged.
+    pub(crate) fn unreadable(&mut self, seq: u64) {
+        match self.ledger.find(seq) {
+            Some(place) => {
+                self.give_up(place);
+                self.raise_floor();
+            }
+            None => self.passed_each(seq),
+        }
+    }
+
     /// A single message that is still to be delivered is not there any more.
     pub(crate) fn passed_each(&mut self, seq: u64) {
         if self.each.front() == Some(&seq) {

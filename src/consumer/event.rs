@@ -14,7 +14,7 @@ pub enum Event {
         /// Last sequence number in the stream.
         last: u64,
     },
-    /// A message has been delivered as often as it may and is given up. It stays in the stream.
+    /// A message has been delivered as often as it may, or cannot be read again, and is given up. It stays in the stream.
     MaxDeliveries {
         /// Sequence number in the stream.
         seq: u64,

@@ -7,6 +7,7 @@ use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin};
 use crate::log::recovery::Repair;
 use crate::log::{BLOCK_BYTES, Incarnation, Slot};
+use crate::store::Got;
 use crate::stream::{Accounting, Config, Counted, Inbound, Retention};
 
 /// A store with one stream of interest.
@@ -264,6 +265,34 @@ fn what_only_a_lost_consumer_needed_stays() {
     assert!(matches!(case.crash()[..], [Repair::DamagedRun { .. }]));
     case.clean_and_crash();
     assert_eq!(case.holding(b"GOOD"), [1, 2, 3]);
+}
+
+#[test]
+fn a_pending_job_that_cannot_be_read_stays() {
+    for retention in [Retention::WorkQueue, Retention::Interest] {
+        let mut case = Case::new(Config { retention, ..Config::default() });
+        let config = consumer::Config::default();
+        let (key, _) =
+            case.world.store.create_consumer(&case.now(), case.of, config, Origin::at(1), b"").unwrap().unwrap();
+        case.world.store.join(&case.now(), key, 1).unwrap();
+        case.publish(b"GOOD");
+        case.world.stop();
+        case.crash();
+        case.world.disk.flip(b"GOOD", false);
+        let pending = |case: &Case| case.world.store.consumer(key).unwrap().ack_pending().count();
+        assert_eq!(pending(&case), 1);
+        let now = case.now();
+        case.world.store.join(&now, key, 1).unwrap();
+        case.world.store.with_consumer(key, |consumer| consumer.nak(&now, 1, 0));
+        case.world.settle();
+        assert_eq!(pending(&case), 0);
+        assert_ne!(case.world.store.get(case.of, 1, |_| {}), Ok(Got::Nothing));
+        case.world.stop();
+        // The same bit once more: it can be read again.
+        case.world.disk.flip(b"FOOD", false);
+        case.crash();
+        assert_eq!(case.holding(b"GOOD"), [1]);
+    }
 }
 
 #[test]

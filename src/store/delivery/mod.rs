@@ -126,9 +126,14 @@ impl Store {
                     }
                 }
                 NextMessage::Dry => {
+                    let stream = self.stream(key.stream);
+                    let goes_with_ack = stream
+                        .is_some_and(|stream| stream.config().retention != Retention::Limits && stream.is_visible(seq));
                     let Some(entry) = self.entry(key) else { return };
                     match is_new {
                         true => entry.dry(),
+                        // It cannot be read, which is no reason to remove it: its file may come back.
+                        false if goes_with_ack => entry.unreadable(seq),
                         // It was removed, or is damaged, since the consumer noted its number.
                         false => {
                             entry.removed(seq, seq);
