@@ -509,7 +509,7 @@ impl Store {
     /// There is no such stream.
     pub fn state(&mut self, of: Incarnation) -> Result<Option<State>, NotFound> {
         let slot = self.streams.get(&of).ok_or(NotFound)?;
-        let state = slot.stream.state().filter(|_| slot.doubtful.is_empty());
+        let state = slot.stream.state().filter(|_| !slot.doubtful.delays_state());
         match &state {
             Some(state) => self.log.expedite(state.after),
             None => self.wake(Wake::Stream(of)),

@@ -102,6 +102,32 @@ fn consumers_with_filters_share_a_stream_by_interest() {
     assert_eq!(messages(&mut world, of), 0);
 }
 
+/// Each deletion asks for a review of the whole backlog, which takes several turns.
+#[test]
+fn consumers_that_come_and_go_hold_up_neither_numbers_nor_removals() {
+    const BACKLOG: u64 = 5000;
+    let (mut world, of, consumers) = filled(Retention::Interest, &["s.*", "last"]);
+    for subject in std::iter::repeat_n(&b"s.0"[..], BACKLOG as usize).chain([&b"last"[..]]) {
+        world.store.publish(&Clock::at(world.now), of, &Inbound { subject, ..Default::default() }).expect("is taken");
+        if !world.store.has_room() {
+            world.settle();
+        }
+    }
+    world.settle();
+    let mut leaving = consumers[1];
+    let is_told = (0..1000).any(|_| {
+        let now = Clock::at(world.now);
+        world.store.delete_consumer(&now, leaving, &mut world.face).expect("is there");
+        let config = consumer::Config { filters: vec!["other".to_owned()], ..Default::default() };
+        let made = world.store.create_consumer(&now, of, config, Origin::at(1), b"").expect("a valid consumer");
+        leaving = made.expect("the stream is there").0;
+        world.now += 10_000_000;
+        world.step();
+        world.store.state(of).expect("is there").is_some_and(|state| state.messages == 300 + BACKLOG)
+    });
+    assert!(is_told);
+}
+
 /// The last numbers of a stream may belong to messages that nobody wanted: a new consumer does not wait for those.
 #[test]
 fn a_consumer_is_counted_behind_what_nobody_wanted() {

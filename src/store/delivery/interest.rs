@@ -234,6 +234,9 @@ impl Store {
         }
         let was_sweeping = !slot.doubtful.sweep.is_empty();
         self.review_slice(now, of);
+        if let Some(slot) = self.streams.get_mut(&of) {
+            slot.doubtful.note_time(now.tick());
+        }
         if was_sweeping && self.slot(of).is_some_and(|slot| slot.doubtful.sweep.is_empty()) {
             // Recovery must not repeat the sweep: consumers in memory, for which it kept messages, are gone by then.
             self.append_removals(now, of);

@@ -352,9 +352,9 @@ impl Store {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.dirty = false;
         }
-        let was_doubtful = self.slot(of).is_some_and(|slot| !slot.doubtful.is_empty());
+        let was_delayed = self.slot(of).is_some_and(|slot| slot.doubtful.delays_state());
         self.review(now, of);
-        self.has_found |= was_doubtful && self.slot(of).is_some_and(|slot| slot.doubtful.is_empty());
+        self.has_found |= was_delayed && self.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
         // Each round has read one block; what is not in memory ends it.
         for _ in 0..SETTLE_ROUNDS {
             let marked = self.marked.len();
