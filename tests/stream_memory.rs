@@ -5,8 +5,8 @@
 use std::ops::RangeInclusive;
 
 use leat::clock::Clock;
-use leat::log::{Incarnation, Kind, Message, Pending, PlacedRun, Position, SegmentNo, Urgency};
-use leat::stream::{Appended, Config, Full, Inbound, Purge, Sink, Stream};
+use leat::log::{Incarnation, Kind, Message, Pending, PlacedRun, Position, SegmentNo};
+use leat::stream::{Config, Draft, Entry, Full, Inbound, Marked, Observer, Purge, RecordBytes, Recorder, Stream};
 use memory::allocated;
 
 #[path = "../benches/storage/memory.rs"]
@@ -15,19 +15,20 @@ mod memory;
 /// A log that takes everything.
 struct Nowhere;
 
-impl Sink for Nowhere {
-    fn message(&mut self, _: u64, message: &Message<'_>) -> Result<Appended, Full> {
-        Ok(Appended { after: Pending::NONE, record_bytes: message.payload.len() as u32 + 40 })
+impl Recorder for Nowhere {
+    fn reserve(&mut self, _: &[Message<'_>]) -> Result<(), Full> {
+        Ok(())
     }
 
-    fn batch(&mut self, _: u64, _: &[Message<'_>], _: &mut Vec<u32>) -> Result<Pending, Full> {
-        Err(Full)
+    fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
+        record_bytes.extend(entry.messages.iter().map(|message| message.payload.len() as u32 + 40));
+        Pending::NONE
     }
 
-    fn removal(&mut self, _: &[u8], _: Urgency) -> Result<Pending, Full> {
-        Ok(Pending::NONE)
-    }
+    fn marked(&mut self, _: Marked) {}
+}
 
+impl Observer for Nowhere {
     fn dead(&mut self, _: SegmentNo, _: u64) {}
 
     fn removed(&mut self, _: RangeInclusive<u64>) {}
@@ -46,13 +47,14 @@ fn fill(config: Config, messages: u64, per_batch: u64, subject: impl Fn(u64, &mu
     const SEGMENT_BYTES: u64 = 64 << 20;
     let before = allocated();
     let mut stream = Stream::new(config, incarnation());
+    let mut draft = Draft::new(&stream);
     let (mut text, mut placed, mut offset) = (Vec::with_capacity(64), 0, 4096);
     let batch_bytes = (256 + per_batch * 168).next_multiple_of(4096);
     for nth in 0..messages {
         text.clear();
         subject(nth, &mut text);
         let message = Inbound { subject: &text, payload: &[0; 128], ..Inbound::default() };
-        stream.admit(&Clock::at(nth as i64), &message, &mut Nowhere).expect("nothing limits it");
+        draft.on(&stream).admit(&Clock::at(nth as i64), &message, &mut Nowhere).expect("nothing limits it");
         if (nth + 1) % per_batch == 0 || nth + 1 == messages {
             if offset % SEGMENT_BYTES + batch_bytes > SEGMENT_BYTES {
                 offset = offset.next_multiple_of(SEGMENT_BYTES) + 4096;
@@ -72,6 +74,7 @@ fn fill(config: Config, messages: u64, per_batch: u64, subject: impl Fn(u64, &mu
                 moved_from: None,
                 piece: 0,
             };
+            draft.commit(&mut stream, None, &mut Nowhere);
             stream.placed(&run, &mut Nowhere);
             (placed, offset) = (nth + 1, offset + batch_bytes);
         }
@@ -111,20 +114,23 @@ fn memory_is_as_promised() {
 
     // What goes gives its memory back.
     let before = allocated();
-    stream.purge(&Purge::default(), &Clock::at(0), &mut Nowhere).expect("the log takes it");
+    let mut draft = Draft::new(&stream);
+    draft.on(&stream).purge(&Purge::default(), &mut Nowhere).expect("nothing has to be read");
+    draft.commit(&mut stream, None, &mut Nowhere);
     assert!(before - allocated() > 60 * MIB);
 }
 
-/// As [`fill`], with limits that take messages away, which are recorded once per batch.
+/// As [`fill`], with limits that take messages away.
 fn fill_last(config: Config, messages: u64, subject: impl Fn(u64, &mut Vec<u8>)) -> (Stream, usize) {
     let before = allocated();
     let mut stream = Stream::new(config, incarnation());
+    let mut draft = Draft::new(&stream);
     let mut text = Vec::with_capacity(64);
     for nth in 0..messages {
         text.clear();
         subject(nth, &mut text);
         let message = Inbound { subject: &text, payload: &[0; 128], ..Inbound::default() };
-        stream.admit(&Clock::at(nth as i64), &message, &mut Nowhere).expect("nothing refuses it");
+        draft.on(&stream).admit(&Clock::at(nth as i64), &message, &mut Nowhere).expect("nothing refuses it");
         if nth % 256 == 255 || nth + 1 == messages {
             let first = nth - nth % 256;
             let position = Position::new(SegmentNo(1 + (nth >> 18) as u32), (nth as u32 & 0x3ffff) / 256 * 45056);
@@ -142,7 +148,7 @@ fn fill_last(config: Config, messages: u64, subject: impl Fn(u64, &mut Vec<u8>))
                 moved_from: None,
                 piece: 0,
             };
-            stream.settle(&Clock::at(nth as i64), &mut Nowhere);
+            draft.commit(&mut stream, None, &mut Nowhere);
             stream.placed(&run, &mut Nowhere);
         }
     }

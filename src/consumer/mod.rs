@@ -17,7 +17,7 @@
 //! * A checkpoint: [`Consumer::snapshot`].
 //! * Opening a store: [`Consumer::restore`] from the first record or a snapshot, [`Consumer::replay`] for each later
 //!   record in order, [`Consumer::opened`], [`Consumer::fit_to_stream`] with the stream's last sequence number,
-//!   [`Consumer::removed_below`] its first, [`Consumer::removed`] for those of [`Consumer::ack_pending`] that the
+//!   [`Consumer::removed_below`] its first, [`Consumer::removed`] for those of [`Consumer::held`] that the
 //!   stream does not hold, [`Consumer::set_num_pending`], and [`Consumer::rejoin`] for members that live on.
 //! * A clean stop: append [`Consumer::stop`].
 //!

@@ -243,6 +243,11 @@ impl Consumer {
         [unacknowledged, self.exhausted.min(), self.each.front().copied()].into_iter().flatten().min()
     }
 
+    /// All messages that were delivered or passed over and are not [done with](Consumer::is_done_with).
+    pub(crate) fn held(&self) -> impl Iterator<Item = u64> {
+        self.ledger.iter().map(|entry| entry.seq).chain(&self.exhausted).chain(self.each.iter().copied())
+    }
+
     /// Whether there is somebody to deliver to, and the next message may change whether something is delivered.
     #[must_use]
     pub(crate) fn awaits_messages(&self) -> bool {

@@ -23,7 +23,7 @@ use crate::persistence::SharedLog;
 use crate::persistence::places::Places;
 use crate::shard;
 use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
-use crate::store::ConsumerKey;
+use crate::store::{Barrier, ConsumerKey};
 
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
 pub(crate) const TAGS: u64 = 1 << 60;
@@ -434,7 +434,18 @@ impl JetStream {
                 let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());
                 home.pull(
                     context,
-                    Asked { account, source, subject, reply, path, stream, consumer, body, has_room: false },
+                    Asked {
+                        account,
+                        source,
+                        subject,
+                        reply,
+                        path,
+                        stream,
+                        consumer,
+                        body,
+                        has_room: false,
+                        barrier: Barrier::default(),
+                    },
                 );
             }
             Call::AccountInfo

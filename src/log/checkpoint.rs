@@ -2,9 +2,10 @@
 //! after them.
 //!
 //! A checkpoint is written while work goes on. Each stream's snapshot is taken and its first chunk appended in one step,
-//! at its own place in the log; it stands for everything that was appended for that stream before that place. When all of them are
+//! at its own place in the log. It holds the stream's committed state, and consumers and values with all that was appended
+//! before that place. When all of them are
 //! flushed, its end tells where they are, and from where recovery walks through the log: from the first batch that was
-//! not flushed when the checkpoint began, as snapshots know the messages of such batches but not their places. When
+//! not flushed when the checkpoint began, as snapshots may not know the entries of such batches. When
 //! that is flushed too, the checkpoint is complete, and every batch head names it from then on.
 //!
 //! The end is a [`Kind::CheckpointEnd`] record, or, for many streams, several one behind the other: in chunks as a

@@ -66,8 +66,8 @@ impl Log {
         self.checkpoints.begin(floor, next);
     }
 
-    /// Appends a chunk of a snapshot, see [`snapshot_chunks`]. The first one stands for everything that has been
-    /// appended for that incarnation so far: it comes at once. The others come behind it, before those of any other
+    /// Appends a chunk of a snapshot, see [`snapshot_chunks`]. The first one comes at once, since its place
+    /// tells which records came before the snapshot. The others come behind it, before those of any other
     /// snapshot; what happens to the incarnation meanwhile is replayed.
     ///
     /// [`snapshot_chunks`]: crate::log::snapshot_chunks

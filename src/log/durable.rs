@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 /// What has been appended but perhaps not flushed yet: everything in one batch and before it.
 ///
 /// Counts the batches to be written, whatever number a batch gets on disk and however often writing it is tried.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pending(u64);
 
 impl Pending {

@@ -75,7 +75,7 @@
 //! subject, reply, headers, payload
 //! ```
 //! A record of another kind is its bytes and its content, which belongs to whoever appended it (a stream's removals are
-//! described at [`Removal`](crate::stream::Removal)), but for those of the log itself.
+//! described in `stream/change.rs`), but for those of the log itself.
 //! A seal's is a form and numbers, see [`Seal`].
 //!
 //! ## Note of the newest segment ([`Note`])
@@ -88,12 +88,15 @@
 //! # Rules
 //! * **Order.** Runs are replayed in the order of the index. A record joins the latest run of its stream if kind,
 //!   birth segment and transaction are the same, else it opens a new run, so that each stream's records keep their
-//!   order. Streams among each other have none within a batch.
+//!   order. Removals say after which message they come, so they have a latest run of their own and break no run of
+//!   messages. Streams among each other have no order within a batch.
+//! * **Entries.** What one decision has brought about counts whole or not at all: messages, removals, values of a face.
+//!   It lies in one batch, or is one transaction.
 //! * **Size.** A run of [`RUN_BYTES`] takes no more records: a single message is found by reading and verifying about
 //!   as much, and a damaged byte spoils no more. Messages above [`RECORD_BYTES_MAX`] come in parts, cut from the
 //!   string of headers and payload, in runs of one transaction, the last of which completes it. A transaction counts
-//!   when it is complete. So come larger control records of streams too: the shares of a record are the records of one
-//!   transaction.
+//!   when it is complete. So come atomic batches and larger control records too: the records of one incarnation and
+//!   kind in a transaction are the shares of one control record.
 //! * **First live.** A run tells the first sequence number of its stream, so that what limits have removed stays
 //!   removed without records of its own. No flag announces it: zero says that it was not told.
 //! * **Birth.** A moved run holds messages that were born in one segment; its birth is the newest of theirs.
@@ -140,6 +143,7 @@ pub use self::recovery::scan::{Damage, Depth, Plan, Proven, Scan, ScanEnd, Step,
 pub use aligned::AlignedBuf;
 pub use durable::{Durable, Pending, Waiting};
 pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot, Time};
+pub(crate) use log::{Control, Entry};
 pub use log::{Event, Log, Options, Refused};
 pub use message::Message;
 pub use request::{Answer, DiskFault, Outcome, Request, RequestId};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Store, StreamSlot, encode_meta};
+use super::{Access, Store, StreamSlot, encode_meta};
 use crate::clock::Clock;
 use crate::log::format::varint;
 use crate::log::{Incarnation, Kind, Pending, Urgency, snapshot_chunks};
@@ -83,7 +83,7 @@ impl Store {
             if self.key_values.contains(of) {
                 snapshot.push(OF_SET);
                 self.key_values.snapshot(of, &mut snapshot);
-            } else if self.snapshot_stream(now, of, &mut snapshot).is_none() {
+            } else if self.snapshot_stream(of, &mut snapshot).is_none() {
                 // It has ended meanwhile.
                 continue;
             }
@@ -108,17 +108,13 @@ impl Store {
     }
 
     /// A stream with its consumers: configuration, the stream's own, and each consumer's.
-    fn snapshot_stream(&mut self, now: &Clock, of: Incarnation, out: &mut Vec<u8>) -> Option<()> {
+    fn snapshot_stream(&mut self, of: Incarnation, out: &mut Vec<u8>) -> Option<()> {
         out.push(OF_STREAM);
-        let (slot, mut sink) = self.parts_of(now, of)?;
-        put_part(out, &encode_meta(slot.stream.config(), slot.meta));
+        let StreamSlot { stream, meta, consumers, next_consumer, .. } = self.streams.get_mut(&of)?.as_mut();
+        put_part(out, &encode_meta(stream.config(), meta));
         let mut part = Vec::new();
-        // Removals are never refused for want of space.
-        let outcome = slot.stream.snapshot(&mut sink, &mut part);
-        self.heed_removals(of);
-        outcome.ok()?;
+        stream.snapshot(&mut part);
         put_part(out, &part);
-        let StreamSlot { consumers, next_consumer, .. } = self.streams.get_mut(&of)?.as_mut();
         varint::put(out, (*next_consumer).into());
         for (number, entry) in consumers {
             if entry.consumer.config().memory {
@@ -130,7 +126,6 @@ impl Store {
             entry.consumer.snapshot(&mut part);
             put_part(out, &part);
         }
-        self.expect(of);
         Some(())
     }
 
@@ -150,7 +145,7 @@ impl Store {
                 }
             }
         }
-        self.stopping = if self.is_fileless { Stopping::Done } else { Stopping::Checkpoint };
+        self.stopping = if self.access == Access::ReadWrite { Stopping::Checkpoint } else { Stopping::Done };
     }
 
     /// Whether a stop that was begun is complete.

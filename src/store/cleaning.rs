@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::reads::Fetched;
 use super::reads::cache::{DecodedRun, Looked, NotMessages};
+use super::reads::views::Holders;
 use super::{Stopping, Store, Wake, reads};
 use crate::clock::{Clock, Tick};
 use crate::log::clean::Candidate;
@@ -38,6 +39,8 @@ struct Work {
     moved: Pending,
     /// Messages in parts that were moved: each of their parts is met.
     in_parts: BTreeSet<(Incarnation, u64)>,
+    /// The readers that may still look into the segment, once the streams need nothing of it.
+    holders: Option<Holders>,
 }
 
 impl Cleaner {
@@ -47,7 +50,8 @@ impl Cleaner {
 
     /// When it goes on, if it has anything to do.
     pub(super) fn deadline(&self) -> Option<Tick> {
-        self.work.as_ref().filter(|_| self.awake).map(|_| self.not_before)
+        // A hold ends in a turn, so there is nothing to wake up for.
+        self.work.as_ref().filter(|work| self.awake && work.holders.is_none()).map(|_| self.not_before)
     }
 }
 
@@ -59,8 +63,8 @@ impl Store {
     /// 1. Every message in it that is needed is appended again at the end of the log.
     /// 2. Those copies are flushed. If the file were given away before, a power cut would leave a message in neither
     ///    place: its old one overwritten, its new one never written.
-    /// 3. Removals that are known in memory only are appended. Otherwise a replay would bring back messages that were
-    ///    removed, and find that their segment has gone.
+    /// 3. Readers that [hold](super::Hold) messages at their old places have finished. A full disk does not wait for
+    ///    them.
     /// 4. The segment is retired. The log uses its file again when what was appended before that is flushed.
     pub(super) fn clean(&mut self, now: &Clock) {
         if !self.cleaner.awake || now.tick() < self.cleaner.not_before || self.stopping != Stopping::No {
@@ -74,7 +78,16 @@ impl Store {
                     return;
                 };
                 let at = self.is_occupied(segment).then(|| (reads::first_batch(segment), 0));
-                Work { segment, end, live, at, batch: None, moved: Pending::NONE, in_parts: BTreeSet::new() }
+                Work {
+                    segment,
+                    end,
+                    live,
+                    at,
+                    batch: None,
+                    moved: Pending::NONE,
+                    in_parts: BTreeSet::new(),
+                    holders: None,
+                }
             }
         };
         // Copies take space before they give any back.
@@ -87,7 +100,7 @@ impl Store {
                 self.move_on(now, &mut work, position, run);
                 true
             }
-            None if !work.moved.is_none() && !self.proof.is_some_and(|proof| proof.covers(work.moved)) => {
+            None if !self.is_committed(work.moved) => {
                 // Goes on when what was moved is flushed.
                 self.cleaner.awake = false;
                 true
@@ -98,11 +111,15 @@ impl Store {
                 false
             }
             None => {
-                self.record_pending(now);
-                self.log.retire(work.segment);
-                // Nobody is going to look there.
-                self.cache.forget(work.segment);
-                false
+                let holders = work.holders.get_or_insert_with(|| Holders::of(&mut self.lease));
+                let waits = !holders.are_gone() && !self.log.is_full();
+                if !waits {
+                    holders.revoke();
+                    self.log.retire(work.segment);
+                    // Nobody is going to look there.
+                    self.cache.forget(work.segment);
+                }
+                waits
             }
         };
         self.cleaner.work = goes_on.then_some(work);
@@ -114,21 +131,6 @@ impl Store {
         let segments = self.log.segments().map(|open| open.segment).collect::<Vec<_>>();
         self.log.erase(now, &segments);
         segments.last().copied()
-    }
-
-    /// Nothing that a segment was needed for is known in memory only.
-    fn record_pending(&mut self, now: &Clock) {
-        let streams = self.streams.keys().copied().collect::<Vec<_>>();
-        for of in streams {
-            self.record_pending_of(now, of);
-        }
-    }
-
-    fn record_pending_of(&mut self, now: &Clock, of: Incarnation) {
-        let Some((slot, mut sink)) = self.parts_of(now, of) else { return };
-        slot.stream.record_pending(&mut sink);
-        self.heed_removals(of);
-        self.expect(of);
     }
 
     fn is_occupied(&self, segment: SegmentNo) -> bool {
@@ -209,9 +211,6 @@ impl Store {
 
     /// Appends again what is needed of a run, if the stream's index points to it.
     fn move_run(&mut self, now: &Clock, of: Incarnation, run: &DecodedRun) -> Option<Pending> {
-        // The copy leaves out what was removed. Replay has to know of those removals by then, or it would look for the
-        // messages in the copy.
-        self.record_pending_of(now, of);
         let slot = self.streams.get(&of)?;
         let mut pending = None;
         for index in 0.. {

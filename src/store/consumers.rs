@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::consumer::progress::Progress;
+use crate::log::{Kind, Urgency};
 
 impl Store {
     /// Creates a consumer that begins at `origin` (see [`consumer::Start`]). `meta` is the face's own.
@@ -130,8 +131,9 @@ impl Store {
         Some(outcome)
     }
 
-    /// A stream is looked after in the next turn, whether or not anything happens to it.
+    /// Somebody waits for a stream: it settles in the next turn, and what it has decided is committed without delay.
     pub(crate) fn wake_stream(&mut self, of: Incarnation) {
+        self.expedite(of);
         self.wake(Wake::Stream(of));
     }
 
@@ -144,7 +146,7 @@ impl Store {
     #[must_use]
     pub(crate) fn is_counted(&self, key: ConsumerKey) -> bool {
         let slot = self.streams.get(&key.stream).and_then(|slot| slot.consumers.get(&key.number));
-        slot.is_none_or(|entry| entry.count.is_none())
+        slot.is_none_or(|entry| entry.count.is_none() && entry.begins_after.is_none())
     }
 
     /// Whether some consumer of a stream wants messages of a subject.
@@ -247,7 +249,7 @@ impl Store {
         let skipped = consumer.info().ack_floor.stream_seq + 1..seq;
         let has_copied = consumer.config().copies && consumer.may_have_delivered();
         consumer.reset(seq);
-        if has_copied && slot.stream.config().retention == stream::Retention::WorkQueue {
+        if has_copied && slot.draft.config().retention == stream::Retention::WorkQueue {
             self.sweep(now, key.stream, skipped);
         }
         self.interest_reduced(now, key.stream);

@@ -9,6 +9,44 @@ use crate::log::{Incarnation, Kind, Pending, Urgency};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
+/// Several records of the other forms, each with its length.
+const SEVERAL: u8 = 3;
+
+/// Changes of a set that belong to an entry of a stream: see [`Store::append`].
+#[derive(Debug)]
+pub struct Values {
+    set: Incarnation,
+    record: Vec<u8>,
+}
+
+impl Values {
+    /// No changes yet.
+    #[must_use]
+    pub fn of(set: Incarnation) -> Self {
+        Self { set, record: vec![SEVERAL] }
+    }
+
+    /// Sets a value, or removes it.
+    pub fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
+        varint::put_bytes(&mut self.record, &record_of(key, value));
+    }
+
+    pub(super) fn set(&self) -> Incarnation {
+        self.set
+    }
+
+    pub(super) fn record(&self) -> &[u8] {
+        &self.record
+    }
+}
+
+fn record_of(key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
+    let Some(value) = value else { return [&[DELETE], key].concat() };
+    let mut record = vec![PUT];
+    varint::put_bytes(&mut record, key);
+    record.extend_from_slice(value);
+    record
+}
 
 impl Store {
     /// A new set of values by key. The face finds it again by what it puts in.
@@ -35,13 +73,7 @@ impl Store {
         value: &[u8],
         urgency: Urgency,
     ) -> Result<Pending, NotFound> {
-        let set = self.key_values.sets.get_mut(&of).ok_or(NotFound)?;
-        set.insert(key.to_vec(), value.to_vec());
-        let mut content = vec![PUT];
-        varint::put(&mut content, key.len() as u64);
-        content.extend_from_slice(key);
-        content.extend_from_slice(value);
-        Ok(self.log.control(now, Some(of), Kind::Face, &content, urgency))
+        self.change_set(now, of, &record_of(key, Some(value)), urgency)
     }
 
     /// Removes a value.
@@ -55,10 +87,18 @@ impl Store {
         key: &[u8],
         urgency: Urgency,
     ) -> Result<Pending, NotFound> {
-        self.key_values.sets.get_mut(&of).ok_or(NotFound)?.remove(key);
-        let mut content = vec![DELETE];
-        content.extend_from_slice(key);
-        Ok(self.log.control(now, Some(of), Kind::Face, &content, urgency))
+        self.change_set(now, of, &record_of(key, None), urgency)
+    }
+
+    fn change_set(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        record: &[u8],
+        urgency: Urgency,
+    ) -> Result<Pending, NotFound> {
+        apply(self.key_values.sets.get_mut(&of).ok_or(NotFound)?, record).expect("the record was made here");
+        Ok(self.log.control(now, Some(of), Kind::Face, record, urgency))
     }
 
     /// The values of a set, in order of their keys.
@@ -84,17 +124,12 @@ impl KeyValues {
 
     /// Applies a record again.
     pub(super) fn replay(&mut self, of: Incarnation, record: &[u8]) -> Option<()> {
-        let set = self.sets.entry(of).or_default();
-        match record.split_first()? {
-            (&PUT, mut rest) => {
-                let length = usize::try_from(varint::take(&mut rest)?).ok()?;
-                let (key, value) = rest.split_at_checked(length)?;
-                set.insert(key.to_vec(), value.to_vec());
-            }
-            (&DELETE, key) => drop(set.remove(key)),
-            _ => return None,
-        }
-        Some(())
+        apply(self.sets.entry(of).or_default(), record)
+    }
+
+    pub(super) fn apply(&mut self, values: &Values) {
+        let set = self.sets.get_mut(&values.set).expect("values are of a set of this store");
+        apply(set, &values.record).expect("the record was made here");
     }
 
     pub(super) fn snapshot(&self, of: Incarnation, out: &mut Vec<u8>) {
@@ -119,4 +154,21 @@ impl KeyValues {
         }
         Some(())
     }
+}
+
+/// `None` for a record that makes no sense.
+fn apply(set: &mut BTreeMap<Vec<u8>, Vec<u8>>, record: &[u8]) -> Option<()> {
+    let (&form, rest) = record.split_first()?;
+    let mut reader = varint::Reader::new(rest);
+    match form {
+        PUT => drop(set.insert(reader.bytes().ok()?.to_vec(), reader.rest().to_vec())),
+        DELETE => drop(set.remove(rest)),
+        SEVERAL => {
+            while !reader.rest().is_empty() {
+                apply(set, reader.bytes().ok().filter(|record| record.first() != Some(&SEVERAL))?)?;
+            }
+        }
+        _ => return None,
+    }
+    Some(())
 }

@@ -19,9 +19,12 @@
 //!                          files (disk) or the simulator
 //! ```
 //!
-//! **What an answer waits for.** Whatever changes something returns a [`Pending`]. An answer that depends on it goes
-//! into a [`Waiting`](crate::log::Waiting) of the face and leaves it with the proof that [`Outlet::flushed`] brings.
-//! Messages are delivered only when they are flushed, so deliveries need no such care.
+//! **Changes** of a stream are decided, recorded, committed and applied (`changing.rs`; [`stream`] describes the steps).
+//! Whatever changes something returns a [`Pending`]. An answer that depends on it goes into a
+//! [`Waiting`](crate::log::Waiting) of the face and leaves it with the proof that [`Outlet::flushed`] brings.
+//!
+//! **Reads and deliveries** see committed state only, so they need no such care (`reads/views.rs`). Consumers themselves
+//! run ahead of their records: what a crash takes back is delivered again.
 //!
 //! **Turns.** [`Store::turn`] comes once per turn of the shard, after everything that the turn has brought: it lets
 //! streams settle and consumers deliver, in slices, and asks for the commit.
@@ -29,6 +32,7 @@
 //! **Bounds.** [`Store::has_room`] says whether to go on publishing; the cache has a size ([`Options::cache_bytes`]);
 //! reads for one consumer are one at a time.
 
+mod changing;
 mod checkpoint;
 mod cleaning;
 mod consumers;
@@ -38,28 +42,32 @@ mod memory;
 mod notice;
 mod opening;
 mod reads;
-mod sink;
+mod recording;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
+pub use changing::Messages;
 #[cfg(test)]
 pub(crate) use delivery::consumers_served;
+pub use key_values::Values;
 pub use notice::{FileOf, Notice};
 pub use opening::{Opened, Report};
+pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
+pub use reads::views::Barrier;
+pub(crate) use reads::views::Hold;
 pub use turn::Next;
 
 use crate::clock::{Clock, Tick, Time};
 use crate::consumer::{self, Consumer, Delivery, MemberId, Occupied, Origin, PullRequest, Target, Terms};
 use crate::log::format::varint;
 use crate::log::{
-    DiskFault, Durable, Incarnation, Kind, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo,
-    StoreId, Urgency,
+    DiskFault, Durable, Incarnation, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo, StoreId,
 };
-use crate::stream::{self, Admitted, Entry, Inbound, Lookup, Purge, Purged, Refused, State, Stream};
+use crate::stream::{self, Draft, Refused, Stream};
 use checkpoint::{Snapshots, Stopping};
 use cleaning::Cleaner;
 use delivery::audience::{Audience, Removed};
@@ -67,7 +75,6 @@ use delivery::candidates::Candidates;
 use key_values::KeyValues;
 use memory::MemoryMessages;
 use reads::cache::{Cache, DecodedRun, MessageSearch};
-use sink::LogSink;
 use turn::Wake;
 
 /// How a store is to work.
@@ -85,6 +92,16 @@ impl Default for Options {
     fn default() -> Self {
         Self { log: crate::log::Options::default(), cache_bytes: 64 << 20, cleaning_bytes_per_second: 64 << 20 }
     }
+}
+
+/// What a store may do with its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    ReadWrite,
+    /// For tools. What limits remove is applied at once and not recorded, and no message is taken.
+    Read,
+    /// There are no files.
+    None,
 }
 
 /// A consumer of a stream. Never used twice for one stream.
@@ -152,7 +169,10 @@ pub struct NotFound;
 
 #[derive(Debug)]
 struct StreamSlot {
+    /// What is committed.
     stream: Stream,
+    /// What is decided beyond that.
+    draft: Draft,
     meta: Box<[u8]>,
     consumers: BTreeMap<u32, Box<ConsumerSlot>>,
     next_consumer: u32,
@@ -162,7 +182,7 @@ struct StreamSlot {
     dirty: bool,
     armed: Option<Tick>,
     /// The last flush that it is going to hear of.
-    expected: Pending,
+    awaited: Pending,
     /// What was read of a block that it wants details of.
     gathering: Option<Box<reads::Gathering>>,
     /// Messages that may be needed no longer: see `interest.rs`.
@@ -177,6 +197,8 @@ struct ConsumerSlot {
     current: Option<Arc<DecodedRun>>,
     /// What its newest configuration waits for.
     made: Pending,
+    /// It counts and delivers nothing before this is committed: see [`Draft::consumed`].
+    begins_after: Pending,
     /// What is on its way to the disk.
     marks: VecDeque<(Pending, consumer::Mark)>,
     /// Matching messages are being counted.
@@ -225,13 +247,15 @@ pub struct Store {
     stopping: Stopping,
     cleaner: Cleaner,
     proof: Option<Durable>,
-    delta: Vec<u8>,
+    /// For records that are put together.
+    scratch: Vec<u8>,
+    /// What holds of readers are taken under.
+    lease: Arc<reads::views::Lease>,
     /// Consumers may not deliver at present.
     withholds: bool,
     /// Whoever was told to ask again may get further now.
     has_found: bool,
-    /// There are no files: nothing is asked of them.
-    is_fileless: bool,
+    access: Access,
     /// See [`Store::latest_time`].
     latest_time: Option<Time>,
 }
@@ -246,7 +270,7 @@ impl Store {
     /// An empty store without files, for streams and consumers in memory alone.
     #[must_use]
     pub(crate) fn in_memory(id: LogId, store: StoreId, options: Options) -> Self {
-        Self { is_fileless: true, ..Self::create(id, store, options) }
+        Self { access: Access::None, ..Self::create(id, store, options) }
     }
 
     fn with_log(log: Log, store: StoreId, options: Options) -> Self {
@@ -274,10 +298,11 @@ impl Store {
             stopping: Stopping::No,
             cleaner: Cleaner::new(options.cleaning_bytes_per_second),
             proof: None,
-            delta: Vec::new(),
+            scratch: Vec::new(),
+            lease: Arc::default(),
             withholds: false,
             has_found: false,
-            is_fileless: false,
+            access: Access::ReadWrite,
             latest_time: None,
         }
     }
@@ -305,81 +330,22 @@ impl Store {
         self.cache.clear();
         self.dirty.shrink_to_fit();
         self.unproven.shrink_to_fit();
+        self.scratch = Vec::new();
     }
 
-    // ---- streams
-
-    /// Creates a stream. `meta` is the face's own: names, options; it comes back when the store is opened.
-    pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (Incarnation, Pending) {
-        let of = self.log.new_incarnation();
-        let pending = self.append_meta(now, of, &config, meta);
-        let mut slot = StreamSlot::new(Stream::new(config, of), meta);
-        // Whoever hears of it before must not hear of it in vain.
-        slot.stream.note_pending(pending);
-        self.streams.insert(of, slot);
-        self.expect(of);
-        (of, pending)
+    /// What a stream will be when all that is decided is committed: for decisions, never for readers.
+    #[must_use]
+    pub fn draft(&self, of: Incarnation) -> Option<&Draft> {
+        self.streams.get(&of).map(|slot| &slot.draft)
     }
 
-    /// Changes a stream's configuration, which must be [valid](stream::Config::validate_update) as its successor.
-    ///
-    /// # Errors
-    /// There is no such stream.
-    pub(crate) fn update_stream(
-        &mut self,
-        now: &Clock,
-        of: Incarnation,
-        config: stream::Config,
-        meta: &[u8],
-    ) -> Result<Pending, NotFound> {
-        self.prepare_retention(now, of, config.retention);
-        let pending = self.append_meta(now, of, &config, meta);
-        let (slot, mut sink) = self.parts_of(now, of).ok_or(NotFound)?;
-        *slot.meta = meta.into();
-        slot.stream.note_pending(pending);
-        // Without space the limits are enforced by the next settle all the same.
-        let _ = slot.stream.update(config, &mut sink);
-        self.removed(of);
-        self.consumers_changed(of);
-        // Whoever asks next sees what the new limits have left.
-        self.settle(now, of);
-        Ok(pending)
+    /// What an answer about one message waits for.
+    #[must_use]
+    pub(crate) fn pending_of(&self, of: Incarnation, seq: u64) -> Pending {
+        self.streams.get(&of).map_or(Pending::NONE, |slot| slot.draft.pending_of(&slot.stream, seq))
     }
 
-    fn append_meta(&mut self, now: &Clock, of: Incarnation, config: &stream::Config, meta: &[u8]) -> Pending {
-        if config.is_memory() {
-            return Pending::NONE;
-        }
-        let content = encode_meta(config, meta);
-        self.log.control(now, Some(of), Kind::StreamMeta, &content, Urgency::Now)
-    }
-
-    /// Ends a stream and its consumers.
-    ///
-    /// # Errors
-    /// There is no such stream.
-    pub fn delete_stream(
-        &mut self,
-        now: &Clock,
-        of: Incarnation,
-        outlet: &mut impl Outlet,
-    ) -> Result<Pending, NotFound> {
-        let mut slot = self.streams.remove(&of).ok_or(NotFound)?;
-        for (number, consumer) in &mut slot.consumers {
-            consumer.consumer.close();
-            let key = ConsumerKey { stream: of, number: *number };
-            consumer.consumer.drain_events().for_each(|event| outlet.event(key, event));
-        }
-        let pending = match slot.stream.config().is_memory() {
-            true => Pending::NONE,
-            false => self.log.control(now, Some(of), Kind::StreamEnd, &[], Urgency::Now),
-        };
-        let mut sink = LogSink::new(&mut self.log, now, of, slot.stream.config().durability, &mut slot.memory);
-        slot.stream.end(&mut sink);
-        Ok(pending)
-    }
-
-    /// The stream, for questions.
+    /// The committed state of a stream.
     #[must_use]
     pub fn stream(&self, of: Incarnation) -> Option<&Stream> {
         self.streams.get(&of).map(|slot| &slot.stream)
@@ -397,165 +363,9 @@ impl Store {
         self.latest_time
     }
 
-    /// The number of the last message of a subject, flushed or not; 0 if there is none. `None` if something has to be
-    /// read first: ask again after the next turn.
-    pub(crate) fn last_on(&self, of: Incarnation, subject: &[u8]) -> Option<u64> {
-        self.stream(of).map_or(Some(0), |stream| stream.last_on(subject))
-    }
-
-    /// Whether a message may be stored, without storing it.
-    ///
-    /// # Errors
-    /// As [`Store::publish`].
-    pub(crate) fn check(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> Result<(), Refused> {
-        let slot = self.streams.get_mut(&of).ok_or(NO_STREAM)?;
-        slot.stream.decide(now, message).map(drop)
-    }
-
     /// All streams, in the order of their numbers.
     pub fn streams(&self) -> impl Iterator<Item = Incarnation> {
         self.streams.keys().copied()
-    }
-
-    /// Stores a message, if its checks and the stream's limits allow it.
-    ///
-    /// # Errors
-    /// The refusal and what it waits for. [`stream::RefusalReason::NotFound`] if there is no such stream.
-    #[inline]
-    pub fn publish(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> Result<Admitted, Refused> {
-        let (slot, mut sink) = self.parts_of(now, of).ok_or(NO_STREAM)?;
-        let outcome = slot.stream.admit(now, message, &mut sink);
-        self.published(of, std::slice::from_ref(message), outcome.as_ref().ok());
-        outcome
-    }
-
-    /// Stores a message with a number and a time that it has got already: a copy, or what another server has decided.
-    ///
-    /// # Errors
-    /// As [`Stream::apply`].
-    pub fn apply(&mut self, now: &Clock, of: Incarnation, entry: &Entry<'_>) -> Result<Admitted, Refused> {
-        let (slot, mut sink) = self.parts_of(now, of).ok_or(NO_STREAM)?;
-        let outcome = slot.stream.apply(entry, &mut sink);
-        self.published(of, std::slice::from_ref(entry.message), outcome.as_ref().ok());
-        outcome
-    }
-
-    /// Tells consumers what has followed from a publish.
-    #[inline]
-    fn published(&mut self, of: Incarnation, messages: &[Inbound<'_>], admitted: Option<&Admitted>) {
-        if admitted.is_some_and(|admitted| !admitted.duplicate) {
-            self.appeared(of, messages);
-        }
-        self.removed(of);
-    }
-
-    /// Stores messages that count together or not at all.
-    ///
-    /// # Errors
-    /// The first refusal, and the message it is for.
-    pub fn publish_group(
-        &mut self,
-        now: &Clock,
-        of: Incarnation,
-        messages: &[Inbound<'_>],
-    ) -> Result<Admitted, stream::BatchRefused> {
-        let none = stream::BatchRefused { index: 0, refused: NO_STREAM };
-        let (slot, mut sink) = self.parts_of(now, of).ok_or(none)?;
-        let outcome = slot.stream.admit_batch(now, messages, &mut sink);
-        self.published(of, messages, outcome.as_ref().ok());
-        outcome
-    }
-
-    /// Removes one message.
-    ///
-    /// # Errors
-    /// The refusal and what it waits for.
-    pub fn remove(&mut self, now: &Clock, of: Incarnation, seq: u64) -> Result<Pending, Refused> {
-        let (slot, mut sink) = self.parts_of(now, of).ok_or(NO_STREAM)?;
-        let outcome = slot.stream.remove(seq, &mut sink);
-        self.removed(of);
-        outcome
-    }
-
-    /// Removes one message and sees to it that it is overwritten on disk: in the background, when what else is needed
-    /// of its segments has been moved, after a crash too.
-    ///
-    /// # Errors
-    /// As [`Store::remove`].
-    pub fn erase(&mut self, now: &Clock, of: Incarnation, seq: u64) -> Result<Pending, Refused> {
-        let stream = self.streams.get(&of).map(|slot| &slot.stream);
-        let segments = stream.into_iter().flat_map(|stream| stream.segments_of(seq)).collect::<Vec<_>>();
-        let after = self.remove(now, of, seq)?;
-        self.cleaner.awake = true;
-        Ok(after.max(self.log.erase(now, &segments)))
-    }
-
-    /// Removes messages. If the answer is not [`Purged::Done`], ask again after the next turn.
-    ///
-    /// # Errors
-    /// The refusal and what it waits for.
-    pub fn purge(&mut self, now: &Clock, of: Incarnation, purge: &Purge<'_>) -> Result<Purged, Refused> {
-        let (slot, mut sink) = self.parts_of(now, of).ok_or(NO_STREAM)?;
-        let outcome = slot.stream.purge(purge, now, &mut sink);
-        self.has_found |= matches!(outcome, Ok(Purged::Again));
-        self.removed(of);
-        outcome
-    }
-
-    /// Exact numbers of a stream. `Ok(None)` if they have to be read for first: ask again after the next turn. While
-    /// that cannot be read it stays so: it is tried again each second, and told as [`Notice::ReadFailed`].
-    ///
-    /// # Errors
-    /// There is no such stream.
-    pub fn state(&mut self, of: Incarnation) -> Result<Option<State>, NotFound> {
-        let slot = self.streams.get(&of).ok_or(NotFound)?;
-        let state = slot.stream.state().filter(|_| !slot.doubtful.delays_state());
-        match &state {
-            Some(state) => self.log.expedite(state.after),
-            None => self.wake(Wake::Stream(of)),
-        }
-        Ok(state)
-    }
-
-    /// Hands a message to `take`. [`Got::Later`] if it has to be read first: ask again after the next turn.
-    ///
-    /// A read that fails is [`Got::Unreadable`] for a second, and begun anew for whoever asks then. One that the device
-    /// never answers is [`Got::Later`] for ever, as it cannot be taken back: its memory is the kernel's. How long to
-    /// wait for it is up to whoever asks.
-    ///
-    /// # Errors
-    /// There is no such stream.
-    pub fn get(&mut self, of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
-        let slot = self.streams.get(&of).ok_or(NotFound)?;
-        let Lookup::Found { seq, block } = slot.stream.locate(seq) else {
-            return Ok(if slot.stream.was_damaged(seq) {
-                Got::Unreadable(ReadError::Damaged(seq))
-            } else {
-                Got::Nothing
-            });
-        };
-        Ok(match self.fetch(of, seq, block.position, None, Wake::Stream(of)) {
-            reads::Fetched::Run(run) => match run.find(seq) {
-                Some((message, _)) => {
-                    take(&message);
-                    Got::Message
-                }
-                None => Got::Nothing,
-            },
-            reads::Fetched::Wait(position) => self.failed_read(position).map_or(Got::Later, Got::Unreadable),
-            reads::Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
-        })
-    }
-
-    /// A stream and where its records go.
-    fn parts_of<'a>(&'a mut self, now: &'a Clock, of: Incarnation) -> Option<(sink::Body<'a>, LogSink<'a>)> {
-        let Self { streams, log, marked, removed, .. } = self;
-        debug_assert!(removed.is_empty(), "consumers have heard of all that went before");
-        let StreamSlot { stream, meta, consumers, audience, memory, doubtful, .. } = streams.get_mut(&of)?.as_mut();
-        let removed = (!consumers.is_empty()).then_some(removed);
-        let told = sink::Told { removed, with_subjects: audience.is_selective(), marked };
-        let sink = LogSink::new(log, now, of, stream.config().durability, memory).telling(told);
-        Some((sink::Body { stream, meta, consumers, audience, doubtful }, sink))
     }
 }
 
@@ -579,6 +389,8 @@ pub enum ReadError {
     Device(DiskFault),
     /// The message with this number is damaged or missing on disk: asking again does not help.
     Damaged(u64),
+    /// It was held for a slow reader, and the disk has become too full for that.
+    Evicted,
 }
 
 impl fmt::Display for ReadError {
@@ -586,6 +398,7 @@ impl fmt::Display for ReadError {
         match self {
             Self::Device(fault) => write!(f, "the store cannot be read: {fault}"),
             Self::Damaged(seq) => write!(f, "message {seq} is damaged"),
+            Self::Evicted => f.write_str("the store has run out of space during the read"),
         }
     }
 }
@@ -624,6 +437,7 @@ fn decode_meta(mut content: &[u8]) -> Option<(stream::Config, &[u8])> {
 impl StreamSlot {
     fn new(stream: Stream, meta: &[u8]) -> Box<Self> {
         Box::new(Self {
+            draft: Draft::new(&stream),
             stream,
             meta: meta.into(),
             consumers: BTreeMap::new(),
@@ -632,7 +446,7 @@ impl StreamSlot {
             memory: MemoryMessages::default(),
             dirty: false,
             armed: None,
-            expected: Pending::NONE,
+            awaited: Pending::NONE,
             gathering: None,
             doubtful: Candidates::default(),
         })
@@ -646,6 +460,7 @@ impl ConsumerSlot {
             meta: meta.into(),
             current: None,
             made: Pending::NONE,
+            begins_after: Pending::NONE,
             marks: VecDeque::new(),
             count: None,
             holds: None,

@@ -9,13 +9,13 @@ use std::ops::RangeInclusive;
 use super::checkpoint::{OF_SET, OF_STREAM};
 use super::delivery::candidates::{CANDIDATES, Candidates};
 use super::key_values::KeyValues;
-use super::{CREATE, ConsumerKey, ConsumerSlot, DELTA, END, Options, Store, StreamSlot, decode_meta};
+use super::{Access, CREATE, ConsumerKey, ConsumerSlot, DELTA, END, Options, Store, StreamSlot, decode_meta};
 use crate::clock::Clock;
 use crate::consumer::Consumer;
 use crate::log::format::varint;
 use crate::log::recovery::{Effect, Files, Refusal, Repair, Visitor, recover};
-use crate::log::{Flaw, Incarnation, Kind, LogId, Message, Pending, PlacedRun, SegmentNo, StoreId, Urgency};
-use crate::stream::{Appended, Config, Full, Removal, Sink, Stream};
+use crate::log::{Flaw, Incarnation, Kind, LogId, Message, PlacedRun, SegmentNo, StoreId};
+use crate::stream::{Config, Draft, Observer, Sizes, Stream};
 
 /// A store that was opened.
 #[derive(Debug)]
@@ -49,6 +49,18 @@ impl Store {
         store: StoreId,
         options: Options,
     ) -> Result<Opened, Refusal> {
+        Self::open_for(Access::ReadWrite, files, now, id, store, options)
+    }
+
+    /// As [`Store::open`].
+    pub(crate) fn open_for(
+        access: Access,
+        files: &mut impl Files,
+        now: &Clock,
+        id: LogId,
+        store: StoreId,
+        options: Options,
+    ) -> Result<Opened, Refusal> {
         let mut opening = Opening::default();
         let recovered = recover(files, id, store, options.log, &mut opening)?;
         let mut report =
@@ -57,13 +69,20 @@ impl Store {
         // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
         let latest = latest.min(recovered.written_at);
         let now = &now.clone().go_on_from(latest);
-        let mut opened = Self { latest_time: latest, ..Self::with_log(recovered.log, store, options) };
-        let mut sink = ReplaySink;
+        let mut opened = Self { latest_time: latest, access, ..Self::with_log(recovered.log, store, options) };
         for slot in opening.streams.values_mut() {
-            slot.stream.replayed(&mut sink);
-            let first = slot.stream.first_seq();
+            slot.stream.replayed(&mut Unobserved);
+            slot.draft = Draft::new(&slot.stream);
+            let (first, last) = (slot.stream.first_seq(), slot.stream.last_seq());
             for entry in slot.consumers.values_mut() {
                 entry.consumer.removed_below(first);
+                // A message can be delivered after its removal was recorded, until that is committed.
+                for seq in
+                    entry.consumer.held().filter(|seq| *seq <= last && !slot.stream.is_live(*seq)).collect::<Vec<_>>()
+                {
+                    entry.consumer.removed(seq, seq);
+                }
+                entry.consumer.drain_events().for_each(drop);
                 // When a message was stored is not in memory: the last one is no earlier.
                 entry.consumer.opened(now, |_| slot.stream.last_time());
             }
@@ -113,8 +132,9 @@ impl Store {
             for key in consumers {
                 opened.recount(key);
             }
-            // A crash may have come between a message and what it pushed out.
+            // Time has passed, and limits that need reads may not have been reached.
             opened.settle(now, of);
+            opened.expedite(of);
         }
         Ok(Opened { store: opened, report })
     }
@@ -156,7 +176,6 @@ struct Opening {
     /// Streams that have had no new message since batches were lost.
     behind_gap: BTreeSet<Incarnation>,
     key_values: KeyValues,
-    sink: ReplaySink,
     senseless: u64,
 }
 
@@ -171,7 +190,7 @@ impl Opening {
 
     fn config_lost(&mut self, of: Incarnation) {
         if let Some(slot) = self.streams.get_mut(&of) {
-            slot.stream.replay_update(slot.stream.config().fallback());
+            slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
         }
     }
 
@@ -212,30 +231,17 @@ impl Opening {
                         slot.meta = meta.into();
                         // An orphan gets its name back, and goes on counting as it has begun.
                         let accounting = slot.stream.config().accounting;
-                        slot.stream.replay_update(Config { accounting, ..config });
+                        slot.stream.replay_update(Config { accounting, ..config }, &mut Unobserved);
                     }
                     None => drop(self.streams.insert(of, StreamSlot::new(Stream::new(config, of), meta))),
                 }
             }
-            Kind::StreamEnd => {
-                if let Some(slot) = self.streams.remove(&of) {
-                    slot.stream.end(&mut self.sink);
-                }
-            }
+            Kind::StreamEnd => drop(self.streams.remove(&of)),
             Kind::Removal => {
                 self.ensure_stream(of);
                 let slot = self.streams.get_mut(&of)?;
-                if self.orphans.contains(&of) {
-                    slot.stream.replay_removal_without_sizes(Removal::decode(record).ok()?, &mut self.sink);
-                } else {
-                    slot.stream.replay_removal(record, &mut self.sink).ok()?;
-                }
-                for range in Removal::decode(record).ok()?.ranges {
-                    for entry in slot.consumers.values_mut() {
-                        entry.consumer.removed(*range.start(), *range.end());
-                        entry.consumer.drain_events().for_each(drop);
-                    }
-                }
+                let sizes = if self.orphans.contains(&of) { Sizes::Unknown } else { Sizes::Recorded };
+                slot.stream.replay_changes(record, sizes, &mut Unobserved).ok()?;
             }
             Kind::Consumer => self.replay_consumer(of, record)?,
             Kind::Face => self.key_values.replay(of, record)?,
@@ -294,31 +300,32 @@ impl Visitor for Opening {
         }
         let mut flawed = false;
         let sound = messages.map_while(|message| message.inspect_err(|_| flawed = true).ok());
-        slot.stream.replay(run, sound, &mut self.sink);
+        slot.stream.replay(run, sound, &mut Unobserved);
         self.senseless += u64::from(flawed);
     }
 
     fn piece(&mut self, run: &PlacedRun) {
         if let Some(slot) = self.streams.get_mut(&run.stream) {
-            slot.stream.placed(run, &mut self.sink);
+            slot.stream.placed(run, &mut Unobserved);
         }
     }
 
     fn control(&mut self, run: &PlacedRun, effect: Effect, record: &[u8]) {
-        if effect == Effect::Whole && self.replay(run, record).is_none() {
+        // The snapshot of a stream lacks what was not committed, and recognises the rest.
+        let is_news = effect == Effect::Whole || matches!(run.kind, Kind::StreamMeta | Kind::Removal);
+        if is_news && self.replay(run, record).is_none() {
             self.senseless += 1;
         }
     }
 
-    fn damaged(&mut self, run: &PlacedRun, effect: Effect, _: Flaw) {
-        if run.kind == Kind::StreamMeta && effect == Effect::Whole {
+    fn damaged(&mut self, run: &PlacedRun, _: Effect, _: Flaw) {
+        if run.kind == Kind::StreamMeta {
             self.config_lost(run.stream);
         }
         if run.kind == Kind::Messages
-            && effect == Effect::Whole
             && let Some(slot) = self.streams.get_mut(&run.stream)
         {
-            slot.stream.replay_damaged(run, &mut self.sink);
+            slot.stream.replay_damaged(run, &mut Unobserved);
         }
     }
 
@@ -327,7 +334,7 @@ impl Visitor for Opening {
         // Any stream may have been updated in what is lost. That matters without limits too: an update completes a restore
         // or an import, and faces delete what is certainly incomplete.
         for slot in self.streams.values_mut() {
-            slot.stream.replay_update(slot.stream.config().fallback());
+            slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
         }
     }
 }
@@ -339,23 +346,10 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(part)
 }
 
-/// Nothing is appended while a log is read. What is needed of each segment is known when all is read.
-#[derive(Debug, Default)]
-struct ReplaySink;
+/// What streams need of each segment, and which messages consumers lack, is looked at when all is read.
+struct Unobserved;
 
-impl Sink for ReplaySink {
-    fn message(&mut self, _: u64, _: &Message<'_>) -> Result<Appended, Full> {
-        Err(Full)
-    }
-
-    fn batch(&mut self, _: u64, _: &[Message<'_>], _: &mut Vec<u32>) -> Result<Pending, Full> {
-        Err(Full)
-    }
-
-    fn removal(&mut self, _: &[u8], _: Urgency) -> Result<Pending, Full> {
-        Err(Full)
-    }
-
+impl Observer for Unobserved {
     fn dead(&mut self, _: SegmentNo, _: u64) {}
 
     fn removed(&mut self, _: RangeInclusive<u64>) {}

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{ConsumerKey, Notice, Outlet, Store};
+use super::{Access, ConsumerKey, Notice, Outlet, Store};
 use crate::clock::{Clock, Tick};
 use crate::log::{
     Durable, Event as LogEvent, Incarnation, Kind, Outcome, Pending, PlacedRun, Request, RequestId, TransactionPart,
@@ -62,9 +62,8 @@ impl Store {
                 break;
             }
         }
-        if self.is_fileless {
-            debug_assert!(self.log.is_at_rest(), "nothing is appended where there are no files");
-        } else {
+        debug_assert!(self.access != Access::None || self.log.is_at_rest(), "nothing is appended without files");
+        if self.access == Access::ReadWrite {
             self.go_on_with_checkpoint(now);
             self.clean(now);
             self.log.end_turn(now, &mut self.requests);
@@ -92,7 +91,7 @@ impl Store {
     }
 
     pub(super) fn bytes_of(&self, of: Incarnation) -> u64 {
-        self.slot(of).map_or(0, |slot| slot.stream.bytes())
+        self.slot(of).map_or(0, |slot| slot.draft.bytes())
     }
 
     /// A stream has had so many bytes before something happened that nobody has asked for.
@@ -118,8 +117,8 @@ impl Store {
                             self.cache.insert_batch(position, bytes);
                         }
                     }
-                    self.placed(now, &runs, &parts);
                     self.proven(&proof);
+                    self.placed(&runs, &parts);
                     outlet.flushed(&proof);
                 }
                 LogEvent::Read { id, outcome } => self.read_ended(now, id, outcome),
@@ -130,7 +129,7 @@ impl Store {
         }
     }
 
-    fn placed(&mut self, now: &Clock, runs: &[PlacedRun], parts: &[(usize, TransactionPart)]) {
+    fn placed(&mut self, runs: &[PlacedRun], parts: &[(usize, TransactionPart)]) {
         let mut parts = parts.iter().peekable();
         for (index, run) in runs.iter().enumerate() {
             let part = parts.next_if(|(of, _)| *of == index).map(|(_, part)| part);
@@ -138,12 +137,12 @@ impl Store {
                 continue;
             }
             match part {
-                None => self.place(now, run),
+                None => self.place(run),
                 Some(part) => {
                     self.parts.entry(part.transaction).or_default().push(*run);
                     if part.commits {
                         for run in self.parts.remove(&part.transaction).into_iter().flatten() {
-                            self.place(now, &run);
+                            self.place(&run);
                         }
                     }
                 }
@@ -151,19 +150,15 @@ impl Store {
         }
     }
 
-    fn place(&mut self, now: &Clock, run: &PlacedRun) {
-        let Some((slot, mut sink)) = self.parts_of(now, run.stream) else {
+    fn place(&mut self, run: &PlacedRun) {
+        let Some((stream, _, mut observer)) = self.observe(run.stream) else {
             // The stream has ended while it was on its way.
             return self.log.dead(run.position.segment(), u64::from(run.content_bytes));
         };
-        slot.stream.placed(run, &mut sink);
-        self.heed_removals(run.stream);
+        stream.placed(run, &mut observer);
         // A message in pieces is one message, which is there with the first of them.
         if run.moved_from.is_none() && run.piece == 0 {
             self.count_placed(run);
-            if self.slot(run.stream).is_some_and(|slot| !slot.doubtful.is_empty()) {
-                self.wake(Wake::Stream(run.stream));
-            }
         }
     }
 
@@ -175,14 +170,16 @@ impl Store {
         while let Some((_, wake)) = pop_covered(&mut self.unproven, proof) {
             match wake {
                 Wake::Stream(of) => {
-                    if let Some(slot) = self.streams.get_mut(&of) {
-                        slot.stream.flushed(proof);
-                    }
+                    self.commit(of, Some(proof), &[]);
+                    self.wake(wake);
                 }
                 Wake::Consumer(key) => {
                     let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
                     let Some(entry) = slot else { continue };
-                    let mut waited = false;
+                    let mut waited = !entry.begins_after.is_none() && proof.covers(entry.begins_after);
+                    if waited {
+                        entry.begins_after = Pending::NONE;
+                    }
                     while let Some((_, mark)) = pop_covered(&mut entry.marks, proof) {
                         waited |= entry.consumer.flushed(mark);
                     }
@@ -196,15 +193,6 @@ impl Store {
                 }
                 Wake::Cleaner => {}
             }
-        }
-    }
-
-    /// The stream is to hear of the flush of what was appended just now.
-    pub(super) fn expect(&mut self, of: Incarnation) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
-        let pending = slot.stream.pending();
-        if pending > std::mem::replace(&mut slot.expected, pending) {
-            self.unproven.push_back((pending, Wake::Stream(of)));
         }
     }
 
@@ -226,14 +214,6 @@ impl Store {
         {
             self.dirty.push_back(wake);
         }
-    }
-
-    /// Something was appended to a stream, and messages may have gone.
-    #[inline]
-    pub(super) fn removed(&mut self, of: Incarnation) {
-        self.expect(of);
-        self.heed_removals(of);
-        self.wake(Wake::Stream(of));
     }
 
     fn armed(&mut self, wake: Wake) -> Option<&mut Option<Tick>> {

@@ -8,7 +8,7 @@ use crate::consumer;
 use crate::log::recovery::Refusal;
 use crate::log::recovery::survey::survey;
 use crate::log::{Depth, Durable, Incarnation, LogId, Message, Outcome, Request, Step, StoreId};
-use crate::store::{ConsumerKey, Got, Notice, Options, Outlet, Report, Store};
+use crate::store::{Access, ConsumerKey, Got, Notice, Options, Outlet, Report, Store};
 use crate::stream::State;
 
 use super::directory::{SegmentFiles, StoreDirectory, Unusable};
@@ -62,7 +62,7 @@ impl<'a> Reading<'a> {
         // Cleaning would fill memory with what is never written.
         let now = Clock::at(now);
         let options = Options { cleaning_bytes_per_second: 1, ..Options::default() };
-        let opened = Store::open(&mut files, &now, log, store, options)?;
+        let opened = Store::open_for(Access::Read, &mut files, &now, log, store, options)?;
         Ok(Self { files, store: opened.store, report: opened.report, now })
     }
 

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Grain;
+use super::change::Stored;
 use crate::clock::{Clock, Tick, Time};
 use crate::compact::Interner;
 use crate::log::Message;
@@ -119,7 +121,7 @@ impl Marker {
 pub enum Durability {
     /// When they are flushed: nothing is acknowledged or seen before.
     Flushed,
-    /// When they are written; flushes come now and then.
+    /// When they are decided: they are acknowledged at once, and readers wait for their flush.
     Interval,
     /// At once, in memory only.
     Memory,
@@ -343,6 +345,27 @@ impl Config {
     #[must_use]
     pub(crate) fn is_memory(&self) -> bool {
         self.durability == Durability::Memory
+    }
+
+    /// Whether the stream knows the messages of each subject one by one. One alone needs no list: it is the last.
+    pub(super) fn lists_subjects(&self, grain: &Grain) -> bool {
+        self.max_per_subject.is_some_and(|max| max > 1 && max <= grain.kept_per_subject)
+    }
+
+    /// Whether some limit refuses new messages.
+    #[inline]
+    pub(super) fn refuses_when_full(&self) -> bool {
+        let is_limited = self.max_messages.is_some() || self.max_bytes.is_some() || self.discard_new_per_subject;
+        self.discard == Discard::New && is_limited
+    }
+
+    /// What the stream keeps track of for a message. Its size in the log is a guess.
+    #[inline]
+    pub(super) fn stored<'a>(&self, message: &Message<'a>) -> Stored<&'a [u8]> {
+        let Message { seq, time, subject, expires, id, .. } = *message;
+        let size = self.accounting.size(&Parts::of(message));
+        let is_unmarked = self.marker.as_ref().is_some_and(|marker| marker.is_left_out(message.headers));
+        Stored { seq, time, subject, size, record: size, expires, id, is_unmarked }
     }
 
     /// Whether some limit takes the oldest messages away.

@@ -88,6 +88,13 @@ impl Dedup {
         (seq >= oldest).then_some(seq)
     }
 
+    /// The same, unless [`Dedup::expire`] would forget it now.
+    pub(super) fn find_within(&self, id: u128, now: &Clock, window: i64) -> Option<u64> {
+        let seq = self.find(id)?;
+        let oldest = self.buckets.iter().find(|bucket| now.tick_of(bucket.last) + window > now.tick())?;
+        (seq >= oldest.first_seq).then_some(seq)
+    }
+
     /// Remembers the id of a message, which is newer than all others. `max` is how many may be remembered.
     pub(super) fn insert(&mut self, id: u128, seq: u64, time: Time, window: i64, max: u32) {
         match self.buckets.back_mut() {

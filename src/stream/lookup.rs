@@ -1,4 +1,4 @@
-//! Which message: by number, by time, by subject. Only visible ones are found.
+//! Which message: by number, by time, by subject.
 
 use super::*;
 
@@ -9,7 +9,7 @@ impl Stream {
     /// The message with that number.
     #[must_use]
     pub(crate) fn locate(&self, seq: u64) -> Lookup {
-        if self.is_visible(seq) { self.found(seq) } else { Lookup::None }
+        if self.is_live(seq) { self.found(seq) } else { Lookup::None }
     }
 
     /// Whether the message with that number has left the stream because it was damaged.
@@ -22,13 +22,13 @@ impl Stream {
     #[must_use]
     pub(crate) fn next(&self, from: u64) -> Lookup {
         let seq = self.deleted.next_absent(from.max(self.first));
-        if seq <= self.visible() { self.found(seq) } else { Lookup::None }
+        if seq <= self.last { self.found(seq) } else { Lookup::None }
     }
 
     /// The last message at or before `upto`.
     #[must_use]
     pub fn prev(&self, upto: u64) -> Lookup {
-        let seq = self.deleted.prev_absent(upto.min(self.visible()));
+        let seq = self.deleted.prev_absent(upto.min(self.last));
         if seq >= self.first { self.found(seq) } else { Lookup::None }
     }
 
@@ -41,16 +41,16 @@ impl Stream {
         }
         // Those in front are known to the nanosecond.
         if let Some(known) = self.head.iter().find(|known| known.time >= time) {
-            return if known.seq <= self.visible() { self.found(known.seq) } else { Lookup::None };
+            return self.found(known.seq);
         }
         let from = self.head.upto().max(self.first - 1) + 1;
         if self.config.is_memory() {
             // There is no index to narrow it down: the reader bisects all the rest.
-            let block = Block { from, upto: self.visible(), position: None };
+            let block = Block { from, upto: self.last, position: None };
             return if from <= block.upto { Lookup::Read(block) } else { Lookup::None };
         }
         match self.index.stretch_of_time(time) {
-            Some(stretch) => self.read(from.max(stretch.entry.first_seq), self.visible()),
+            Some(stretch) => self.read(from.max(stretch.entry.first_seq), self.last),
             None => Lookup::None,
         }
     }
@@ -61,16 +61,16 @@ impl Stream {
         if filter == b">" {
             return self.next(from);
         }
-        let (from, visible) = (from.max(self.first), self.visible());
+        let (from, last) = (from.max(self.first), self.last);
         // `sure` is the first that is known; something unknown may lie in `low..=high`.
         let (mut sure, mut low, mut high, mut seen) = (u64::MAX, u64::MAX, 0, 0);
         self.subjects.visit(filter, |id, subject| {
             seen += 1;
-            if subject.last < from || subject.first > visible {
+            if subject.last < from || subject.first > last {
                 return seen < SUBJECTS_MAX;
             }
-            if self.subjects.is_listed(id) {
-                let mut all = self.subjects.older(id).chain(self.subjects.last(id)).map(|kept| kept.seq);
+            if self.subjects.view(id).is_listed() {
+                let mut all = self.subjects.view(id).known().map(|kept| kept.seq);
                 sure = sure.min(all.find(|seq| *seq >= from && self.is_live(*seq)).unwrap_or(u64::MAX));
             } else {
                 if subject.is_exact && self.is_live(subject.last) {
@@ -82,14 +82,14 @@ impl Stream {
             seen < SUBJECTS_MAX
         });
         if seen == SUBJECTS_MAX {
-            (low, high) = (from, visible);
+            (low, high) = (from, last);
         }
         // A read need not go beyond what is known.
-        let high = high.min(sure.saturating_sub(1)).min(visible);
+        let high = high.min(sure.saturating_sub(1)).min(last);
         if low <= high {
             return self.read_masked(low, high, self.mask_of(filter), sure);
         }
-        if sure <= visible { self.found(sure) } else { Lookup::None }
+        if sure <= last { self.found(sure) } else { Lookup::None }
     }
 
     /// The last message at or before `upto` whose subject `filter` matches.
@@ -98,15 +98,15 @@ impl Stream {
         if filter == b">" {
             return self.prev(upto);
         }
-        let upto = upto.min(self.visible());
+        let upto = upto.min(self.last);
         let (mut sure, mut low, mut high, mut seen) = (0, u64::MAX, 0, 0);
         self.subjects.visit(filter, |id, subject| {
             seen += 1;
             if subject.first > upto || subject.last < self.first {
                 return seen < SUBJECTS_MAX;
             }
-            if self.subjects.is_listed(id) {
-                let all = self.subjects.older(id).chain(self.subjects.last(id)).map(|kept| kept.seq);
+            if self.subjects.view(id).is_listed() {
+                let all = self.subjects.view(id).known().map(|kept| kept.seq);
                 sure = sure.max(all.filter(|seq| *seq <= upto && self.is_live(*seq)).max().unwrap_or(0));
             } else if subject.is_exact && subject.last <= upto && self.is_live(subject.last) {
                 sure = sure.max(subject.last);
@@ -139,7 +139,7 @@ impl Stream {
         self.found_or_none(sure)
     }
 
-    /// Messages whose subject `filter` matches, visible or not; `None` if not [settled](Stream::settle).
+    /// Messages whose subject `filter` matches; `None` while accounts are owed.
     #[must_use]
     pub(crate) fn count_matching(&self, filter: &[u8]) -> Option<u64> {
         let mut count = 0;
@@ -151,7 +151,7 @@ impl Stream {
     }
 
     /// Visits the subjects that `filter` matches, in order, with their number of messages and the number of their last
-    /// one, until `each` says `false`. `None`, and nothing is visited, if that is not [settled](Stream::settle).
+    /// one, until `each` says `false`. `None`, and nothing is visited, if that is not [settled](Draft::settle).
     pub fn subjects(&self, filter: &[u8], mut each: impl FnMut(&[u8], u64, u64) -> bool) -> Option<()> {
         if !self.is_settled() || self.subjects.first_vague().is_some() {
             return None;
@@ -160,9 +160,9 @@ impl Stream {
         Some(())
     }
 
-    /// The first part of a range that can be read at once; `None` if nothing of it is placed.
+    /// The first part of a range that can be read at once; `None` if nothing of it is committed.
     pub(super) fn block_from(&self, from: u64, upto: u64) -> Option<Block> {
-        let upto = upto.min(self.visible());
+        let upto = upto.min(self.last);
         if from > upto {
             return None;
         }
@@ -174,13 +174,8 @@ impl Stream {
         Some(Block { from, upto: upto.min(stretch.upto), position: Some(stretch.entry.position) })
     }
 
-    /// The last part of a range that can be read at once; `None` if some of the range is not placed.
+    /// The last part of a range that can be read at once.
     pub(super) fn block_back(&self, from: u64, upto: u64) -> Option<Block> {
-        let visible = self.visible();
-        if upto > visible && self.live_in(visible + 1..=upto) > 0 || from > visible {
-            return None;
-        }
-        let upto = upto.min(visible);
         if self.config.is_memory() {
             let live = self.deleted.prev_absent(upto);
             return Some(Block { from: from.max(live.saturating_sub(MEMORY_BLOCK - 1)), upto, position: None });
@@ -204,7 +199,7 @@ impl Stream {
                 return Lookup::Read(Block { from, upto, position: Some(stretch.entry.position) });
             }
         }
-        self.found_or_none(if sure <= self.visible() { sure } else { 0 })
+        self.found_or_none(if sure <= self.last { sure } else { 0 })
     }
 
     fn found(&self, seq: u64) -> Lookup {
@@ -218,11 +213,10 @@ impl Stream {
 }
 
 impl Stream {
-    /// Messages from `from` on that readers may see.
+    /// Messages from `from` on.
     #[must_use]
     pub(crate) fn readable_from(&self, from: u64) -> u64 {
-        let visible = self.visible();
-        if from > visible { 0 } else { self.live_in(from..=visible) }
+        self.live_in(from..=self.last)
     }
 
     /// The first message at or after `from` that [`Stream::is_needed`].
@@ -259,6 +253,71 @@ impl Stream {
         let place = self.place_of(seq).map(Position::segment);
         let pieces = self.pieces.get(&seq).filter(|_| place.is_some()).into_iter().flatten();
         place.into_iter().chain(pieces.map(|piece| piece.segment))
+    }
+}
+
+/// Messages of a stream, with the places that they had at one moment. About 24 bytes for each 64 KiB of log, or for each
+/// message that was named.
+#[derive(Debug, Default)]
+pub(crate) struct Extent {
+    blocks: VecDeque<Block>,
+    deleted: Seqs,
+}
+
+impl Stream {
+    /// All messages.
+    #[must_use]
+    pub(crate) fn extent(&self) -> Extent {
+        let block =
+            |from: u64, upto: u64, position| Block { from: from.max(self.first), upto: upto.min(self.last), position };
+        let blocks = if self.config.is_memory() {
+            [block(self.first, self.last, None)].into()
+        } else {
+            self.index
+                .stretches(self.first)
+                .map(|at| block(at.entry.first_seq, at.upto, Some(at.entry.position)))
+                .collect()
+        };
+        Extent { blocks, deleted: self.deleted.clone() }
+    }
+
+    /// Those of these messages that live.
+    #[must_use]
+    pub(crate) fn extent_of(&self, seqs: impl IntoIterator<Item = u64>) -> Extent {
+        let blocks = seqs.into_iter().filter_map(|seq| match self.locate(seq) {
+            Lookup::Found { block, .. } => Some(block),
+            Lookup::None | Lookup::Read(_) => None,
+        });
+        Extent { blocks: blocks.collect(), deleted: Seqs::default() }
+    }
+}
+
+impl Extent {
+    /// The first message that is left, and the batch from which it is found.
+    pub(crate) fn front(&mut self) -> Option<(u64, Option<Position>)> {
+        while let Some(block) = self.blocks.front_mut() {
+            block.from = self.deleted.next_absent(block.from);
+            if block.from <= block.upto {
+                return Some((block.from, block.position));
+            }
+            self.blocks.pop_front();
+        }
+        None
+    }
+
+    /// Goes on after the message that [`Extent::front`] has named.
+    pub(crate) fn advance(&mut self) {
+        if let Some(block) = self.blocks.front_mut() {
+            block.from += 1;
+        }
+    }
+
+    /// The numbers of the messages that are left.
+    pub(crate) fn seqs(&self) -> impl Iterator<Item = u64> + '_ {
+        self.blocks.iter().flat_map(move |block| {
+            let live = move |from: u64| Some(self.deleted.next_absent(from)).filter(|seq| *seq <= block.upto);
+            std::iter::successors(live(block.from), move |seq| live(seq + 1))
+        })
     }
 }
 

@@ -1,41 +1,42 @@
 //! One stream: sequences, limits, retention, duplicates, and the indexes over its messages.
 //!
-//! A state machine without files and clock. It decides on every publish against its *pending* state (what has been
-//! appended, flushed or not), hands records to a [`Sink`], and says in every answer which [`Pending`] it waits for.
-//! Only what the log has flushed and [`placed`](Stream::placed) is visible to look-ups; in streams that live in memory,
-//! everything at once.
+//! State machines without files. Every change takes one way:
 //!
-//! **Order of calls.** Publishing: [`Stream::admit`] as often as there are messages, then once per turn
-//! [`Stream::settle`], before the batch is closed. When a batch is flushed: [`Stream::placed`] for each of its runs of
-//! messages in order (runs of a transaction when all of it is flushed), then [`Stream::flushed`] with the proof.
-//! Opening: [`Stream::new`], or [`Stream::restore`] from a snapshot; then batch by batch
-//! [`Stream::replay_removal`] for each removal record, and [`Stream::replay`] for each run of messages;
-//! [`Stream::replayed`], and settle.
+//! 1. **Decide.** A [`Draft`] looks at the state as it will be, checks all limits, and either refuses with no effect or
+//!    makes an [`Entry`]: messages with everything they cause. Only this step has a clock.
+//! 2. **Record.** A [`Recorder`] appends the entry to the log, where it counts whole or not at all.
+//! 3. **Commit.** The log has flushed it. A stream in memory commits at once.
+//! 4. **Apply.** [`Draft::commit`] gives its changes to the [`Stream`], as replay does after a restart (`apply.rs`).
 //!
-//! **Removal is immediate, accounting follows.** Sizes and subjects of single messages are not in memory, except for
-//! the oldest few. A message that is removed can no longer be found at once; if its details are not at hand it is
-//! *owed*: its bytes and its subject are taken off when [`Stream::settle`] has been supplied with what a read finds.
-//! The number of messages and the first and last number are exact always, the rest when settled; [`Stream::state`]
-//! insists on that.
+//! The [`Stream`] is the committed state. Readers, consumers, cleaning and checkpoints see only that, so none of them
+//! meets half a change, and nothing is ever undone.
 //!
-//! **Removals are durable** as records (`removal.rs`) with ranges of numbers, and with what was taken off the accounts:
-//! replay need not read what has gone. They are appended before the answer to whoever demanded them, or with the settle
-//! of the turn; so before anything that could make their cause disappear. A segment may be recycled when nothing in it
-//! [is needed](Stream::is_needed) any more *and* everything appended before that was found is flushed. Runs of messages
-//! behind the older checkpoint are not recycled at all: replay executes what was done, in the same order.
+//! **Order of calls.** Publishing: [`Decider::admit`] as often as there are messages, and once per turn
+//! [`Draft::settle`]. When a batch is flushed: [`Draft::commit`], then [`Stream::placed`] for each of its runs of
+//! messages in order (runs of a transaction when all of it is flushed). Opening: [`Stream::new`], or
+//! [`Stream::restore`] from a snapshot; then batch by batch [`Stream::replay_changes`] for each such record, and
+//! [`Stream::replay`] for each run of messages; [`Stream::replayed`]; a new draft, and settle.
+//!
+//! **Accounting may follow a removal.** Sizes and subjects of single messages are not in memory, except for the oldest
+//! few and those of small subjects. A message that goes without its details is *owed*: its bytes and its subject are
+//! taken off by a later entry, when [`Draft::supply`] has brought what a read finds. So replay never reads what has
+//! gone. The number of messages and the first and last number are always exact, the rest when nothing is owed. The log
+//! keeps a message as long as it [is needed](Stream::is_needed).
 //!
 //! Cost: a message that is one of many on few subjects costs nothing but its share of an index entry (`index.rs`: 24
 //! bytes per 64 KiB of log); a subject 65 to 80 bytes and its text (`subjects.rs`); a removed message between others 2
 //! bytes at most (`seqs.rs`); a remembered id 22 to 24 bytes (`dedup.rs`); the oldest messages of a limited stream 32
 //! bytes each, for at most 1,024 of them (`head.rs`).
 
-mod admit;
+mod apply;
+mod change;
 mod config;
 mod dedup;
+mod draft;
 pub(crate) mod index;
+mod learning;
 mod lookup;
 mod placing;
-pub(crate) mod removal;
 mod replay;
 mod snapshot;
 mod types;
@@ -48,25 +49,25 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-pub use self::removal::record::{Account, Removal};
 pub use config::{
     Accounting, Config, ConfigError, Counted, DUPLICATE_IDS_MAX, Discard, Durability, Marker, Parts, Retention,
 };
+pub use draft::{Changes, Decider, Draft};
 pub(crate) use index::places::entry_covers;
+pub(crate) use lookup::Extent;
+pub(crate) use replay::Sizes;
 pub use types::{
-    Admitted, Appended, BatchRefused, Block, Checks, Decision, Entry, Full, Inbound, Lookup, Marked, NEVER, Purge,
-    Purged, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Sink, State, SubjectSeq,
+    Admitted, BatchRefused, Block, Checks, Entry, Full, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge,
+    Purged, RecordBytes, Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State,
+    SubjectSeq,
 };
 
+use self::index::expiry::Expiry;
 use self::index::head::{Head, Known};
 use self::index::places::Index;
 use self::index::seqs::Seqs;
 use self::index::space::Space;
 use self::index::subjects::{Kept, SubjectId, Subjects};
-use self::removal::expiry::Expiry;
-use self::removal::limits::BlockSearch;
-use self::removal::purge::Gather;
-use self::removal::record::Accounts;
 use dedup::Dedup;
 use placing::Piece;
 
@@ -74,7 +75,7 @@ use crate::clock::{Clock, Tick, Time};
 use crate::log::format::varint::ReadError;
 use crate::log::{Incarnation, Pending, Position, SegmentNo, Urgency};
 
-/// A stream. See the module.
+/// The committed state of a stream. See the module.
 pub struct Stream {
     config: Arc<Config>,
     incarnation: Incarnation,
@@ -104,15 +105,9 @@ pub struct Stream {
     exempt: Seqs,
     /// Living messages that leave no marker.
     unmarked: Seqs,
-    /// Living messages whose time is over, and whose subjects have to be looked up for the markers that they leave.
-    overdue: Seqs,
-    /// The same, with their subjects.
-    expired: Vec<Known>,
     /// Details of the oldest living messages.
     head: Head,
     subjects: Subjects,
-    /// Subjects that may have too many messages of which the oldest are not known.
-    crowded: std::collections::BTreeSet<SubjectId>,
     /// `None` as long as no message had an id.
     dedup: Option<Box<Dedup>>,
     expiry: Expiry,
@@ -127,24 +122,9 @@ pub struct Stream {
     bits: VecDeque<u8>,
     bits_from: u64,
 
-    /// The last number that went into each batch which is not flushed.
-    in_flight: VecDeque<(Pending, u64)>,
-    /// What the newest record waits for.
-    latest: Pending,
-
-    /// Removed numbers that the log does not know.
-    unrecorded: Seqs,
-    /// What has been taken off the accounts, and the log does not know.
-    accounts: Accounts,
-    /// The age limit has seen the oldest messages up to here: those that live are exempt.
-    aged_upto: u64,
-    /// What the block asked for is read for.
-    search: Option<Box<BlockSearch>>,
-    gathers: Vec<Gather>,
     grain: &'static Grain,
-    /// In replay: removals that came before the messages they followed.
-    #[expect(clippy::box_collection, reason = "a null pointer most of the time")]
-    queued: Option<Box<VecDeque<Removal>>>,
+    /// In replay: changes that came before the messages which they follow.
+    early: Option<Box<replay::Early>>,
 }
 
 /// How much is known in memory. Always [`GRAIN`], but for tests, which reach the limits of these with few messages.
@@ -208,11 +188,8 @@ impl Stream {
             damaged: Seqs::default(),
             exempt: Seqs::default(),
             unmarked: Seqs::default(),
-            overdue: Seqs::default(),
-            expired: Vec::new(),
             head,
             subjects: Subjects::new(),
-            crowded: std::collections::BTreeSet::new(),
             dedup: None,
             expiry: Expiry::default(),
             index: Index::default(),
@@ -221,15 +198,8 @@ impl Stream {
             placed: first - 1,
             bits: VecDeque::new(),
             bits_from: 0,
-            in_flight: VecDeque::new(),
-            latest: Pending::NONE,
-            unrecorded: Seqs::default(),
-            accounts: Accounts::default(),
-            aged_upto: 0,
-            search: None,
-            gathers: Vec::new(),
             grain: &GRAIN,
-            queued: None,
+            early: None,
         }
     }
 
@@ -243,32 +213,6 @@ impl Stream {
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
-    }
-
-    /// Replaces the configuration, which is expected to pass [`Config::validate_update`]. Limits are enforced by the
-    /// next settle. The caller appends the record, after this call.
-    ///
-    /// # Errors
-    /// The log takes no more at present; nothing has changed.
-    pub(crate) fn update(&mut self, config: Config, sink: &mut impl Sink) -> Result<(), Full> {
-        // What the old limits have removed must not come back under the new ones.
-        self.record_removals(Urgency::RideAlong, sink)?;
-        self.reconfigure(config);
-        Ok(())
-    }
-
-    /// As [`Stream::update`], for a configuration that replay has found.
-    pub(crate) fn replay_update(&mut self, config: Config) {
-        self.reconfigure(config);
-    }
-
-    fn reconfigure(&mut self, config: Config) {
-        self.config = config.shared();
-        self.aged_upto = 0;
-        if !self.keeps_older() {
-            self.subjects.forget_older();
-        }
-        self.find_crowded();
     }
 
     /// The number of the first message; the next number to be given if there is none.
@@ -296,7 +240,7 @@ impl Stream {
     }
 
     /// Bytes of the messages, as its accounting counts. Those that were removed count until that is
-    /// [settled](Stream::settle).
+    /// [settled](Draft::settle).
     #[must_use]
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
@@ -308,7 +252,7 @@ impl Stream {
         self.deleted.ranges().flatten().filter(move |seq| (first..=last).contains(seq))
     }
 
-    /// The numbers of the pending state; `None` if they are not [settled](Stream::settle).
+    /// The numbers; `None` while some of them are not exact.
     #[must_use]
     pub(crate) fn state(&self) -> Option<State> {
         if !self.is_settled() {
@@ -323,49 +267,29 @@ impl Stream {
             last_time: self.last_time,
             subjects: self.subjects.len(),
             deleted: self.last + 1 - self.first - self.messages,
-            after: self.latest,
         })
     }
 
-    /// Whether all numbers are exact. Limits may still have something to do as time goes on.
+    /// Whether all numbers are exact.
     #[must_use]
     pub(crate) fn is_settled(&self) -> bool {
-        self.owed.is_empty() && self.crowded.is_empty() && (self.messages == 0 || self.first_time.is_some())
+        self.owed.is_empty() && (self.messages == 0 || self.first_time.is_some())
     }
 
-    /// What an answer about the whole pending state waits for.
+    /// Whether there is a message with that number.
     #[must_use]
-    pub(crate) fn pending(&self) -> Pending {
-        self.latest
-    }
-
-    /// What an answer about one message waits for.
-    #[must_use]
-    pub(crate) fn pending_of(&self, seq: u64) -> Pending {
-        let at = self.in_flight.partition_point(|(_, last)| *last < seq);
-        self.in_flight.get(at).map_or(Pending::NONE, |(pending, _)| *pending)
-    }
-
-    /// The greatest number that readers may see.
-    #[must_use]
-    pub fn visible(&self) -> u64 {
-        if self.config.is_memory() { self.last } else { self.placed }
-    }
-
-    /// Whether the message lives and readers may see it.
-    #[must_use]
-    pub(crate) fn is_visible(&self, seq: u64) -> bool {
-        seq <= self.visible() && self.is_live(seq)
+    pub fn is_live(&self, seq: u64) -> bool {
+        seq >= self.first && seq <= self.last && !self.deleted.contains(seq)
     }
 
     /// Whether the message must stay in the log: it lives, or is still to be accounted for. Cleaning copies what this
-    /// says of, and readers for [`Stream::supply`] take it.
+    /// says of, and readers for [`Draft::supply`] take it.
     #[must_use]
     pub(crate) fn is_needed(&self, seq: u64) -> bool {
         self.is_live(seq) || self.owed.contains(seq)
     }
 
-    /// Messages that a read could not find for [`Stream::supply`], since the stream was opened: they can no longer be
+    /// Messages that a read could not find for [`Draft::supply`], since the stream was opened: they can no longer be
     /// looked up, and still count in bytes and subjects.
     #[must_use]
     pub fn lost(&self) -> u64 {
@@ -377,10 +301,6 @@ impl Stream {
         self.space.iter()
     }
 
-    pub(crate) fn is_live(&self, seq: u64) -> bool {
-        seq >= self.first && seq <= self.last && !self.deleted.contains(seq)
-    }
-
     /// Living messages of a range.
     fn live_in(&self, range: RangeInclusive<u64>) -> u64 {
         let (from, upto) = ((*range.start()).max(self.first), (*range.end()).min(self.last));
@@ -390,12 +310,6 @@ impl Stream {
     /// Messages of a range that must stay in the log.
     fn needed_in(&self, range: RangeInclusive<u64>) -> u64 {
         self.live_in(range.clone()) + self.owed.count(range)
-    }
-
-    /// Whether the messages of a subject are known one by one.
-    fn keeps_older(&self) -> bool {
-        // One alone needs no list: it is the last.
-        self.config.max_per_subject.is_some_and(|max| max > 1 && max <= self.grain.kept_per_subject)
     }
 
     fn head_max(&self) -> usize {

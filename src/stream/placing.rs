@@ -1,9 +1,9 @@
-//! What the log tells: runs that lie on disk now, runs that cleaning has moved, and flushes.
+//! What the log tells: runs that lie on disk now, and runs that cleaning has moved.
 
 use super::index::places;
 use super::index::subjects::Subjects;
 use super::*;
-use crate::log::{Durable, PlacedRun};
+use crate::log::PlacedRun;
 
 /// A further piece of a message that lies in several batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,56 +15,41 @@ pub(super) struct Piece {
 }
 
 impl Stream {
-    /// The log has been flushed so far: what waited for that does no longer.
-    pub(crate) fn flushed(&mut self, proof: &Durable) {
-        while self.in_flight.front().is_some_and(|(pending, _)| proof.covers(*pending)) {
-            self.in_flight.pop_front();
-        }
-        if self.in_flight.is_empty() {
-            // It may rest from now on, with many others.
-            self.in_flight = VecDeque::new();
-        }
-        if proof.covers(self.latest) {
-            self.latest = Pending::NONE;
-        }
-    }
-
     /// A run of messages of this stream can be read from now on. Runs come in the order of the log; those of a
     /// transaction when all of it is flushed. A moved run holds every message between its first and last number that
     /// [`Stream::is_needed`]; what it leaves behind is reported as dead.
-    pub fn placed(&mut self, run: &PlacedRun, sink: &mut impl Sink) {
+    pub fn placed(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         match (run.piece, run.moved_from) {
-            (0, Some(_)) => self.place_moved(run, sink),
-            (0, None) if run.last_seq > self.placed => self.place_new(run, sink),
+            (0, Some(_)) => self.place_moved(run, observer),
+            (0, None) if run.last_seq > self.placed => self.place_new(run, observer),
             (0, None) => {}
-            (_, Some(_)) => self.place_piece(run, sink),
+            (_, Some(_)) => self.place_piece(run, observer),
             (number, None) => {
                 let known =
                     self.pieces.get(&run.first_seq).is_some_and(|pieces| pieces.iter().any(|p| p.number == number));
                 if run.first_seq <= self.placed && !known {
-                    self.place_piece(run, sink);
+                    self.place_piece(run, observer);
                 }
             }
         }
     }
 
-    fn place_new(&mut self, run: &PlacedRun, sink: &mut impl Sink) {
-        // Readers see everything that is placed. A number that is yet to be given would be seen before its message is
-        // flushed.
+    fn place_new(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
+        // Its entry is applied first.
         assert!(run.last_seq <= self.last, "message {} is placed, and the last one is {}", run.last_seq, self.last);
         let mask = self.take_bits(run.first_seq, run.last_seq);
         self.placed = run.last_seq;
-        if self.occupy(run, sink) {
+        if self.occupy(run, observer) {
             self.index.push(run, mask, self.grain.entry_log_bytes);
         }
     }
 
     /// Notes what a new place costs. Returns whether any of it is needed.
-    fn occupy(&mut self, run: &PlacedRun, sink: &mut impl Sink) -> bool {
+    fn occupy(&mut self, run: &PlacedRun, observer: &mut impl Observer) -> bool {
         let segment = run.position.segment();
         let needed = self.needed_in(run.first_seq..=run.last_seq);
         if needed == 0 {
-            sink.dead(segment, u64::from(run.content_bytes));
+            observer.dead(segment, u64::from(run.content_bytes));
             return false;
         }
         self.space.add(segment, needed, u64::from(run.content_bytes));
@@ -73,16 +58,16 @@ impl Stream {
             // Some have gone since they were written: their sizes are guessed, all the same.
             let dead = u64::from(run.content_bytes) * (count - needed) / count;
             self.space.add(segment, count - needed, 0);
-            sink.dead(segment, self.space.take(segment, count - needed, dead));
+            observer.dead(segment, self.space.take(segment, count - needed, dead));
         }
         true
     }
 
     /// A further piece of a message whose first piece is placed: at its first place, or moved there.
-    fn place_piece(&mut self, run: &PlacedRun, sink: &mut impl Sink) {
+    fn place_piece(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         let (segment, bytes) = (run.position.segment(), run.content_bytes);
         if !self.is_needed(run.first_seq) {
-            return sink.dead(segment, u64::from(bytes));
+            return observer.dead(segment, u64::from(bytes));
         }
         self.space.add(segment, 1, u64::from(bytes));
         let pieces = self.pieces.entry(run.first_seq).or_default();
@@ -90,13 +75,13 @@ impl Stream {
         match pieces.iter_mut().find(|known| known.number == run.piece) {
             Some(known) => {
                 let old = std::mem::replace(known, piece);
-                sink.dead(old.segment, self.space.take(old.segment, 1, u64::from(old.bytes)));
+                observer.dead(old.segment, self.space.take(old.segment, 1, u64::from(old.bytes)));
             }
             None => pieces.push(piece),
         }
     }
 
-    fn place_moved(&mut self, run: &PlacedRun, sink: &mut impl Sink) {
+    fn place_moved(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         let range = run.first_seq..=run.last_seq;
         // What is needed leaves its old places, each with its share of bytes.
         let needed = self.needed_in(range.clone());
@@ -112,9 +97,9 @@ impl Stream {
         }
         for (old, count) in left.into_iter().filter(|(_, count)| *count > 0) {
             let bytes = (u64::from(run.content_bytes) * count).checked_div(needed).unwrap_or(0);
-            sink.dead(old, self.space.take(old, count, bytes));
+            observer.dead(old, self.space.take(old, count, bytes));
         }
-        if self.occupy(run, sink) {
+        if self.occupy(run, observer) {
             let mut index = std::mem::take(&mut self.index);
             index.moved(run, self.grain.entry_log_bytes, |range| self.has_placed(range));
             self.index = index;

@@ -1,12 +1,24 @@
-//! Replay: what the log holds after a snapshot, batch by batch.
+//! Replay: what the log holds after a snapshot, batch by batch, as changes to [apply](super::apply).
 //!
-//! Removal records tell at which number they were appended, and are carried out there: so the stream goes through the
-//! states it had. Runs and records that the snapshot knows change nothing. What a sink hears of dead bytes meanwhile
-//! may be old news: [`Stream::occupied`] tells how it is in the end.
+//! The record of an entry tells at which number its changes were decided, and they are applied there: so the stream goes
+//! through the states it had. What the snapshot knows already is left out. What an observer hears of dead bytes
+//! meanwhile may be old news: [`Stream::occupied`] tells how it is in the end.
 
-use super::removal::removing::Cause;
+use super::change::{self, Cause, Change, Stored};
 use super::*;
 use crate::log::{Message, PlacedRun};
+
+/// Changes that came before the messages which they follow, each after the last number at which it applies.
+pub(super) type Early = VecDeque<(u64, Change<Box<[u8]>>)>;
+
+/// Whether the sizes in a record can be relied on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sizes {
+    /// They are counted as this stream counts.
+    Recorded,
+    /// The configuration that counted them is lost: they are taken from the messages.
+    Unknown,
+}
 
 impl Stream {
     /// Whether [`Stream::replay`] needs the messages of this run, and not only its place.
@@ -22,36 +34,34 @@ impl Stream {
         &mut self,
         run: &PlacedRun,
         messages: impl IntoIterator<Item = (Message<'a>, u32)>,
-        sink: &mut impl Sink,
+        observer: &mut impl Observer,
     ) {
         for (message, record) in messages {
-            if message.seq <= self.last {
-                continue;
+            self.apply_early(message.seq.saturating_sub(1), observer);
+            if message.seq > self.last {
+                let subject = self.config.accounting.subject_of(message.subject);
+                let stored = self.config.stored(&Message { subject, ..message });
+                self.apply(Change::Store(Stored { record, ..stored }), observer);
             }
-            self.carry_out(message.seq - 1, sink);
-            self.take_numbers(message.seq - 1);
-            let accounting = self.config.accounting;
-            let message = Message { subject: accounting.subject_of(message.subject), ..message };
-            let size = accounting.size(&Parts::of(&message));
-            self.store(&message, size, record);
         }
         if run.moved_from.is_none() {
             self.take_numbers(run.last_seq);
         }
-        self.carry_out(self.last, sink);
+        self.apply_early(self.last, observer);
+        // Released versions recorded what limits had taken from the front in a later batch, which a crash may have lost.
         if run.first_live > self.first && run.first_live <= self.last + 1 {
-            self.vanish_range(self.first..=run.first_live - 1, sink);
+            self.apply(Change::Remove { first: self.first, last: run.first_live - 1, cause: Cause::Other }, observer);
         }
-        self.placed(run, sink);
-        self.forget_records();
+        self.placed(run, observer);
+        self.tidy();
     }
 
     /// A run of messages whose content is damaged. No number is given twice, whatever became of its message.
-    pub(crate) fn replay_damaged(&mut self, run: &PlacedRun, sink: &mut impl Sink) {
+    pub(crate) fn replay_damaged(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         if self.wants(run) {
             self.damaged.insert_range(run.first_seq.max(self.last + 1)..=run.last_seq);
         }
-        self.replay(run, std::iter::empty(), sink);
+        self.replay(run, std::iter::empty(), observer);
     }
 
     /// Batches before this run are lost, and with them the messages whose numbers it skips.
@@ -62,82 +72,91 @@ impl Stream {
         }
     }
 
-    /// The content of a removal record. Those of a batch come before its messages.
+    /// A configuration.
+    pub(crate) fn replay_update(&mut self, config: Config, observer: &mut impl Observer) {
+        self.apply(Change::Configure(config.shared()), observer);
+    }
+
+    /// The record of an entry's other changes. Those of a batch come before its messages.
     ///
     /// # Errors
     /// What is wrong with the bytes; nothing has changed.
-    pub(crate) fn replay_removal(&mut self, content: &[u8], sink: &mut impl Sink) -> Result<(), Flaw> {
-        self.queue_removal(Removal::decode(content)?, sink);
+    pub(crate) fn replay_changes(
+        &mut self,
+        record: &[u8],
+        sizes: Sizes,
+        observer: &mut impl Observer,
+    ) -> Result<(), Flaw> {
+        let mut is_in_order = true;
+        for (at, mut change) in change::decode(record)? {
+            if let Change::Account { seq, cause, .. } = change
+                && sizes == Sizes::Unknown
+            {
+                change = Change::Remove { first: seq, last: seq, cause };
+            }
+            if at <= self.last && self.early.is_none() {
+                self.apply_recorded(change, observer);
+                continue;
+            }
+            let early = self.early.get_or_insert_default();
+            is_in_order &= early.back().is_none_or(|(before, _)| *before <= at);
+            early.push_back((at, change.map(|subject| Box::from(*subject))));
+        }
+        // The record of a transaction is complete only with its messages, after later records of the same batch.
+        if let Some(early) = self.early.as_mut().filter(|_| !is_in_order) {
+            early.make_contiguous().sort_by_key(|(at, _)| *at);
+        }
+        self.apply_early(self.last, observer);
         Ok(())
     }
 
-    /// As [`Stream::replay_removal`], for a record that may count sizes in another way than this stream does: they are
-    /// taken from the messages instead.
-    pub(crate) fn replay_removal_without_sizes(&mut self, mut removal: Removal, sink: &mut impl Sink) {
-        removal.ranges.extend(removal.accounts.drain(..).map(|account| account.seq..=account.seq));
-        self.queue_removal(removal, sink);
-    }
-
-    fn queue_removal(&mut self, removal: Removal, sink: &mut impl Sink) {
-        self.queued.get_or_insert_default().push_back(removal);
-        self.carry_out(self.last, sink);
-        self.forget_records();
-    }
-
-    /// The end of replay: everything is visible, and limits apply again with the next settle.
-    pub(crate) fn replayed(&mut self, sink: &mut impl Sink) {
-        self.carry_out(u64::MAX, sink);
-        self.forget_records();
+    /// The end of replay.
+    pub(crate) fn replayed(&mut self, observer: &mut impl Observer) {
+        self.apply_early(u64::MAX, observer);
         self.placed = self.last;
         self.bits.clear();
         self.bits_from = self.last + 1;
-        let listed: Vec<SubjectId> = self.subjects.listed().collect();
-        for id in listed {
-            if self.subjects.is_used(id) {
-                self.reap(id, sink);
+        self.tidy();
+    }
+
+    /// Applies the changes that were decided when the last number was at most `last`.
+    fn apply_early(&mut self, last: u64, observer: &mut impl Observer) {
+        while let Some(early) = &mut self.early
+            && early.front().is_some_and(|(at, _)| *at <= last.max(self.last))
+            && let Some((_, change)) = early.pop_front()
+        {
+            if early.is_empty() {
+                self.early = None;
             }
-        }
-        self.find_crowded();
-        for id in std::mem::take(&mut self.crowded) {
-            if self.subjects.is_used(id) {
-                self.enforce_subject(id, sink);
-            }
+            let subject = match &change {
+                Change::Account { subject, .. } => &subject[..],
+                _ => b"",
+            };
+            self.apply_recorded(change.map(|_| subject), observer);
         }
     }
 
-    /// Carries out the removals that were recorded when the last number was at most `last`.
-    fn carry_out(&mut self, last: u64, sink: &mut impl Sink) {
-        let is_due = |queued: &VecDeque<Removal>| queued.front().is_some_and(|removal| removal.at <= last);
-        let next = |queued: &mut VecDeque<Removal>| if is_due(queued) { queued.pop_front() } else { None };
-        while let Some(removal) = self.queued.as_deref_mut().and_then(next) {
-            if removal.time != 0 {
-                self.last_time = Some(self.last_time.map_or(removal.time, |last| last.max(removal.time)));
+    /// Applies a change unless the snapshot knows it, or damage has taken what it is about.
+    fn apply_recorded(&mut self, mut change: Change<&[u8]>, observer: &mut impl Observer) {
+        let is_due = match &mut change {
+            Change::Skip { seq, .. } => *seq > self.last,
+            Change::Account { seq, subject, .. } => {
+                *subject = self.config.accounting.subject_of(subject);
+                self.is_needed(*seq) && self.subjects.find(subject).is_some()
             }
-            for account in &removal.accounts {
-                let (is_live, is_owed) = (self.is_live(account.seq), self.owed.contains(account.seq));
-                let name = self.config.accounting.subject_of(&account.subject);
-                let Some(subject) = self.subjects.find(name).filter(|_| is_live || is_owed) else {
-                    continue;
-                };
-                // How much it took in the log is guessed.
-                let known = Known { seq: account.seq, time: 0, subject, size: account.size, record: account.size };
-                if is_live {
-                    self.vanish(account.seq, Some(known), Cause::Other, sink);
-                } else {
-                    self.settle_owed(&known, sink);
+            Change::Remove { first, last, cause } if self.config.is_fallback => {
+                // No account may follow that can be relied on, and the messages may be cleaned away.
+                let known = self.head.iter().filter(|known| (*first..=*last).contains(&known.seq));
+                for Known { seq, subject, size, record, .. } in known.copied().collect::<Vec<_>>() {
+                    let subject = &self.subjects.text(subject).to_vec()[..];
+                    self.apply(Change::Account { seq, size, record, subject, cause: *cause }, observer);
                 }
+                true
             }
-            for range in removal.ranges {
-                self.vanish_range(range.clone(), sink);
-                // Numbers that no message has got.
-                self.take_numbers(*range.end());
-            }
+            Change::Remove { .. } | Change::Store(_) | Change::Configure(_) => true,
+        };
+        if is_due {
+            self.apply(change, observer);
         }
-    }
-
-    /// What replay does is known to the log.
-    fn forget_records(&mut self) {
-        self.unrecorded = Seqs::default();
-        self.accounts.clear();
     }
 }

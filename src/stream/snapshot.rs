@@ -1,7 +1,8 @@
 //! A stream as bytes, and back: what a checkpoint holds of it.
 //!
-//! The snapshot is that of the pending state. Runs that were not placed when it was taken are found by replay, which
-//! begins early enough (see [`Stream::snapshot`]).
+//! The snapshot is that of the committed state. Entries that were not committed when it was taken are found by replay,
+//! which begins early enough (see [`Stream::snapshot`]). Released versions took it of all that was decided, which replay
+//! handles alike.
 //!
 //! Layout: version, configuration (JSON, with its length), then varints and the parts in the order of
 //! [`Stream::snapshot`]. It lies in runs that have their own checksums. The last part, the numbers of damaged
@@ -13,20 +14,9 @@ use crate::log::format::varint::{Reader, put, put_bytes, put_signed};
 const VERSION: u64 = 1;
 
 impl Stream {
-    /// Appends a snapshot to `out`. Removals that the log does not know yet are recorded first, so that replay from an
-    /// older snapshot finds them.
-    ///
-    /// Replay must begin with the batch of the oldest run that is not placed yet, or earlier: what the snapshot knows
-    /// already is recognised.
-    ///
-    /// # Errors
-    /// The log takes no more; nothing has changed.
-    pub(crate) fn snapshot(&mut self, sink: &mut impl Sink, out: &mut Vec<u8>) -> Result<(), Full> {
-        self.record_removals(Urgency::RideAlong, sink)?;
-        // Their time is over, and will be found to be so again.
-        let late = std::mem::take(&mut self.overdue);
-        let late = late.ranges().flatten().chain(std::mem::take(&mut self.expired).into_iter().map(|known| known.seq));
-        late.for_each(|seq| self.expiry.insert(seq, 0));
+    /// Appends a snapshot to `out`. Replay must begin with the batch of the oldest entry that is not committed yet, or
+    /// earlier: what the snapshot knows already is recognised.
+    pub(crate) fn snapshot(&self, out: &mut Vec<u8>) {
         put(out, VERSION);
         put_bytes(out, &serde_json::to_vec(&*self.config).expect("a configuration is plain data"));
         for number in [self.first, self.last, self.messages, self.bytes, self.placed, self.lost] {
@@ -60,10 +50,9 @@ impl Stream {
         if !self.damaged.is_empty() {
             self.damaged.encode(out);
         }
-        Ok(())
     }
 
-    /// The stream of a snapshot. Nothing of it waits for a flush.
+    /// The stream of a snapshot.
     ///
     /// # Errors
     /// What is wrong with the bytes.
@@ -121,7 +110,6 @@ impl Stream {
             return Err(Flaw("number of messages"));
         }
         stream.bits_from = stream.last + 1;
-        stream.find_crowded();
         Ok(stream)
     }
 
@@ -134,7 +122,7 @@ impl Stream {
             put(out, subject.last.saturating_sub(subject.first));
             put(out, u64::from(subject.is_exact));
             put(out, u64::from(subject.size));
-            let older = self.subjects.older(id);
+            let older = self.subjects.view(id).older();
             put(out, older.clone().count() as u64);
             let mut before = 0;
             for kept in older {

@@ -3,7 +3,8 @@
 //! The world keeps what the log would: batches that are open, written but not flushed, and flushed, with their runs and
 //! removal records; segments with their dead bytes; checkpoints. The model is a map of all messages. Random operations
 //! drive both. After each it is compared which messages there are, and after every eighth everything that can be asked.
-//! A crash forgets what is not flushed and builds the stream again from a snapshot and what follows it; the model goes
+//! Readers are compared with the model as it was at the last flush, and with a second copy that gets only flushed records.
+//! Now and then what is not flushed is dropped without a restart. A crash forgets what is not flushed and builds the stream again from a snapshot and what follows it; the model goes
 //! back to the same batch.
 
 pub(crate) mod model;
@@ -15,6 +16,32 @@ use super::*;
 use crate::log::Message;
 use model::Model;
 use world::{Op, World, ops};
+
+impl Stream {
+    /// Whether the time of a message is over that has its own.
+    pub(crate) fn has_expired(&self, now: &Clock) -> bool {
+        self.expiry.next().is_some_and(|time| now.tick_of(time) <= now.tick()) && !self.config.sealed
+    }
+
+    /// What all copies of a stream agree on, whatever each has read and wherever it keeps its messages.
+    pub(crate) fn facts(&self) -> String {
+        let mut subjects = Vec::new();
+        self.subjects
+            .visit_all(|id, subject| subjects.push((self.subjects.text(id).escape_ascii().to_string(), subject.count)));
+        let sets = [&self.deleted, &self.owed, &self.exempt, &self.unmarked].map(|seqs| {
+            let mut ranges: Vec<RangeInclusive<u64>> = Vec::new();
+            for range in seqs.ranges() {
+                match ranges.last_mut().filter(|last| last.end() + 1 == *range.start()) {
+                    Some(last) => *last = *last.start()..=*range.end(),
+                    None => ranges.push(range),
+                }
+            }
+            ranges
+        });
+        let numbers = (self.first, self.last, self.messages, self.bytes, self.last_time, self.last_id);
+        format!("{numbers:?} {sets:?} {subjects:?} {:?}", self.config)
+    }
+}
 
 fn config() -> impl Strategy<Value = Config> {
     let some = |range: std::ops::Range<u64>| prop_oneof![2 => Just(None), 1 => range.prop_map(Some)];
@@ -119,7 +146,7 @@ fn a_refused_publish_changes_nothing_and_says_what_it_depends_on() {
     let first = world.admit(&Inbound { subject: b"a", id: Some(7), ..Inbound::default() }).unwrap();
     assert!(!first.after.is_none());
     world.close_batch();
-    let before = world.snapshot();
+    let before = world.decided();
     let wrong = Checks { last_seq: Some(5), ..Checks::default() };
     let refused = world.admit(&Inbound { subject: b"a", checks: wrong, ..Inbound::default() }).unwrap_err();
     assert_eq!(refused, Refused { why: RefusalReason::LastSeq { last: 1 }, after: first.after });
@@ -131,10 +158,8 @@ fn a_refused_publish_changes_nothing_and_says_what_it_depends_on() {
     world.fill_log(true);
     let refused = world.admit(&Inbound { subject: b"a", ..Inbound::default() }).unwrap_err();
     assert_eq!(refused.why, RefusalReason::Full);
-    let refused = world.admit(&Inbound { subject: b"a", unwanted: true, ..Inbound::default() }).unwrap_err();
-    assert_eq!(refused.why, RefusalReason::Full);
     world.fill_log(false);
-    assert_eq!(world.snapshot(), before, "nothing has changed");
+    assert_eq!(world.decided(), before, "nothing has changed");
     world.flush_all();
     let again = world.admit(&Inbound { subject: b"a", id: Some(7), ..Inbound::default() }).unwrap();
     assert_eq!((again.duplicate, again.after), (true, Pending::NONE), "nothing to wait for any more");
@@ -154,14 +179,14 @@ fn a_batch_is_admitted_whole_or_not_at_all() {
     world.publish("b");
     let message = |subject| Inbound { subject, ..Inbound::default() };
     let mut batch = vec![message(b"a" as &[u8]), message(b"c"), message(b"d"), message(b"e")];
-    let before = world.snapshot();
+    let before = world.decided();
     let refused = world.admit_batch(&batch).unwrap_err();
     assert_eq!((refused.index, refused.refused.why), (3, RefusalReason::MaxMessages));
     batch[3].id = Some(1);
     batch[2].id = Some(1);
     let refused = world.admit_batch(&batch).unwrap_err();
     assert_eq!((refused.index, refused.refused.why), (3, RefusalReason::DuplicateInBatch { original: None }));
-    assert_eq!(world.snapshot(), before, "nothing has changed");
+    assert_eq!(world.decided(), before, "nothing has changed");
     batch.truncate(3);
     let expected = Checks { last_subject_seq: Some(SubjectSeq { filter: b"a", seq: 3 }), ..Checks::default() };
     batch[2].checks = expected;
@@ -212,15 +237,16 @@ fn expiry_asks_for_a_timer_only_when_something_expires() {
     let mut world = stream(Config { allow_expiry: true, max_age: None, ..Config::default() });
     world.publish("a");
     world.state();
-    assert_eq!(world.stream.next_deadline(&Clock::at(world.now)), None);
+    assert_eq!(world.draft.on(&world.stream).next_deadline(&Clock::at(world.now)), None);
     let expires = world.now + 1_000_000_000;
     world.admit(&Inbound { subject: b"b", expires: Some(expires), ..Inbound::default() }).unwrap();
     world.state();
-    let deadline = world.stream.next_deadline(&Clock::at(world.now)).expect("something expires") - Tick::default();
+    let deadline = world.draft.on(&world.stream).next_deadline(&Clock::at(world.now)).expect("something expires")
+        - Tick::default();
     assert!(deadline > expires && deadline < expires + 5_000_000);
     world.now = deadline;
     assert_eq!(world.state().messages, 1);
-    assert_eq!(world.stream.next_deadline(&Clock::at(world.now)), None);
+    assert_eq!(world.draft.on(&world.stream).next_deadline(&Clock::at(world.now)), None);
 }
 
 #[test]
@@ -243,6 +269,7 @@ fn markers_take_the_places_of_subjects_last_messages() {
     world.flush_all();
     world.now += 2_000_000_000;
     world.settle();
+    world.flush_all();
     let mut marked = world.marked.iter().map(|marked| (marked.before, marked.seq)).collect::<Vec<_>>();
     marked.sort_unstable_by_key(|(before, _)| *before);
     assert_eq!(marked.iter().map(|(before, _)| *before).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
@@ -251,7 +278,7 @@ fn markers_take_the_places_of_subjects_last_messages() {
     // Markers leave nothing.
     world.flush_all();
     world.now += 6_000_000_000;
-    world.settle();
+    world.flush_all();
     assert_eq!((world.stream.messages(), world.stream.last_seq()), (1, 13));
 }
 
@@ -265,10 +292,13 @@ fn messages_of_a_batch_replace_older_ones() {
     let message = |subject, rollup| Inbound { subject, rollup, ..Inbound::default() };
     let batch = [message(b"a", Rollup::Subject), message(b"a", Rollup::Nothing), message(b"b", Rollup::Subject)];
     let stored = world.admit_rollups(&batch);
+    assert!(world.stream.is_live(3) && !world.stream.is_live(6), "readers see nothing of it before its commit");
+    world.flush_all();
     assert_eq!((stored.seq, world.stream.messages()), (8, 4), "c, and the batch");
     assert!(world.stream.is_live(4) && world.stream.is_live(6) && !world.stream.is_live(3));
     let batch = [message(b"d", Rollup::Stream), message(b"e", Rollup::Nothing)];
     world.admit_rollups(&batch);
+    world.flush_all();
     assert_eq!((world.stream.messages(), world.stream.first_seq()), (2, 9));
 }
 
@@ -311,16 +341,17 @@ fn what_nobody_can_read_any_more_is_counted_as_lost() {
 fn all_pieces_of_a_message_are_dead_when_it_goes() {
     #[derive(Default)]
     struct Segments(std::collections::BTreeMap<u32, u64>);
-    impl Sink for Segments {
-        fn message(&mut self, _: u64, _: &Message<'_>) -> Result<Appended, Full> {
-            Ok(Appended { after: Pending::NONE, record_bytes: 3_000_000 })
+    impl Recorder for Segments {
+        fn reserve(&mut self, _: &[Message<'_>]) -> Result<(), Full> {
+            Ok(())
         }
-        fn batch(&mut self, _: u64, _: &[Message<'_>], _: &mut Vec<u32>) -> Result<Pending, Full> {
-            Err(Full)
+        fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
+            record_bytes.extend(entry.messages.iter().map(|_| 3_000_000));
+            Pending::NONE
         }
-        fn removal(&mut self, _: &[u8], _: Urgency) -> Result<Pending, Full> {
-            Ok(Pending::NONE)
-        }
+        fn marked(&mut self, _: Marked) {}
+    }
+    impl Observer for Segments {
         fn dead(&mut self, segment: SegmentNo, bytes: u64) {
             *self.0.entry(segment.0).or_default() += bytes;
         }
@@ -329,9 +360,15 @@ fn all_pieces_of_a_message_are_dead_when_it_goes() {
     let mut log = Segments::default();
     let mut stream = Stream::new(Config::default(), Incarnation::new(1).expect("not zero"));
     let message = Inbound { subject: b"a", ..Inbound::default() };
+    let mut draft = Draft::new(&stream);
     for _ in 0..3 {
-        stream.admit(&Clock::at(1), &message, &mut log).expect("nothing limits it");
+        draft.on(&stream).admit(&Clock::at(1), &message, &mut log).expect("nothing limits it");
     }
+    draft.commit(&mut stream, None, &mut log);
+    let mut remove = |seq, stream: &mut Stream, log: &mut Segments| {
+        draft.on(stream).remove(seq, log).expect("it is there");
+        draft.commit(stream, None, log);
+    };
     let run = |first_seq, last_seq, segment, offset, moved_from| crate::log::PlacedRun {
         kind: crate::log::Kind::Messages,
         stream: Incarnation::new(1).expect("not zero"),
@@ -355,11 +392,11 @@ fn all_pieces_of_a_message_are_dead_when_it_goes() {
     let born = Position::new(SegmentNo(1), 2 << 20);
     stream.placed(&crate::log::PlacedRun { piece: 1, ..run(2, 2, 3, 4096, Some(born)) }, &mut log);
     assert_eq!(log.0, [(1, 1_000_000)].into(), "a piece has left its place");
-    stream.remove(2, &mut log).expect("it is there");
+    remove(2, &mut stream, &mut log);
     assert_eq!(log.0[&3], 1_000_000);
     assert_eq!(stream.occupied().map(|(segment, _)| segment.0).collect::<Vec<_>>(), [1, 2]);
-    stream.remove(1, &mut log).expect("it is there");
-    stream.remove(3, &mut log).expect("it is there");
+    remove(1, &mut stream, &mut log);
+    remove(3, &mut stream, &mut log);
     assert_eq!(log.0, [(1, 3_000_000), (2, 2_000_000), (3, 1_000_000)].into());
     assert_eq!(stream.occupied().count(), 0);
 }

@@ -2,6 +2,9 @@
 
 use std::ops::RangeInclusive;
 
+use smallvec::SmallVec;
+
+use super::Changes;
 use crate::log::{Message, Pending, Position, SegmentNo, Time, Urgency};
 
 /// An [`Inbound::expires`] beyond all time: the message is also exempt from the stream's greatest age.
@@ -31,30 +34,52 @@ pub struct Inbound<'a> {
     pub rollup: Rollup,
     /// Nobody wants it (interest retention): it takes its sequence number and is not stored.
     pub unwanted: bool,
+    /// A subject whose messages go when it is stored, beside what `rollup` says; empty for none.
+    pub ends: &'a [u8],
+    /// Where its number and time come from.
+    pub numbering: Numbering,
 }
 
-/// A message that is to be stored with a number and a time that have been given already: by [`Stream::decide`](super::Stream::decide), here or
-/// on another server, or by the stream that it is a copy of.
-#[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
-    /// Its number, above all that the stream has given. Those between them belong to no message.
+impl<'a> Inbound<'a> {
+    /// The message as the log takes it.
+    #[inline]
+    pub(super) fn record(&self, seq: u64, time: Time) -> Message<'a> {
+        let Self { subject, reply, headers, payload, expires, id, .. } = *self;
+        Message { seq, time, subject, reply, headers, payload, expires, id }
+    }
+
+    /// The subjects whose older messages it replaces.
+    #[inline]
+    pub(super) fn replaced_subjects(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let own = (self.rollup == Rollup::Subject).then_some(self.subject);
+        own.into_iter().chain(Some(self.ends).filter(|subject| !subject.is_empty()))
+    }
+}
+
+/// Where the number and the time of a message come from. Given numbers must be above all that the stream has given;
+/// those between belong to no message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Numbering {
+    /// The stream gives the next number, and the time of the clock.
+    #[default]
+    Next,
+    /// Another stream has given them. All checks and limits apply.
+    Copied(Stamp),
+    /// This stream has given them in an earlier life. The limits that refuse do not apply, since they may have been
+    /// lowered after the message came.
+    Restored(Stamp),
+}
+
+/// The number of a message, and when it was stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The number.
     pub seq: u64,
-    /// When it was stored first.
+    /// The time.
     pub time: Time,
-    /// The message. Its checks are not looked at again.
-    pub message: &'a Inbound<'a>,
 }
 
-/// What becomes of a message that asks to be stored.
-#[derive(Clone, Copy, Debug)]
-pub enum Decision<'a> {
-    /// It is to be stored.
-    Store(Entry<'a>),
-    /// It has been stored before.
-    Duplicate(Admitted),
-}
-
-/// Conditions of a publish. They run against the pending state, in the order of the fields, then come the look for a
+/// Conditions of a publish. They run against the draft, in the order of the fields, then come the look for a
 /// duplicate, and `last_id`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Checks<'a> {
@@ -148,7 +173,7 @@ pub enum RefusalReason {
     Full,
     /// No such message.
     NotFound,
-    /// The answer depends on accounts that are not settled. [`settle`](super::Stream::settle), then ask again.
+    /// The answer depends on accounts that are not settled. [`settle`](super::Draft::settle), then ask again.
     Unsettled,
 }
 
@@ -165,33 +190,40 @@ pub struct BatchRefused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
-/// Where a message went.
+/// The result of one decision. It counts whole or not at all, also after a crash.
 #[derive(Clone, Copy, Debug)]
-pub struct Appended {
-    /// What its acknowledgement waits for.
-    pub after: Pending,
-    /// Bytes of its record in the log.
-    pub record_bytes: u32,
+pub struct Entry<'a> {
+    /// The stream's first number, as far as that is committed.
+    pub first_live: u64,
+    /// The messages that it stores.
+    pub messages: &'a [Message<'a>],
+    /// Everything else.
+    pub changes: Changes<'a>,
+    /// Whether it is worth a flush of its own.
+    pub urgency: Urgency,
 }
 
-/// Where a stream's records go, and what it tells on the way.
-pub trait Sink {
-    /// Appends one message. `first_live` is the stream's first number at this moment. On `Err` nothing was appended.
-    fn message(&mut self, first_live: u64, message: &Message<'_>) -> Result<Appended, Full>;
+/// The bytes that each message of an entry takes in the log.
+pub type RecordBytes = SmallVec<[u32; 2]>;
 
-    /// Appends an atomic batch as one transaction: all or nothing, also after a crash. `record_bytes` is pushed to
-    /// once per message.
-    fn batch(
-        &mut self,
-        first_live: u64,
-        messages: &[Message<'_>],
-        record_bytes: &mut Vec<u32>,
-    ) -> Result<Pending, Full>;
+/// Where a stream's entries go.
+pub trait Recorder {
+    /// Whether the next entry may hold these messages. Entries without messages are always taken, from the reserve that
+    /// a log keeps for them.
+    ///
+    /// # Errors
+    /// There is no room.
+    fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full>;
 
-    /// Appends a removal record (see [`Removal`](super::Removal)). To be taken from the reserve that a log keeps for
-    /// removals. Not called for streams in memory.
-    fn removal(&mut self, content: &[u8], urgency: Urgency) -> Result<Pending, Full>;
+    /// Appends an entry, and pushes to `record_bytes` once per message. Returns what commits it.
+    fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending;
 
+    /// The last entry has stored a marker.
+    fn marked(&mut self, marked: Marked);
+}
+
+/// What a stream tells while changes are applied.
+pub trait Observer {
     /// `bytes` of a segment are needed no longer. What the stream has placed in a segment comes out as dead to the
     /// byte when its last message there goes.
     fn dead(&mut self, segment: SegmentNo, bytes: u64);
@@ -210,11 +242,6 @@ pub trait Sink {
     fn gone(&mut self, seqs: RangeInclusive<u64>) {
         let _ = seqs;
     }
-
-    /// A marker has taken the place of a subject's last message, which was too old.
-    fn marked(&mut self, marked: &Marked) {
-        let _ = marked;
-    }
 }
 
 /// A marker that was stored.
@@ -230,7 +257,7 @@ pub struct Marked {
     pub(crate) time: Time,
 }
 
-/// Exact numbers of the pending state.
+/// Exact numbers of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct State {
     /// Messages.
@@ -249,8 +276,6 @@ pub struct State {
     pub(crate) subjects: u64,
     /// Numbers between first and last whose messages are gone.
     pub(crate) deleted: u64,
-    /// What an answer with these numbers waits for.
-    pub(crate) after: Pending,
 }
 
 /// Where to look for messages: read forward from a batch, run by run of this stream, and take what lies in the range.
@@ -268,7 +293,7 @@ pub struct Block {
 /// The answer to "which message".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// This one. It lives and is visible.
+    /// This one. It lives.
     Found {
         /// Its number.
         seq: u64,
@@ -277,7 +302,7 @@ pub enum Lookup {
     },
     /// None at all.
     None,
-    /// Perhaps one of these: look at each that [`is_visible`](super::Stream::is_visible); if it is not among them, ask
+    /// Perhaps one of these: look at each that [`is_live`](super::Stream::is_live); if it is not among them, ask
     /// again beyond the block.
     Read(Block),
 }
@@ -288,10 +313,10 @@ pub enum Settled {
     /// All limits are kept and all numbers exact.
     Done,
     /// Details are wanted of each message of the block that
-    /// [`is_needed`](super::Stream::is_needed): read, [`supply`](super::Stream::supply), settle again.
+    /// [`is_needed`](super::Stream::is_needed): read, [`supply`](super::Draft::supply), settle again.
     Needs(Block),
-    /// What is wanted is not flushed yet: settle again when it is placed.
-    AfterFlush,
+    /// What is wanted is not committed yet: settle again when it is.
+    AfterCommit,
     /// There is more to take away than one call does: settle again, after other work.
     Again,
 }
@@ -308,20 +333,11 @@ pub struct Purge<'a> {
     pub keep: u64,
 }
 
-/// The outcome of a purge.
+/// A purge that was carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purged {
-    /// So many were removed.
-    Done {
-        /// Messages removed.
-        count: u64,
-        /// What the answer waits for.
-        after: Pending,
-    },
-    /// As [`Settled::Needs`]; then call again with the same request.
-    Needs(Block),
-    /// As [`Settled::AfterFlush`]; then call again with the same request.
-    AfterFlush,
-    /// Call again with the same request, after other work.
-    Again,
+pub struct Purged {
+    /// Messages removed.
+    pub count: u64,
+    /// What the answer waits for.
+    pub after: Pending,
 }

@@ -41,10 +41,6 @@ impl<V> Arena<V> {
         last * CHUNK + chunk.len() - 1
     }
 
-    pub(crate) fn get(&self, index: usize) -> Option<&V> {
-        self.chunks.get(index / CHUNK)?.get(index % CHUNK)
-    }
-
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {
         self.chunks.iter().flatten()
     }

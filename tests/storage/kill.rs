@@ -39,8 +39,8 @@ fn child_of_the_kill_loop() {
     let purge = Purge { keep: KEPT, ..Default::default() };
     let (below, after) = super::content::ask(&mut engine, &mut face, |engine| {
         match engine.store_mut().purge(&Clock::start(), streams[0], &purge) {
-            Ok(leat::stream::Purged::Done { after, .. }) => {
-                Some((engine.store().stream(streams[0]).unwrap().first_seq(), after))
+            Ok(Some(leat::stream::Purged { after, .. })) => {
+                Some((engine.store().draft(streams[0]).unwrap().first_seq(), after))
             }
             _ => None,
         }

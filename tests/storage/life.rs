@@ -118,8 +118,8 @@ impl Life {
         self.journal.purging = true;
         let purge = Purge { keep: KEPT, ..Default::default() };
         self.until("purged", |life| match life.engine.store_mut().purge(&Clock::start(), life.streams[0], &purge) {
-            Ok(Purged::Done { after, .. }) => {
-                let below = life.engine.store().stream(life.streams[0]).unwrap().first_seq();
+            Ok(Some(Purged { after, .. })) => {
+                let below = life.engine.store().draft(life.streams[0]).unwrap().first_seq();
                 life.waiting.push(after, Told::Purged(below));
                 true
             }

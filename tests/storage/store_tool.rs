@@ -421,7 +421,7 @@ fn verify_finds_a_missing_segment_behind_the_checkpoint() {
     for seq in 1..=20_000 {
         writer.publish(of, "orders", &payload(seq));
     }
-    while writer.store.stream(of).is_some_and(|stream| stream.visible() < 20_000) {
+    while writer.store.stream(of).is_some_and(|stream| stream.last_seq() < 20_000) {
         writer.turn_once();
     }
     drop(writer);

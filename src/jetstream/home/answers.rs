@@ -131,14 +131,32 @@ impl Home {
     pub(super) fn refuse(&mut self, context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
         refuse(context, asker, error);
     }
+
+    /// Answers a request with an error that holds only if `pending` is committed.
+    pub(super) fn refuse_after(
+        &mut self,
+        context: &mut Context<'_>,
+        pending: Pending,
+        asker: &Asker,
+        error: &ApiError,
+    ) {
+        let answer = refusal(context, asker, error);
+        self.answers.push(context, pending, asker.account, &asker.reply, &answer);
+    }
 }
 
 /// Answers a request with an error.
 pub(in crate::jetstream) fn refuse(context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
+    let answer = refusal(context, asker, error);
+    if !asker.reply.is_empty() {
+        post(context.out, asker.account, &asker.reply, 0, &answer);
+    }
+}
+
+/// Counts a refusal, and makes its answer.
+fn refusal(context: &Context<'_>, asker: &Asker, error: &ApiError) -> Vec<u8> {
     if let Some(account) = context.server.accounts.get(asker.account) {
         account.usage.refusals.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     }
-    if !asker.reply.is_empty() {
-        post(context.out, asker.account, &asker.reply, 0, &answers::failure(&asker.answer_type, error));
-    }
+    answers::failure(&asker.answer_type, error)
 }

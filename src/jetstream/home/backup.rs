@@ -1,4 +1,5 @@
-//! Snapshots: a stream is sent to a client, with its consumers and all messages that it has when it is asked for.
+//! Snapshots: a stream is sent to a client, with its consumers and all messages that it has when it is asked for,
+//! also those that are replaced or removed while it is under way.
 //!
 //! The client acknowledges each chunk but the last one. So much is under way that the window says, and no more is
 //! packed before.
@@ -6,7 +7,7 @@
 use serde::Serialize;
 
 use super::consumers::pull::status;
-use super::streams::state_of;
+use super::messages::status_of;
 use super::{Asker, COPIES, Context, Home, Task, Timer};
 use crate::auth::AccountNo;
 use crate::clock::{Tick, Time};
@@ -19,10 +20,9 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
 use crate::jetstream::api::requests::{self, SnapshotRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::log::{Incarnation, Message};
+use crate::log::{Incarnation, Message, Pending};
 use crate::shard::service::{Letter, Subscription, Surroundings};
-use crate::store::Got;
-use crate::stream::Lookup;
+use crate::store::{Barrier, Got, Hold};
 use crate::subject::is_valid_literal;
 
 /// Begins the subjects of acknowledgements.
@@ -49,9 +49,8 @@ pub(super) struct Backup {
     chunk_bytes: usize,
     /// Chunks that may be under way.
     window: u64,
-    /// The next message, and the last one.
-    next: u64,
-    last: u64,
+    /// The messages that are still to be packed.
+    messages: Hold,
     archive: ArchiveWriter,
     is_packed: bool,
     sent: u64,
@@ -123,26 +122,29 @@ impl Home {
             Ok((of, request))
         });
         match found {
-            Ok((of, request)) => self.begin_backup(context, asker, of, Box::new(request)),
+            Ok((of, request)) => self.begin_backup(context, asker, of, Box::new(request), Barrier::default()),
             Err(error) => self.refuse(context, &asker, &error),
         }
     }
 
-    /// Answers, and begins to send, when what the answer tells is flushed.
+    /// Answers, and begins to send, when all that came before the request is committed.
     pub(super) fn begin_backup(
         &mut self,
         context: &mut Context<'_>,
         asker: Asker,
         of: Incarnation,
         request: Box<SnapshotRequest>,
+        mut barrier: Barrier,
     ) {
         let Some(entry) = self.streams.get(&of) else {
             return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
-        let state = state_of(context, of, entry).filter(|(after, _)| context.is_flushed(*after));
-        let Some((after, state)) = state else { return self.tasks.push(Task::Snapshot(asker, of, request)) };
+        let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
+            return self.tasks.push(Task::Snapshot(asker, of, request, barrier));
+        };
+        let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
         let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.created);
-        self.answer(context, after, &asker, &Begun { config: &config, state: &state });
+        self.answer(context, Pending::NONE, &asker, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, asker.account, &stream, &state);
         let mut archive = ArchiveWriter::new();
         let archived = ArchivedState { state: &state, created: WireTime(Some(created)) };
@@ -169,8 +171,7 @@ impl Home {
             acks,
             chunk_bytes,
             window: (request.window_size.clamp(0, 32 << 20) as u64 / chunk_bytes as u64).max(1),
-            next: state.first_seq,
-            last: state.last_seq,
+            messages,
             archive,
             is_packed: false,
             sent: 0,
@@ -221,28 +222,19 @@ impl Home {
                 let line = if backup.sent > 0 { "204" } else { "" };
                 return self.end_backup(context, number, line);
             }
-            let Some(stream) = context.store.stream(of) else {
-                return self.end_backup(context, number, "500 stream deleted");
-            };
-            let seq = match stream.next(backup.next) {
-                Lookup::Found { seq, .. } if seq <= backup.last => seq,
-                _ => {
-                    backup.archive.finish();
-                    backup.is_packed = true;
-                    continue;
-                }
-            };
             let take = |message: &Message<'_>| {
                 let Message { subject: name, time, seq, headers, payload, .. } = *message;
                 backup.archive.add(&ArchiveEntry { name, time, seq, headers, payload });
             };
-            match context.store.get(of, seq, take) {
+            match context.store.next_held(&mut backup.messages, take) {
+                Ok(Got::Message) => {}
                 Ok(Got::Later) => return self.tasks.push(Task::Backup(number)),
-                Ok(Got::Message | Got::Nothing) => backup.next = seq + 1,
-                Ok(Got::Unreadable(_)) | Err(_) => {
-                    let line = format!("500 message {seq} cannot be read");
-                    return self.end_backup(context, number, &line);
+                Ok(Got::Nothing) => {
+                    backup.archive.finish();
+                    backup.is_packed = true;
                 }
+                Ok(Got::Unreadable(error)) => return self.end_backup(context, number, &status_of(error)),
+                Err(_) => return self.end_backup(context, number, "500 stream deleted"),
             }
         }
         context.store.wake_stream(of);

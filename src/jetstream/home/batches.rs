@@ -11,7 +11,7 @@ use super::{Asker, Context, Home, Task};
 use crate::clock::Time;
 use crate::jetstream::api::requests::GetRequest;
 use crate::log::{Incarnation, Message};
-use crate::store::{Got, ReadError, Search};
+use crate::store::{Barrier, Got, Hold, ReadError, Search};
 use crate::stream::{Lookup, Stream};
 use crate::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
 
@@ -37,8 +37,11 @@ pub(super) struct Batch {
     /// Most messages, and the bytes after which no more are sent.
     most: usize,
     max_bytes: u64,
-    /// Numbers of the messages, from the last one to the first.
+    barrier: Barrier,
+    /// Numbers of the messages, while they are looked for.
     found: Vec<u64>,
+    /// The messages that are still to be sent, and how many they are. They may be replaced meanwhile.
+    held: Option<(Hold, u64)>,
     /// Messages that would follow.
     more: u64,
     /// The number of the one that was sent last.
@@ -98,7 +101,9 @@ impl Batch {
             without_headers: request.no_hdr && multi_last.is_empty(),
             most: usize::try_from(request.batch).ok().filter(|most| *most > 0).unwrap_or(usize::MAX),
             max_bytes: u64::try_from(request.max_bytes).ok().filter(|max| *max > 0).unwrap_or(u64::MAX).min(BYTES_MAX),
+            barrier: Barrier::default(),
             found: Vec::new(),
+            held: None,
             more: 0,
             last: 0,
             upto: None,
@@ -110,6 +115,9 @@ impl Batch {
     /// turn. An error is a status for the client.
     fn search(&mut self, context: &mut Context<'_>) -> Option<Result<(), String>> {
         let store = &mut *context.store;
+        if !store.is_current(self.of, &mut self.barrier) {
+            return None;
+        }
         loop {
             let next = match &mut self.sought {
                 Sought::Nothing => return Some(Ok(())),
@@ -139,7 +147,6 @@ impl Batch {
                                 (self.more, self.error, *from) = (self.more + 1, Some(error), u64::MAX);
                             }
                             Search::Nothing => {
-                                self.found.reverse();
                                 self.sought = Sought::Nothing;
                                 return Some(Ok(()));
                             }
@@ -164,7 +171,7 @@ impl Batch {
                         }
                     }
                     let stream = store.stream(self.of)?;
-                    let upto = (*upto).min(stream.visible());
+                    let upto = (*upto).min(stream.last_seq());
                     let Some(subjects) = last_of_subjects(stream, filters) else {
                         store.wake_stream(self.of);
                         return None;
@@ -192,10 +199,9 @@ impl Batch {
                         subjects.pop();
                         *cursor = upto;
                     }
-                    self.found.sort_unstable_by(|one, other| other.cmp(one));
-                    let too_many = self.found.len().saturating_sub(self.most);
-                    self.found.drain(..too_many);
-                    self.more = too_many as u64;
+                    self.found.sort_unstable();
+                    self.more = self.found.len().saturating_sub(self.most) as u64;
+                    self.found.truncate(self.most);
                     Sought::Nothing
                 }
             };
@@ -241,43 +247,49 @@ impl Home {
         let Some(entry) = self.streams.get(&batch.of) else { return };
         let stream = entry.config.name.clone();
         let (account, reply) = (batch.asker.account, batch.asker.reply.clone());
-        match batch.search(context) {
-            None => return self.tasks.push(Task::Batch(batch)),
-            Some(Err(line)) => return status(context.out, account, &reply, &line, ""),
-            Some(Ok(())) if batch.found.is_empty() && batch.last == 0 && batch.error.is_none() => {
+        if batch.held.is_none() {
+            match batch.search(context) {
+                None => return self.tasks.push(Task::Batch(batch)),
+                Some(Err(line)) => return status(context.out, account, &reply, &line, ""),
+                Some(Ok(())) => {}
+            }
+            let mut found = std::mem::take(&mut batch.found);
+            found.retain(|seq| context.store.stream(batch.of).is_some_and(|stream| stream.is_live(*seq)));
+            if found.is_empty() && batch.error.is_none() {
                 let line = if batch.upto.is_some() { "404 No Results" } else { "404 Message Not Found" };
                 return status(context.out, account, &reply, line, "");
             }
-            Some(Ok(())) => {}
+            batch.held = context.store.hold(batch.of, Some(&found)).zip(Some(found.len() as u64));
         }
+        let Batch { held, more, last, max_bytes, without_headers, .. } = &mut *batch;
+        let Some((hold, left)) = held else { return };
         for _ in 0..SLICE {
-            let Some(seq) = batch.found.last().copied().filter(|_| batch.max_bytes > 0) else { break };
-            let pending = batch.more + batch.found.len() as u64 - 1;
-            let more = format!("Nats-Num-Pending: {pending}\r\nNats-Last-Sequence: {}\r\n", batch.last);
-            let mut bytes = 0;
+            if *left == 0 || *max_bytes == 0 {
+                break;
+            }
+            let place = format!("Nats-Num-Pending: {}\r\nNats-Last-Sequence: {last}\r\n", *more + *left - 1);
             let out = &mut *context.out;
             let take = |message: &Message<'_>| {
-                bytes = (message.subject.len() + message.headers.len() + message.payload.len()) as u64;
-                send(out, account, &reply, &stream, message, (!batch.without_headers).then_some(&more));
+                let bytes = message.subject.len() + message.headers.len() + message.payload.len();
+                (*last, *max_bytes) = (message.seq, max_bytes.saturating_sub(bytes as u64));
+                send(out, account, &reply, &stream, message, (!*without_headers).then_some(&place));
             };
-            match context.store.get(batch.of, seq, take) {
+            match context.store.next_held(hold, take) {
+                Ok(Got::Message) => *left -= 1,
                 Ok(Got::Later) => return self.tasks.push(Task::Batch(batch)),
-                Ok(Got::Message) => batch.last = seq,
                 Ok(Got::Unreadable(error)) => return status(context.out, account, &reply, &status_of(error), ""),
-                // It has gone since it was found.
-                Ok(Got::Nothing) | Err(_) => {}
+                Ok(Got::Nothing) | Err(_) => unreachable!("the stream is there, and {left} messages are held"),
             }
-            batch.max_bytes = batch.max_bytes.saturating_sub(bytes);
-            batch.found.pop();
         }
-        if !batch.found.is_empty() && batch.max_bytes > 0 {
+        let left = *left;
+        if left > 0 && batch.max_bytes > 0 {
             context.store.wake_stream(batch.of);
             return self.tasks.push(Task::Batch(batch));
         }
-        if let Some(error) = batch.error.filter(|_| batch.found.is_empty()) {
+        if let Some(error) = batch.error.filter(|_| left == 0) {
             return status(context.out, account, &reply, &status_of(error), "");
         }
-        let pending = batch.more + batch.found.len() as u64;
+        let pending = batch.more + left;
         let upto = batch.upto.map(|upto| format!("Nats-UpTo-Sequence: {upto}\r\n")).unwrap_or_default();
         let more = format!("Nats-Num-Pending: {pending}\r\nNats-Last-Sequence: {}\r\n{upto}", batch.last);
         status(context.out, account, &reply, "204 EOB", &more);

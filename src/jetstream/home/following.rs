@@ -39,7 +39,7 @@ use crate::log::{Incarnation, Message, Pending};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
 use crate::store::{Got, ReadError};
-use crate::stream::{Entry, Inbound, Lookup, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX};
+use crate::stream::{Inbound, Lookup, Numbering, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Stamp};
 
 /// Longest silence of an origin.
 const PATIENCE_NS: i64 = 10_000_000_000;
@@ -332,7 +332,7 @@ impl Home {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         // What is sealed does not change any more.
         let Some(account) = entry.account.filter(|_| !entry.config.sealed) else { return };
-        let last = context.store.stream(of).map_or(0, |stream| stream.last_seq());
+        let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
         let config = entry.config.clone();
         let mut followers = config.origins().map(|origin| Follower::new(&config, origin, last)).collect::<Vec<_>>();
         for follower in &mut followers {
@@ -386,10 +386,7 @@ impl Home {
         let Some(account) = entry.account else { return };
         let sources = entry.followers.len();
         let Some(follower) = entry.followers.get_mut(place) else { return };
-        let is_flushed = context
-            .store
-            .stream(of)
-            .is_none_or(|stream| stream.visible() >= follower.stored || !stream.is_live(follower.stored));
+        let is_flushed = context.store.stream(of).is_none_or(|stream| stream.last_seq() >= follower.stored);
         if follower.due <= now {
             match follower.stage {
                 // The last copy would not be found yet, and could still get lost while its origin takes it for safe.
@@ -547,7 +544,7 @@ impl Home {
         }
         let copied = if numbers.seq <= follower.last {
             // It came before, and the acknowledgement was lost.
-            Ok((context.store.state(of).ok().flatten().map_or(Pending::NONE, |state| state.after), None))
+            Ok((context.store.pending_of(of, follower.stored), None))
         } else {
             entry.store_copy(context, of, place, mail, numbers)
         };
@@ -560,7 +557,7 @@ impl Home {
             Err(Objection::Answered) => {}
             Ok((after, copy)) => {
                 follower.last = follower.last.max(numbers.seq);
-                follower.stored = context.store.stream(of).map_or(0, |stream| stream.last_seq());
+                follower.stored = context.store.draft(of).map_or(0, |draft| draft.last_seq());
                 (follower.failures, follower.error) = (0, None);
                 if entry.config.mirror.is_none() && self.moved.last() != Some(&(of, place)) {
                     self.moved.push((of, place));
@@ -667,10 +664,8 @@ impl StreamEntry {
         };
         let message = Inbound { subject, headers: &block, payload: &payload, expires, rollup, ..Inbound::default() };
         let outcome = if is_mirror {
-            let entry = Entry { seq: numbers.seq, time: numbers.time, message: &message };
-            // Limits that refuse are not looked at where the number is given.
-            let admits = context.store.check(context.now, of, &message);
-            admits.and_then(|()| context.store.apply(context.now, of, &entry))
+            let numbering = Numbering::Copied(Stamp { seq: numbers.seq, time: numbers.time });
+            context.store.publish(context.now, of, &Inbound { numbering, ..message })
         } else {
             let unwanted = config.retention == RetentionPolicy::Interest && !context.store.has_interest(of, subject);
             let id = said.id.map(super::publish::hash);
@@ -700,10 +695,11 @@ impl StreamEntry {
 /// A mirror does not give numbers that its origin had and has no message for any more.
 fn skip(context: &mut Context<'_>, of: Incarnation, origin: ToldState) {
     let seq = origin.first_seq.saturating_sub(1);
-    if seq <= SEQ_MAX && context.store.stream(of).is_some_and(|stream| stream.last_seq() < seq) {
-        let message = Inbound { unwanted: true, ..Inbound::default() };
-        // If the log has no room, the first message brings its number along.
-        let _ = context.store.apply(context.now, of, &Entry { seq, time: context.now.time(), message: &message });
+    if seq <= SEQ_MAX && context.store.draft(of).is_some_and(|draft| draft.last_seq() < seq) {
+        let numbering = Numbering::Restored(Stamp { seq, time: context.now.time() });
+        let skipped =
+            context.store.publish(context.now, of, &Inbound { unwanted: true, numbering, ..Inbound::default() });
+        skipped.expect("a later number is always taken");
     }
 }
 

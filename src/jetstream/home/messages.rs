@@ -5,7 +5,7 @@ use super::consumers::pull::status;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
-use crate::jetstream::api::config::stream::{PersistMode, StorageType, StreamConfig};
+use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
@@ -13,8 +13,7 @@ use crate::jetstream::api::requests::{self, DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::log::{Incarnation, Message, Pending};
 use crate::shard::service::{Letter, Outbox};
-use crate::store::{Got, ReadError, Search};
-use crate::stream::RefusalReason;
+use crate::store::{Backwards, Barrier, Got, ReadError, Search};
 
 /// A request for a message.
 #[derive(Debug)]
@@ -23,16 +22,15 @@ pub(super) struct Get {
     of: Incarnation,
     which: Which,
     form: Form,
-    /// Messages up to this one have been acknowledged before they were flushed, and are waited for.
-    after: u64,
+    barrier: Barrier,
 }
 
 /// Which message is wanted, and how far it has been looked for.
 #[derive(Debug)]
 enum Which {
     Seq(u64),
-    /// The last one of a subject, up to a number.
-    Last(Vec<u8>, u64),
+    /// The last one of a subject.
+    Last(Vec<u8>, Backwards),
     /// The first one of a subject, from a number on.
     Next(Vec<u8>, u64),
     /// The first one that is not older, of a subject if that is not empty.
@@ -65,7 +63,7 @@ impl Which {
         }
         match start_time.0 {
             Some(time) => Some(Self::Since(time, next.to_vec())),
-            None if !last.is_empty() => Some(Self::Last(last.to_vec(), u64::MAX)),
+            None if !last.is_empty() => Some(Self::Last(last.to_vec(), Backwards::default())),
             None if !next.is_empty() => Some(Self::Next(next.to_vec(), *seq)),
             None if has_seq => Some(Self::Seq(*seq)),
             None => None,
@@ -93,7 +91,7 @@ impl Home {
                     (Some(_), None) => errors::BAD_REQUEST,
                     (Some(of), Some(which)) => {
                         let form = Form::Json { without_headers: request.no_hdr };
-                        return self.get(context, Get { after: self.told(context, of), asker, of, which, form });
+                        return self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
                     }
                 }
             }
@@ -138,29 +136,22 @@ impl Home {
             Which::of(&request).filter(|_| request.batch <= 0 && request.multi_last.is_empty())
         } else {
             let says_more = request.selects() || request.batch != 0;
-            (!says_more).then(|| Which::Last(subject.to_vec(), u64::MAX))
+            (!says_more).then(|| Which::Last(subject.to_vec(), Backwards::default()))
         };
         let Some(which) = which else { return say(context.out, "408 Bad Request") };
         let form = Form::Direct { without_headers: request.no_hdr };
-        self.get(context, Get { after: self.told(context, of), asker, of, which, form });
-    }
-
-    /// The last message that a publisher may have heard of although it is not flushed.
-    fn told(&self, context: &Context<'_>, of: Incarnation) -> u64 {
-        let is_early = self.streams.get(&of).is_some_and(|entry| entry.config.persist_mode == PersistMode::Async);
-        let stream = if is_early { context.store.stream(of) } else { None };
-        stream.map_or(0, |stream| stream.last_seq())
+        self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
     }
 
     /// Looks for a message, and answers if nothing has to be read for that.
     pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
         let store = &mut *context.store;
-        if get.after > 0 && store.stream(get.of).is_some_and(|stream| stream.visible() < get.after) {
+        if !store.is_current(get.of, &mut get.barrier) {
             return self.tasks.push(Task::Get(get));
         }
         let found = match &mut get.which {
             Which::Seq(seq) => Search::Found(*seq),
-            Which::Last(subject, upto) => store.last_match(get.of, subject, upto),
+            Which::Last(subject, search) => store.newest_match(get.of, subject, search),
             Which::Next(subject, from) => store.first_match(get.of, subject, from),
             Which::Since(time, subject) => match store.search_since(get.of, *time) {
                 None => Search::Later,
@@ -244,25 +235,44 @@ impl Home {
         if entry.config.deny_delete {
             return Err(ApiError::delete("message delete not permitted"));
         }
-        let kept = context.store.stream(of).map_or(0..=0, |stream| stream.first_seq()..=stream.last_seq());
-        let removed = if request.no_erase {
-            context.store.remove(context.now, of, request.seq)
+        self.remove_message(context, asker, of, request.seq, !request.no_erase);
+        Ok(())
+    }
+
+    pub(super) fn remove_message(
+        &mut self,
+        context: &mut Context<'_>,
+        asker: &Asker,
+        of: Incarnation,
+        seq: u64,
+        erases: bool,
+    ) {
+        let (Some(entry), Some(draft)) = (self.streams.get(&of), context.store.draft(of)) else {
+            return self.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+        };
+        let kept = draft.first_seq()..=draft.last_seq();
+        let removed = if erases {
+            context.store.erase(context.now, of, seq)
         } else {
-            context.store.erase(context.now, of, request.seq)
+            context.store.remove(context.now, of, seq).map(Some)
         };
         match removed {
-            Ok(pending) => {
+            Ok(Some(pending)) => {
                 self.note_growth(of);
                 self.answer(context, pending, asker, &Done { success: true });
-                Ok(())
             }
-            Err(refused) if refused.why == RefusalReason::Full => Err(errors::INSUFFICIENT_RESOURCES),
-            // The reference's files tell more than its memory.
-            Err(_) if entry.config.storage == StorageType::Memory || kept.contains(&request.seq) => {
-                Err(ApiError::sequence_not_found(request.seq))
+            Ok(None) => self.tasks.push(Task::Erase(asker.clone(), of, seq)),
+            Err(refused) => {
+                // The reference's files tell more than its memory.
+                let error = match seq {
+                    _ if entry.config.storage == StorageType::Memory || kept.contains(&seq) => {
+                        ApiError::sequence_not_found(seq)
+                    }
+                    _ if seq > *kept.end() => ApiError::delete("stream store EOF"),
+                    _ => ApiError::delete("no message found"),
+                };
+                self.refuse_after(context, refused.after, asker, &error);
             }
-            Err(_) if request.seq > *kept.end() => Err(ApiError::delete("stream store EOF")),
-            Err(_) => Err(ApiError::delete("no message found")),
         }
     }
 }

@@ -50,7 +50,7 @@ use crate::auth::accounts::mapping::Mappings;
 use crate::clock::{Clock, Tick, Time};
 use crate::log::{Durable, Incarnation, LogId, Pending};
 use crate::shard::service::{Outbox, Purpose, ServiceMessage, Surroundings};
-use crate::store::{ConsumerKey, Store};
+use crate::store::{Barrier, ConsumerKey, Store};
 use crate::stream::Marked;
 
 /// What a home needs to carry out a request.
@@ -123,20 +123,23 @@ enum Task {
     StreamInfo(Asker, Incarnation, Box<streams::InfoWish>),
     Purge(Asker, Incarnation, Box<streams::PurgeWish>),
     Get(Get),
+    /// The message is not committed yet, and so has no place to be erased from.
+    Erase(Asker, Incarnation, u64),
     Batch(Box<batches::Batch>),
     CreateConsumer(Box<consumers::Creation>),
     /// The answer also waits for a flush.
-    ConsumerInfo(Asker, ConsumerKey, Pending),
+    ConsumerInfo(Asker, ConsumerKey, Pending, Barrier),
     ConsumerList(Asker, Incarnation, i64),
     /// Part of an answer that the directory puts together.
     Describe {
         gather: u64,
         index: u32,
         of: Incarnation,
+        barrier: Barrier,
     },
     Pull(Box<Asked>),
     Reset(Box<consumers::resets::Reset>),
-    Snapshot(Asker, Incarnation, Box<SnapshotRequest>),
+    Snapshot(Asker, Incarnation, Box<SnapshotRequest>, Barrier),
     /// More of a snapshot can be sent.
     Backup(u32),
     /// More of a stream that comes in can be stored.
@@ -308,14 +311,17 @@ impl Home {
             Task::StreamInfo(asker, of, wish) => self.stream_info(context, asker, of, wish),
             Task::Purge(asker, of, wish) => self.purge(context, asker, of, wish),
             Task::Get(get) => self.get(context, get),
+            Task::Erase(asker, of, seq) => self.remove_message(context, &asker, of, seq, true),
             Task::Batch(batch) => self.batch(context, batch),
             Task::CreateConsumer(creation) => self.go_on_creating(context, creation),
-            Task::ConsumerInfo(asker, key, pending) => self.consumer_info_after(context, asker, key, pending),
+            Task::ConsumerInfo(asker, key, pending, barrier) => {
+                self.try_consumer_info(context, asker, key, pending, barrier)
+            }
             Task::ConsumerList(asker, of, offset) => self.consumer_list(context, asker, of, offset),
-            Task::Describe { gather, index, of } => self.describe(context, gather, index, of),
+            Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
             Task::Pull(asked) => self.pull(context, *asked),
             Task::Reset(reset) => self.go_on_resetting(context, reset),
-            Task::Snapshot(asker, of, request) => self.begin_backup(context, asker, of, request),
+            Task::Snapshot(asker, of, request, barrier) => self.begin_backup(context, asker, of, request, barrier),
             Task::Backup(number) => self.go_on_with_backup(context, number),
             Task::Restore(of) => self.go_on_restoring(context, of),
         }
@@ -324,7 +330,7 @@ impl Home {
     /// Charges accounts for what their streams have grown by.
     fn charge(&mut self, context: &mut Context<'_>) {
         for of in self.grown.drain(..) {
-            let (Some(entry), Some(stream)) = (self.streams.get_mut(&of), context.store.stream(of)) else { continue };
+            let (Some(entry), Some(stream)) = (self.streams.get_mut(&of), context.store.draft(of)) else { continue };
             let bytes = i64::try_from(stream.bytes()).unwrap_or(i64::MAX);
             let grown = bytes - std::mem::replace(&mut entry.charged, bytes);
             let account = entry.account.or_else(|| self.restores.get(&of).map(|restore| restore.asker.account));

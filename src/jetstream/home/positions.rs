@@ -49,7 +49,7 @@ impl Home {
             let Some(follower) = self.streams.get_mut(&of).and_then(|entry| entry.followers.get_mut(place)) else {
                 continue;
             };
-            let Some(stream) = context.store.stream(of).filter(|stream| !stream.config().is_memory()) else { continue };
+            let Some(stream) = context.store.draft(of).filter(|stream| !stream.config().is_memory()) else { continue };
             let Some((source, position)) = follower.moved_to(stream.last_seq()) else { continue };
             let (now, store) = (context.now, &mut *context.store);
             let set = *self.position_set.get_or_insert_with(|| {

@@ -11,7 +11,6 @@ use serde::Deserialize;
 use serde::Serialize;
 
 use super::publish::Publish;
-use super::streams::InfoWish;
 use super::{Asker, COPIES, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::clock::{Tick, Time};
@@ -27,7 +26,7 @@ use crate::jetstream::records::StreamRecord;
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::{ServiceMessage, Source, Subscription};
-use crate::stream::{Entry, Inbound, RefusalReason, Refused, SUBJECT_BYTES_MAX};
+use crate::stream::{Inbound, Numbering, RefusalReason, Refused, SUBJECT_BYTES_MAX, Stamp};
 use crate::subject::is_blank;
 
 /// Entries that are looked at in one turn, and their bytes.
@@ -273,7 +272,7 @@ impl Home {
         if let Some((_, flaw)) = flaws.iter().find(|(is_there, _)| *is_there) {
             return Err(Halt::Failed(format!("message {seq} {flaw}")));
         }
-        if let Some((entry, stream)) = self.streams.get(&of).zip(context.store.stream(of)) {
+        if let Some((entry, stream)) = self.streams.get(&of).zip(context.store.draft(of)) {
             let uncharged = stream.bytes().saturating_sub(entry.charged.unsigned_abs());
             entry.check_storage(context, account, uncharged as usize, subject.len() + body_bytes)?;
         }
@@ -294,11 +293,14 @@ impl Home {
         }
         let (account, (last_seq, time)) = (restore.asker.account, restore.last);
         let consumers = std::mem::take(&mut restore.consumers);
-        if context.store.stream(of).is_some_and(|stream| stream.last_seq() < last_seq) {
+        if context.store.draft(of).is_some_and(|draft| draft.last_seq() < last_seq) {
             // Numbers of messages that are gone are not given again.
-            let nothing = Inbound { unwanted: true, ..Inbound::default() };
-            let entry = Entry { seq: last_seq, time, message: &nothing };
-            if context.store.apply(context.now, of, &entry).is_err() {
+            let numbering = Numbering::Restored(Stamp { seq: last_seq, time });
+            if context
+                .store
+                .publish(context.now, of, &Inbound { unwanted: true, numbering, ..Inbound::default() })
+                .is_err()
+            {
                 return self.give_up_restore(context, of, Some("its last number cannot be stored"));
             }
         }
@@ -320,7 +322,7 @@ impl Home {
         advisories::restore_ended(context, account, &config.name, restore.begun, restore.bytes);
         let reply = restore.end.unwrap_or_default();
         let asker = Asker { account, reply, answer_type: "stream_create_response".into() };
-        self.stream_info_after(context, asker, of, Box::<InfoWish>::default(), pending.max(updated.unwrap_or(pending)));
+        self.stream_info_after(context, asker, of, pending.max(updated.unwrap_or(pending)));
     }
 
     /// Gives up if nothing has come for too long.

@@ -1,7 +1,6 @@
 //! Copies out what monitoring asks for.
 
 use super::consumers::info_of;
-use super::streams::state_of;
 use super::{Context, Home, StreamEntry};
 use crate::jetstream::api::answers::StreamState;
 use crate::jetstream::api::time::WireTime;
@@ -60,10 +59,13 @@ impl Home {
     ) -> Option<StreamSnapshot> {
         let entry = self.streams.get(&of)?;
         let wants_state = states && wants(entry);
-        let exact = if wants_state { state_of(context, of, entry) } else { None };
+        let exact = context.store.stream(of)?.state().filter(|_| wants_state);
         let is_exact = exact.is_some() || !wants_state;
+        if wants_state {
+            context.store.wake_stream(of);
+        }
         let stream = context.store.stream(of)?;
-        let state = exact.map(|(_, state)| state).unwrap_or_else(|| StreamState {
+        let state = exact.map(|state| entry.state(state)).unwrap_or_else(|| StreamState {
             messages: stream.messages(),
             bytes: stream.bytes(),
             first_seq: stream.first_seq(),

@@ -19,7 +19,8 @@ use crate::jetstream::directory::{Command, is_channel};
 use crate::jetstream::records::StreamRecord;
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::Subscription;
-use crate::stream::{Purge, Purged};
+use crate::store::Barrier;
+use crate::stream::{Purge, Purged, State};
 use crate::version;
 
 /// Subjects that one answer tells the numbers of.
@@ -33,6 +34,11 @@ pub(super) struct InfoWish {
     request: StreamInfoRequest,
     /// It has just been made.
     did_create: bool,
+    /// The configuration that the request has met or made: a later one may not be committed when the answer leaves.
+    config: Option<Arc<StreamConfig>>,
+    barrier: Barrier,
+    /// What the answer waits for beside the stream itself.
+    after: Pending,
 }
 
 /// What is to be purged: messages that come later stay.
@@ -111,7 +117,7 @@ impl Home {
             Command::Restore { asker, config } => self.begin_restore(context, asker, config),
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
             Command::Describe { account, gather, index, name } => match self.find(account, name.as_bytes()) {
-                Some(of) => self.describe(context, gather, index, of),
+                Some(of) => self.describe(context, gather, index, of, Barrier::default()),
                 // It is coming in.
                 None => crate::jetstream::directory::described(context.out, gather, index, b""),
             },
@@ -130,8 +136,9 @@ impl Home {
         advisories::stream(context, asker.account, &entry.config.name, "CREATED", "create");
         self.streams.insert(of, entry);
         self.follow(context, of);
-        let wish = InfoWish { did_create: true, ..InfoWish::default() };
-        self.stream_info_after(context, asker, of, Box::new(wish), pending);
+        let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
+        let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };
+        self.answer_info(context, &asker, of, &wish, state).expect("nothing has to be read");
     }
 
     /// Begins to listen to the subjects of a stream, all but those of `already`.
@@ -199,10 +206,10 @@ impl Home {
         if has_lost_interest {
             // Nobody wants what there is. Nobody waits for the end of that either.
             let nobody = Asker { reply: Box::default(), ..asker.clone() };
-            let below = context.store.stream(of).map_or(0, |stream| stream.last_seq()) + 1;
+            let below = context.store.draft(of).map_or(0, |draft| draft.last_seq()) + 1;
             self.purge(context, nobody, of, Box::new(PurgeWish { filter: Vec::new(), below, keep: 0 }));
         }
-        self.stream_info_after(context, asker, of, Box::default(), pending);
+        self.stream_info_after(context, asker, of, pending);
     }
 
     fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {
@@ -249,46 +256,45 @@ impl Home {
         context.store.delete_stream(context.now, of, &mut super::consumers::delivery::Silence).unwrap_or(Pending::NONE)
     }
 
+    /// Answers a request that has changed a stream, when `pending` is flushed.
     pub(super) fn stream_info_after(
         &mut self,
         context: &mut Context<'_>,
         asker: Asker,
         of: Incarnation,
-        wish: Box<InfoWish>,
         pending: Pending,
     ) {
-        match self.info(context, of, &wish, &asker.answer_type) {
-            Some((after, info)) => {
-                self.answers.push(context, pending.max(after), asker.account, &asker.reply, &info);
-            }
-            None => self.tasks.push(Task::StreamInfo(asker, of, wish)),
-        }
+        self.stream_info(context, asker, of, Box::new(InfoWish { after: pending, ..InfoWish::default() }));
     }
 
-    /// Tells what there is to know of a stream.
+    /// Tells what there is to know of a stream, when all that came before the request is committed.
     pub(super) fn stream_info(
         &mut self,
         context: &mut Context<'_>,
         asker: Asker,
         of: Incarnation,
-        wish: Box<InfoWish>,
+        mut wish: Box<InfoWish>,
     ) {
-        if !self.streams.contains_key(&of) {
+        let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
             return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+        };
+        wish.config.get_or_insert_with(|| Arc::clone(&entry.config));
+        if state.and_then(|state| self.answer_info(context, &asker, of, &wish, state)).is_none() {
+            self.tasks.push(Task::StreamInfo(asker, of, wish));
         }
-        self.stream_info_after(context, asker, of, wish, Pending::NONE);
     }
 
-    /// The answer, and what it waits for; `None` if something has to be read first.
-    fn info(
-        &self,
+    /// `None` if something has to be read first.
+    fn answer_info(
+        &mut self,
         context: &mut Context<'_>,
+        asker: &Asker,
         of: Incarnation,
         wish: &InfoWish,
-        answer_type: &str,
-    ) -> Option<(Pending, Vec<u8>)> {
-        let entry = self.streams.get(&of)?;
-        let (after, mut state) = state_of(context, of, entry)?;
+        state: State,
+    ) -> Option<()> {
+        let (entry, answer_type) = (&self.streams[&of], &*asker.answer_type);
+        let mut state = entry.state(state);
         let is_info = answer_type == "stream_info_response";
         let mut page = Page::default();
         let request = &wish.request;
@@ -313,7 +319,7 @@ impl Home {
         let (mirror, sources) = self.origins_of(context, of, entry);
         let info = StreamInfo {
             page: is_info.then_some(page),
-            config: &shown(&entry.config),
+            config: &shown(wish.config.as_ref().unwrap_or(&entry.config)),
             created: WireTime(Some(entry.created)),
             state,
             domain: server.options.domain.as_deref().filter(|_| answer_type != "stream_create_response"),
@@ -323,7 +329,9 @@ impl Home {
             ts: WireTime(Some(context.now.time())),
             did_create: wish.did_create,
         };
-        Some((after, crate::jetstream::api::answers::success(answer_type, &info)))
+        let info = crate::jetstream::api::answers::success(answer_type, &info);
+        self.answers.push(context, wish.after, asker.account, &asker.reply, &info);
+        Some(())
     }
 
     /// How far it is with the stream that it mirrors, and with its sources.
@@ -338,13 +346,21 @@ impl Home {
     }
 
     /// Tells the directory of a stream, as a part of a list.
-    pub(super) fn describe(&mut self, context: &mut Context<'_>, gather: u64, index: u32, of: Incarnation) {
+    pub(super) fn describe(
+        &mut self,
+        context: &mut Context<'_>,
+        gather: u64,
+        index: u32,
+        of: Incarnation,
+        mut barrier: Barrier,
+    ) {
         let Some(entry) = self.streams.get(&of) else {
             return crate::jetstream::directory::described(context.out, gather, index, b"");
         };
-        let Some((_, state)) = state_of(context, of, entry) else {
-            return self.tasks.push(Task::Describe { gather, index, of });
+        let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
+            return self.tasks.push(Task::Describe { gather, index, of, barrier });
         };
+        let state = entry.state(state);
         let (mirror, sources) = self.origins_of(context, of, entry);
         let info = StreamInfo {
             page: None,
@@ -376,7 +392,7 @@ impl Home {
             Err(text) => return self.refuse(context, &asker, &ApiError::json(text)),
         };
         match self.find(asker.account, name.as_bytes()) {
-            Some(of) => self.stream_info(context, asker, of, Box::new(InfoWish { request, did_create: false })),
+            Some(of) => self.stream_info(context, asker, of, Box::new(InfoWish { request, ..InfoWish::default() })),
             None => self.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
         }
     }
@@ -409,7 +425,7 @@ impl Home {
         if let Some(error) = error {
             return self.refuse(context, &asker, &error);
         }
-        let last = context.store.stream(of).map_or(0, |stream| stream.last_seq());
+        let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
         let below = if request.seq > 0 { request.seq } else { last + 1 };
         let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep };
         self.purge(context, asker, of, Box::new(wish));
@@ -419,7 +435,7 @@ impl Home {
     pub(super) fn purge_subject(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8]) {
         let Some(account) = self.streams.get(&of).and_then(|entry| entry.account) else { return };
         let nobody = Asker { account, reply: Box::default(), answer_type: std::borrow::Cow::Borrowed("") };
-        let below = context.store.stream(of).map_or(0, |stream| stream.last_seq()) + 1;
+        let below = context.store.draft(of).map_or(0, |draft| draft.last_seq()) + 1;
         self.purge(context, nobody, of, Box::new(PurgeWish { filter: subject.to_vec(), below, keep: 0 }));
     }
 
@@ -427,15 +443,12 @@ impl Home {
         let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
         let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
         match context.store.purge(context.now, of, &purge) {
-            Ok(Purged::Done { count, after }) => {
+            Ok(Some(Purged { count, after })) => {
                 self.note_growth(of);
                 self.answer(context, after, &asker, &PurgeAnswer { success: true, purged: count });
             }
-            Ok(_) => {
-                context.store.wake_stream(of);
-                self.tasks.push(Task::Purge(asker, of, wish));
-            }
-            Err(_) => self.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES),
+            Ok(None) => self.tasks.push(Task::Purge(asker, of, wish)),
+            Err(_) => self.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
         }
     }
 }
@@ -446,25 +459,21 @@ fn without<'a>(subjects: &'a [String], others: &'a [String]) -> impl Iterator<It
     subjects.iter().filter(move |subject| !others.contains(subject))
 }
 
-/// The numbers of a stream, and what they wait for; `None` if something has to be read first.
-pub(super) fn state_of(
-    context: &mut Context<'_>,
-    of: Incarnation,
-    entry: &StreamEntry,
-) -> Option<(Pending, StreamState)> {
-    let state = context.store.state(of).ok()??;
-    let numbers = StreamState {
-        messages: state.messages,
-        bytes: state.bytes,
-        first_seq: state.first_seq,
-        first_ts: WireTime(state.first_time),
-        last_seq: state.last_seq,
-        last_ts: WireTime(state.last_time),
-        num_subjects: state.subjects,
-        subjects: None,
-        num_deleted: state.deleted,
-        deleted: None,
-        consumer_count: entry.consumers.len() - entry.copiers,
-    };
-    Some((state.after, numbers))
+impl StreamEntry {
+    /// The numbers of the stream as answers show them.
+    pub(super) fn state(&self, state: State) -> StreamState {
+        StreamState {
+            messages: state.messages,
+            bytes: state.bytes,
+            first_seq: state.first_seq,
+            first_ts: WireTime(state.first_time),
+            last_seq: state.last_seq,
+            last_ts: WireTime(state.last_time),
+            num_subjects: state.subjects,
+            subjects: None,
+            num_deleted: state.deleted,
+            deleted: None,
+            consumer_count: self.consumers.len() - self.copiers,
+        }
+    }
 }

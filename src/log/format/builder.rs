@@ -39,8 +39,8 @@ pub struct BatchBuilder {
     arena: AlignedBuf,
     stretches: Vec<Stretch>,
     runs: Vec<OpenRun>,
-    /// The latest run of each stream: the only one of it that may grow.
-    latest: HashMap<Option<Incarnation>, usize, foldhash::fast::RandomState>,
+    /// The latest run of each stream, and apart from that its latest of removals: the only ones that may grow.
+    latest: HashMap<(Option<Incarnation>, bool), usize, foldhash::fast::RandomState>,
     /// The run that grew last.
     current: Option<usize>,
     /// Bytes of all contents, each rounded up.
@@ -130,7 +130,7 @@ impl BatchBuilder {
 
     /// What comes next of that stream opens another run.
     pub(crate) fn end_run(&mut self, stream: Incarnation) {
-        self.latest.remove(&Some(stream));
+        self.latest.remove(&(Some(stream), false));
         self.current = None;
     }
 
@@ -313,7 +313,7 @@ impl BatchBuilder {
             return index;
         }
         let opened = self.runs.len();
-        let index = match self.latest.entry(class.stream) {
+        let index = match self.latest.entry((class.stream, class.kind == Kind::Removal)) {
             Entry::Occupied(latest) if self.runs[*latest.get()].takes(&class, seq) => *latest.get(),
             Entry::Occupied(mut latest) => {
                 latest.insert(opened);

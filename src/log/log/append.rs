@@ -8,11 +8,32 @@ use super::{BATCH_BYTES, Log, Refused};
 use crate::clock::Clock;
 use crate::log::checkpoint::CHUNK_BYTES;
 use crate::log::durable::Pending;
-use crate::log::format::builder::RECORD_BYTES_MAX;
+use crate::log::format::builder::{RECORD_BYTES_MAX, RUN_BYTES};
 use crate::log::format::fragment::{fragments, needs_fragments};
 use crate::log::format::run::{Kind, Transaction, TransactionPart, Urgency};
 use crate::log::ids::{BLOCK_BYTES, Incarnation, Position};
 use crate::log::message::Message;
+
+/// Records that count together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Entry<'a> {
+    /// The stream of the messages.
+    pub(crate) stream: Incarnation,
+    /// Its first sequence number.
+    pub(crate) first_live: u64,
+    pub(crate) messages: &'a [Message<'a>],
+    /// At most one of each incarnation and kind.
+    pub(crate) controls: &'a [Control<'a>],
+    pub(crate) urgency: Urgency,
+}
+
+/// A record of another kind than messages. It may be of any size.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Control<'a> {
+    pub(crate) of: Incarnation,
+    pub(crate) kind: Kind,
+    pub(crate) content: &'a [u8],
+}
 
 impl Log {
     fn new_transaction(&mut self) -> Transaction {
@@ -23,58 +44,70 @@ impl Log {
         Transaction(NonZeroU64::new(number).expect("transactions are counted from one"))
     }
 
-    /// Appends a message. `first_live` is the first sequence number of the stream at this moment.
+    /// Whether the next entry may hold these messages: they do not get what is reserved for everything else.
     ///
     /// # Errors
-    /// When there is no space for messages; nothing has changed then.
-    pub(crate) fn message(
-        &mut self,
-        now: &Clock,
-        stream: Incarnation,
-        first_live: u64,
-        message: &Message<'_>,
-    ) -> Result<(Pending, u32), Refused> {
-        self.admit(body_bytes(message))?;
-        if needs_fragments(message) {
-            let part = TransactionPart { transaction: self.new_transaction(), commits: true };
-            return Ok(self.fragments(now, stream, first_live, &[], part, message));
+    /// When there is no space for them.
+    #[inline]
+    pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Refused> {
+        // What is appended may be padded, and its index and the end of the segment take something too.
+        let wanted = self.closed_bytes + self.open.bytes_with(messages.iter().map(body_bytes).sum()) + 4 * BLOCK_BYTES;
+        if wanted <= self.room {
+            return Ok(());
         }
-        let bytes = self.open.message(stream, first_live, message);
-        Ok((self.appended(now, Urgency::Now), bytes))
+        self.segments.wanted = true;
+        Err(Refused::Full)
     }
 
-    /// Appends messages that count together or not at all, also after a crash. `record_bytes` gets one number for each.
-    ///
-    /// # Errors
-    /// As [`Log::message`].
-    pub(crate) fn group(
-        &mut self,
-        now: &Clock,
-        stream: Incarnation,
-        first_live: u64,
-        messages: &[Message<'_>],
-        record_bytes: &mut Vec<u32>,
-    ) -> Result<Pending, Refused> {
-        self.admit(messages.iter().map(body_bytes).sum())?;
+    /// Appends records that count together or not at all, also after a crash: they lie in one batch, or are one
+    /// transaction. Messages have been [reserved](Log::reserve) for; `record_bytes` gets one number for each.
+    #[inline]
+    pub(crate) fn entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut impl Extend<u32>) -> Pending {
+        let Entry { stream, first_live, messages, controls, urgency } = *entry;
+        let is_small = controls.iter().map(|control| control.content.len()).sum::<usize>() <= RUN_BYTES;
+        if !is_small || messages.len() > 1 || messages.iter().any(needs_fragments) {
+            return self.transaction(now, entry, record_bytes);
+        }
+        record_bytes.extend(messages.iter().map(|message| self.open.message(stream, first_live, message)));
+        for Control { of, kind, content } in controls {
+            self.open.control(Some(*of), *kind, content);
+        }
+        self.appended(now, urgency)
+    }
+
+    /// Messages come last, so that the run which completes the transaction is one that streams are told the place of.
+    fn transaction(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut impl Extend<u32>) -> Pending {
+        let Entry { stream, first_live, messages, controls, urgency } = *entry;
         let transaction = self.new_transaction();
+        let shares = || {
+            controls.iter().flat_map(|control| control.content.chunks(CHUNK_BYTES).map(move |share| (control, share)))
+        };
+        let mut left = shares().count() + messages.len();
+        let mut next_part = || {
+            left -= 1;
+            TransactionPart { transaction, commits: left == 0 }
+        };
         let mut pending = self.pending();
-        for (index, message) in messages.iter().enumerate() {
-            let part = TransactionPart { transaction, commits: index + 1 == messages.len() };
+        for (control, share) in shares() {
+            self.open.control_part(control.of, control.kind, next_part(), share);
+            pending = self.appended(now, urgency);
+        }
+        for message in messages {
             let bytes = if needs_fragments(message) {
                 // A run holds parts of one message only.
                 self.open.end_run(stream);
-                let (after, bytes) = self.fragments(now, stream, first_live, &[], part, message);
+                let (after, bytes) = self.fragments(now, stream, first_live, &[], next_part(), message);
                 self.open.end_run(stream);
                 pending = after;
                 bytes
             } else {
-                let bytes = self.open.part(stream, first_live, part, message);
-                pending = self.appended(now, Urgency::Now);
+                let bytes = self.open.part(stream, first_live, next_part(), message);
+                pending = self.appended(now, urgency);
                 bytes
             };
-            record_bytes.push(bytes);
+            record_bytes.extend([bytes]);
         }
-        Ok(pending)
+        pending
     }
 
     /// Appends a live message of a segment that is being cleaned. `births` is where it was first: the batch, or for a
@@ -130,15 +163,9 @@ impl Log {
             self.open.control(stream, kind, content);
             return self.appended(now, urgency);
         };
-        let transaction = self.new_transaction();
-        let mut pending = self.pending();
-        let shares = content.chunks(CHUNK_BYTES);
-        let last = shares.len() - 1;
-        for (index, share) in shares.enumerate() {
-            self.open.control_part(of, kind, TransactionPart { transaction, commits: index == last }, share);
-            pending = self.appended(now, urgency);
-        }
-        pending
+        let entry =
+            Entry { stream: of, first_live: 0, messages: &[], controls: &[Control { of, kind, content }], urgency };
+        self.transaction(now, &entry, &mut Vec::new())
     }
 
     /// Somebody waits for `pending`: records that would ride along with a later commit get one of their own.
@@ -156,17 +183,6 @@ impl Log {
             self.close_open();
         }
         pending
-    }
-
-    /// Messages do not get what is reserved for everything else.
-    fn admit(&mut self, size: usize) -> Result<(), Refused> {
-        // What is appended may be padded, and its index and the end of the segment take something too.
-        let wanted = self.closed_bytes + self.open.bytes_with(size) + 4 * BLOCK_BYTES;
-        if wanted <= self.room {
-            return Ok(());
-        }
-        self.segments.wanted = true;
-        Err(Refused::Full)
     }
 
     pub(super) fn close_open(&mut self) {

@@ -37,6 +37,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::append::{Control, Entry};
 use self::commit::{Body, ClosedBatch, Commit, Tail};
 use super::aligned::AlignedBuf;
 use super::checkpoint::Checkpoints;

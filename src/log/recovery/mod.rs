@@ -76,9 +76,9 @@ pub trait Files {
 /// How a run counts that is found behind the beginning of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Wholly: it was appended after the snapshot of its stream, or there is none.
+    /// It was appended after the snapshot of its incarnation, or there is none.
     Whole,
-    /// The snapshot knows what it did, but not where it is.
+    /// It was appended before. The snapshot does not know where it is; what it did only if that was applied by then.
     PlaceOnly,
 }
 

@@ -53,8 +53,8 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 self.visitor.gap();
             }
             expected = Some(no);
-            // The floor is the first batch that was not flushed when the checkpoint began. Snapshots know the messages
-            // of such batches but not their places, so replay begins there and not at the end of the checkpoint.
+            // The floor is the first batch that was not flushed when the checkpoint began. Snapshots may not know the
+            // entries of such batches, so replay begins there and not at the end of the checkpoint.
             let (from, next) = match floor {
                 Some((floor, next)) if floor.segment() == no => (floor.offset(), next),
                 _ => (BLOCK_BYTES as u32, found.head.first),
@@ -94,7 +94,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             });
         }
         for open in teller.open.into_values() {
-            if let Some((run, ..)) = open.first() {
+            if let Some((run, ..)) = open.iter().find(|(run, ..)| run.kind == Kind::Messages).or(open.first()) {
                 teller.repairs.push(Repair::OpenTransaction { stream: run.stream, first_seq: run.first_seq });
             }
         }
@@ -145,11 +145,13 @@ impl Teller {
         }
         // A stream that was created in this batch has its configuration before its messages, and that comes first too.
         let mut with_messages = HashSet::new();
-        let (early, late): (Vec<_>, Vec<_>) = runs.into_iter().partition(|(_, placed, _)| {
+        let (early, late): (Vec<_>, Vec<_>) = runs.into_iter().partition(|(run, placed, _)| {
             if placed.kind == Kind::Messages {
                 with_messages.insert(placed.stream);
             }
-            placed.kind == Kind::Removal || placed.kind == Kind::StreamMeta && !with_messages.contains(&placed.stream)
+            // The parts of a transaction keep their order.
+            placed.kind == Kind::Removal && run.entry.part.is_none()
+                || placed.kind == Kind::StreamMeta && !with_messages.contains(&placed.stream)
         });
         for (run, placed, effect) in early.into_iter().chain(late) {
             self.tell(&run, &placed, effect, visitor);
@@ -190,18 +192,10 @@ impl Teller {
     }
 
     fn tell_transaction(&mut self, runs: &[OpenRun], visitor: &mut impl Visitor) {
-        let Some((first, effect, ..)) = runs.first() else { return };
-        if first.kind != Kind::Messages {
-            let mut whole = Vec::new();
-            for (_, _, entry, content) in runs {
-                match content {
-                    Ok(content) => {
-                        control_records(content, entry).flatten().for_each(|share| whole.extend_from_slice(share))
-                    }
-                    Err(flaw) => return visitor.damaged(first, *effect, *flaw),
-                }
-            }
-            return visitor.control(first, *effect, &whole);
+        let controls = runs.partition_point(|(run, ..)| run.kind != Kind::Messages);
+        let (controls, runs) = runs.split_at(controls);
+        for shares in controls.chunk_by(|(one, ..), (next, ..)| (one.stream, one.kind) == (next.stream, next.kind)) {
+            tell_shares(shares, visitor);
         }
         let mut assembler = Assembler::new(usize::MAX);
         let mut record_bytes = 0;
@@ -250,6 +244,19 @@ impl Teller {
             }
         }
     }
+}
+
+/// Tells the control record whose shares these runs hold.
+fn tell_shares(runs: &[OpenRun], visitor: &mut impl Visitor) {
+    let (first, effect, ..) = &runs[0];
+    let mut whole = Vec::new();
+    for (_, _, entry, content) in runs {
+        match content {
+            Ok(content) => control_records(content, entry).flatten().for_each(|share| whole.extend_from_slice(share)),
+            Err(flaw) => return visitor.damaged(first, *effect, *flaw),
+        }
+    }
+    visitor.control(first, *effect, &whole);
 }
 
 fn tell_messages(placed: &PlacedRun, effect: Effect, entry: &RunEntry, content: &[u8], visitor: &mut impl Visitor) {

@@ -7,8 +7,9 @@ use super::world::{Shape, World};
 use crate::clock::{Clock, Time};
 use crate::consumer::{self, AckPolicy, Delivery, Origin, PullRequest, Target};
 use crate::log::{Durable, Incarnation, Message};
+use crate::store::Messages;
 use crate::store::{ConsumerKey, Got, Notice, Outlet, consumers_served};
-use crate::stream::{self, Entry, Inbound, Retention};
+use crate::stream::{self, Inbound, Numbering, Retention, Stamp};
 
 /// Notes what is delivered.
 #[derive(Debug, Default)]
@@ -149,7 +150,8 @@ fn groups_take_large_messages() {
         let payloads = sizes.map(|bytes: usize| (0..bytes).map(|at| (at * bytes) as u8).collect::<Vec<_>>());
         let messages =
             payloads.each_ref().map(|payload| Inbound { subject: b"s", payload: &payload[..], ..Default::default() });
-        let last = world.store.publish_group(&Clock::at(world.now), of, &messages).expect("there is room").seq;
+        let last =
+            world.store.append(&Clock::at(world.now), of, Messages::Batch(&messages), None).expect("there is room").seq;
         assert_eq!(last, sizes.len() as u64);
         world.settle();
         for _ in 0..2 {
@@ -160,7 +162,7 @@ fn groups_take_large_messages() {
             world.restart(clean);
         }
         // A group that was not flushed as a whole does not count.
-        world.store.publish_group(&Clock::at(world.now), of, &messages).expect("there is room");
+        world.store.append(&Clock::at(world.now), of, Messages::Batch(&messages), None).expect("there is room");
         world.turn();
         world.restart(false);
         let there = world.store.stream(of).expect("is there").last_seq();
@@ -217,6 +219,7 @@ fn copies_keep_numbers_and_times() {
         world.store.remove(&Clock::at(world.now), original, seq).expect("is there");
     }
     let copy = stream(&mut world, stream::Config::default());
+    world.settle();
     world.now += 1_000_000_000;
     let read = |world: &mut World, of: Incarnation, seq: u64| {
         let mut found: Option<(Time, Vec<u8>, Vec<u8>)> = None;
@@ -234,10 +237,10 @@ fn copies_keep_numbers_and_times() {
     for seq in 1..=60 {
         let Some((time, subject, payload)) = read(&mut world, original, seq) else { continue };
         let message = Inbound { subject: &subject, payload: &payload, ..Default::default() };
-        let entry = Entry { seq, time, message: &message };
+        let entry = Inbound { numbering: Numbering::Copied(Stamp { seq, time }), ..message };
         let now = Clock::at(world.now);
-        assert_eq!(world.store.apply(&now, copy, &entry).map(|admitted| admitted.seq), Ok(seq));
-        assert!(world.store.apply(&now, copy, &entry).is_err(), "{seq} is there already");
+        assert_eq!(world.store.publish(&now, copy, &entry).map(|admitted| admitted.seq), Ok(seq));
+        assert!(world.store.publish(&now, copy, &entry).is_err(), "{seq} is there already");
     }
     world.settle();
     for _ in 0..2 {

@@ -221,7 +221,7 @@ impl World {
             let Some(stream) = self.streams.iter_mut().find(|stream| stream.of == sent.consumer.stream) else {
                 continue;
             };
-            let visible = |seq: u64| self.store.stream(sent.consumer.stream).is_some_and(|of| of.is_visible(seq));
+            let visible = |seq: u64| self.store.stream(sent.consumer.stream).is_some_and(|of| of.is_live(seq));
             let context = format!("{}, {:?}: {}", self.context, sent.consumer, sent.seq);
             let Some(consumer) = stream.consumers.iter_mut().find(|consumer| consumer.key == sent.consumer) else {
                 panic!("{context} for nobody");
@@ -502,7 +502,7 @@ impl World {
             for consumer in &stream.consumers {
                 let wanted = stream.now.messages.iter().filter(|(_, stored)| consumer.wants(&stored.subject));
                 let missing = wanted.map(|(seq, _)| *seq).find(|seq| {
-                    let is_there = self.store.stream(stream.of).is_some_and(|of| of.is_visible(*seq));
+                    let is_there = self.store.stream(stream.of).is_some_and(|of| of.is_live(*seq));
                     is_there && !consumer.ever_done.contains(seq)
                 });
                 assert!(

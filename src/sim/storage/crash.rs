@@ -147,7 +147,7 @@ impl World {
     fn add_forgotten(&self, index: usize, ops: &[(Op, Option<Pending>)], model: &mut Model) -> BTreeMap<u64, Stored> {
         let Some(stream) = self.store.stream(self.streams[index].of) else { return BTreeMap::new() };
         let acknowledged = ops.iter().filter_map(|(op, _)| match op {
-            Op::Acknowledged { seq, stored } if stream.is_visible(*seq) => Some((*seq, stored.clone())),
+            Op::Acknowledged { seq, stored } if stream.is_live(*seq) => Some((*seq, stored.clone())),
             _ => None,
         });
         let forgotten = acknowledged.collect::<BTreeMap<_, _>>();

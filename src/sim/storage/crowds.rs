@@ -11,7 +11,8 @@ use crate::consumer::{self, Origin, PullRequest};
 use crate::log::Incarnation;
 use crate::sim::seeds::seeds;
 use crate::store::ConsumerKey;
-use crate::stream::{self, Durability, Entry, Inbound, Purge, Purged, RefusalReason, Retention, Rollup};
+use crate::store::Messages;
+use crate::stream::{self, Durability, Inbound, Numbering, Purge, RefusalReason, Retention, Rollup, Stamp};
 use crate::subject::matches;
 
 /// Subjects of the stream; of a work queue each has one consumer.
@@ -54,7 +55,7 @@ impl Crowd {
     }
 
     fn is_there(&self, seq: u64) -> bool {
-        self.world.store.stream(self.of).is_some_and(|stream| stream.is_visible(seq))
+        self.world.store.stream(self.of).is_some_and(|stream| stream.is_live(seq))
     }
 
     fn act(&mut self) {
@@ -94,12 +95,14 @@ impl Crowd {
         let admitted = loop {
             let now = self.clock();
             // Some are copies, which have got their numbers and times elsewhere.
-            let last = self.world.store.stream(self.of).expect("is there").last_seq();
+            let last = self.world.store.draft(self.of).expect("is there").last_seq();
             let gap = if self.world.rng.u8(..8) == 0 { self.world.rng.u64(1..5) } else { 0 };
-            let entry = Entry { seq: last + 1 + gap, time: self.world.now - gap as i64, message: &message };
+            let stamp = Stamp { seq: last + 1 + gap, time: self.world.now - gap as i64 };
             let admitted = match gap {
                 0 => self.world.store.publish(&now, self.of, &message),
-                _ => self.world.store.apply(&now, self.of, &entry),
+                _ => {
+                    self.world.store.publish(&now, self.of, &Inbound { numbering: Numbering::Copied(stamp), ..message })
+                }
             };
             match admitted {
                 Ok(admitted) => break admitted,
@@ -128,7 +131,8 @@ impl Crowd {
         if messages.is_empty() {
             return;
         }
-        let last = self.world.store.publish_group(&self.clock(), self.of, &messages).expect("is taken").seq;
+        let last =
+            self.world.store.append(&self.clock(), self.of, Messages::Batch(&messages), None).expect("is taken").seq;
         let first = last + 1 - messages.len() as u64;
         self.subjects.extend((first..=last).zip(texts.into_iter().map(|(subject, _)| subject)));
     }
@@ -208,7 +212,7 @@ impl Crowd {
 
     fn remove(&mut self) {
         self.check();
-        let last = self.world.store.stream(self.of).expect("is there").last_seq();
+        let last = self.world.store.draft(self.of).expect("is there").last_seq();
         let seq = self.world.rng.u64(..=last);
         if self.is_there(seq) {
             self.world.store.remove(&self.clock(), self.of, seq).expect("is there");
@@ -220,9 +224,9 @@ impl Crowd {
         self.check();
         let rng = &mut self.world.rng;
         let filter = rng.bool().then(|| subject_of(rng.u8(..SUBJECTS)));
-        let last = self.world.store.stream(self.of).expect("is there").last_seq();
+        let last = self.world.store.draft(self.of).expect("is there").last_seq();
         let purge = Purge { filter: filter.as_deref(), below: Some(rng.u64(..=last + 1)), keep: rng.u64(..3) };
-        while !matches!(self.world.store.purge(&self.clock(), self.of, &purge), Ok(Purged::Done { .. })) {
+        while !matches!(self.world.store.purge(&self.clock(), self.of, &purge), Ok(Some(_))) {
             self.world.step();
         }
         self.forget_what_has_gone();
@@ -230,8 +234,7 @@ impl Crowd {
 
     /// What was removed on demand is for other tests.
     fn forget_what_has_gone(&mut self) {
-        let stream = self.world.store.stream(self.of).expect("is there");
-        self.subjects.retain(|seq, _| stream.next_needed(*seq) == Some(*seq));
+        self.subjects.retain(|seq, _| self.world.store.will_live(self.of, *seq));
     }
 
     /// At rest all numbers are exact.

@@ -100,7 +100,10 @@ impl World {
         streams.retain_mut(|stream| {
             let ops = std::mem::take(&mut stream.ops);
             let mut expected = expect(&stream.base, &ops, &face);
-            let is_sure = !has_limits(&stream.base) || !self.has_lost.contains(&stream.of);
+            let own = stream.of;
+            let is_damage = |notice: &Notice| matches!(notice, Notice::Damaged { stream, .. } if *stream == own);
+            let has_lost = self.has_lost.contains(&stream.of) || face.notices.iter().any(is_damage);
+            let is_sure = !has_limits(&stream.base) || !has_lost;
             if !is_sure {
                 expected.surely.clear();
             }
@@ -154,12 +157,7 @@ impl World {
                 served.insert(seq, stored.clone());
             }
             self.turn();
-            let is_told = is_damaged
-                || face
-                    .notices
-                    .iter()
-                    .chain(&self.face.notices)
-                    .any(|notice| matches!(notice, Notice::Damaged { stream: of, .. } if *of == stream.of));
+            let is_told = is_damaged || face.notices.iter().chain(&self.face.notices).any(is_damage);
             if is_damaged || !missing.is_empty() {
                 self.has_lost.insert(stream.of);
             }

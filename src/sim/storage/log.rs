@@ -113,7 +113,18 @@ impl World {
                 text.resize_with(size, || self.rng.u8(..));
                 let message =
                     Message { seq: *seq + 1, time: self.now, subject: b"a.b", payload: &text, ..Message::default() };
-                let Ok((pending, _)) = self.log.message(&Clock::at(self.now), *stream, 1, &message) else { return };
+                let messages = &[message];
+                if self.log.reserve(messages).is_err() {
+                    return;
+                }
+                let entry = crate::log::Entry {
+                    stream: *stream,
+                    first_live: 1,
+                    messages,
+                    controls: &[],
+                    urgency: Urgency::Now,
+                };
+                let pending = self.log.entry(&Clock::at(self.now), &entry, &mut Vec::new());
                 *seq += 1;
                 self.appended.push((Entry::Message { stream: stream.get(), seq: *seq, text }, pending));
             }

@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin};
 use crate::log::recovery::Repair;
 use crate::log::{BLOCK_BYTES, Incarnation, Slot};
-use crate::store::Got;
+use crate::store::{Got, Messages};
 use crate::stream::{Accounting, Config, Counted, Inbound, Retention};
 
 /// A store with one stream of interest.
@@ -41,7 +41,7 @@ impl Case {
         let payloads = (1..=count).map(|nth| format!("PART-{nth}{}", ".".repeat(bytes))).collect::<Vec<_>>();
         let messages =
             payloads.iter().map(|text| Inbound { subject: b"s", payload: text.as_bytes(), ..Default::default() });
-        self.world.store.publish_group(&self.now(), self.of, &messages.collect::<Vec<_>>()).unwrap();
+        self.world.store.append(&self.now(), self.of, Messages::Batch(&messages.collect::<Vec<_>>()), None).unwrap();
     }
 
     fn update(&mut self, config: Config, meta: &[u8]) {
@@ -164,7 +164,7 @@ fn a_shortened_segment_is_reported_when_the_next_one_was_cleaned_away() {
     }
     let segments = case.world.store.log().segments().collect::<Vec<_>>();
     let erased = case.publish(b"erased");
-    case.world.store.erase(&case.now(), case.of, erased).unwrap();
+    case.world.store.erase(&case.now(), case.of, erased).unwrap().unwrap();
     for _ in 0..40 {
         case.world.now += 100_000_000;
         case.world.settle();

@@ -64,10 +64,7 @@ fn messages(world: &mut World, of: Incarnation) -> u64 {
 fn purged(world: &mut World, of: Incarnation, purge: &stream::Purge<'_>) -> Option<u64> {
     (0..100_000).find_map(|_| {
         world.step();
-        match world.store.purge(&Clock::at(world.now), of, purge).expect("is no error") {
-            stream::Purged::Done { count, .. } => Some(count),
-            _ => None,
-        }
+        world.store.purge(&Clock::at(world.now), of, purge).expect("is no error").map(|purged| purged.count)
     })
 }
 
@@ -160,7 +157,7 @@ fn a_purge_that_was_given_up_is_begun_anew() {
     world.restart(true);
     let purge = stream::Purge { filter: Some(b"s.*"), below: None, keep: 2 };
     let first = world.store.purge(&Clock::at(world.now), of, &purge).expect("is no error");
-    assert!(!matches!(first, stream::Purged::Done { .. }), "{first:?}: it has to be read for");
+    assert!(first.is_none(), "{first:?}: it has to be read for");
     world
         .store
         .publish(&Clock::at(world.now), of, &Inbound { subject: b"s.9", ..Default::default() })

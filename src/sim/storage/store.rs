@@ -6,8 +6,9 @@ use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin, Target};
 use crate::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot};
 use crate::sim::seeds::{are_fixed, seeds};
+use crate::store::Messages;
 use crate::store::{ConsumerKey, Got, Notice, Outlet, ReadError};
-use crate::stream::{self, Inbound, Purge, Purged};
+use crate::stream::{self, Inbound, Purge};
 
 fn run(seed: u64, faults: Faults) {
     let mut world = World::new(seed, faults, Shape::Plain);
@@ -146,7 +147,7 @@ fn erases(crash_after_steps: Option<u32>) {
     }
     world.settle();
     assert!(world.disk.contains(secret));
-    let erased = world.store.erase(&Clock::at(world.now), of, 1501).unwrap();
+    let erased = world.store.erase(&Clock::at(world.now), of, 1501).unwrap().unwrap();
     if let Some(steps) = crash_after_steps {
         while !world.face.is_proven(erased) {
             world.step();
@@ -375,7 +376,7 @@ fn the_beginning_of_a_message_in_parts_stays() {
             world.settle();
             publish(&mut world, 540_000);
             let purge = Purge { filter: None, below: Some(2 * round), keep: 0 };
-            while !matches!(world.store.purge(&Clock::at(world.now), of, &purge), Ok(Purged::Done { .. })) {
+            while !matches!(world.store.purge(&Clock::at(world.now), of, &purge), Ok(Some(_))) {
                 world.step();
             }
             // Cleaning goes on while the parts are on their way.
@@ -401,7 +402,11 @@ fn a_group_outlives_the_segment_of_its_end() {
     let message = Inbound { subject: b"s", payload: &[7; 60_000], ..Default::default() };
     let segment_of = |world: &World, seq| world.store.stream(of).unwrap().place_of(seq).map(Position::segment);
     let (first, last) = loop {
-        let last = world.store.publish_group(&Clock::at(world.now), of, &[message; GROUP as usize]).unwrap().seq;
+        let last = world
+            .store
+            .append(&Clock::at(world.now), of, Messages::Batch(&[message; GROUP as usize]), None)
+            .unwrap()
+            .seq;
         world.settle();
         let first = last + 1 - GROUP;
         if segment_of(&world, first) != segment_of(&world, last) {
@@ -421,7 +426,7 @@ fn a_group_outlives_the_segment_of_its_end() {
             world.settle();
         }
         let purged = world.store.purge(&Clock::at(world.now), other, &Purge::default());
-        assert!(matches!(purged, Ok(Purged::Done { .. })), "{purged:?}");
+        assert!(matches!(purged, Ok(Some(_))), "{purged:?}");
         world.settle();
         world.restart(true);
         world.store.log().segment_end(end).is_none()

@@ -9,6 +9,7 @@ use super::stream::{Op, Sent, StreamUnderTest};
 use crate::clock::{Clock, Tick};
 use crate::log::segments::Sizes;
 use crate::log::{Incarnation, LogId, StoreId, Time};
+use crate::store::Messages;
 use crate::store::{Got, Next, Options, ReadError, Store};
 use crate::stream::tests::model::Model;
 use crate::stream::{self, Discard, Purge, Purged, RefusalReason, Retention};
@@ -251,7 +252,9 @@ impl World {
         let sent = sent.collect::<Vec<_>>();
         let messages = sent.iter().map(|message| message.inbound(&payload)).collect::<Vec<_>>();
         let (now, stream) = (self.now, &mut self.streams[index]);
-        let Ok(admitted) = self.store.publish_group(&Clock::at(now), stream.of, &messages) else { return };
+        let Ok(admitted) = self.store.append(&Clock::at(now), stream.of, Messages::Batch(&messages), None) else {
+            return;
+        };
         for message in sent {
             stream.did(Op::Publish { now, message }, Some(admitted.after));
             stream.payloads.insert(stream.now.last, payload.clone());
@@ -278,13 +281,10 @@ impl World {
                 assert!(there, "{}: {seq} is not there", self.context);
                 stream.did(Op::Remove { seq }, Some(after));
             }
-            Err(refused) if refused.why == RefusalReason::Full => {}
             Err(refused) => {
                 assert_eq!(refused.why, RefusalReason::NotFound, "{}", self.context);
                 stream.expire(now);
-                // What is not flushed cannot be removed either.
-                let visible = self.store.stream(stream.of).map_or(0, stream::Stream::visible);
-                let there = seq <= visible && stream.now.messages.contains_key(&seq);
+                let there = stream.now.messages.contains_key(&seq);
                 assert!(!there || self.shape == Shape::Bare, "{}: {seq} is there", self.context);
             }
         }
@@ -299,9 +299,11 @@ impl World {
                 return;
             }
             match self.store.purge(&Clock::at(self.now), of, &purge) {
-                Ok(Purged::Done { after, .. }) => break after,
-                Ok(_) => self.step(),
-                Err(refused) => return assert_eq!(refused.why, RefusalReason::Full, "{}", self.context),
+                Ok(Some(Purged { after, .. })) => break after,
+                outcome => {
+                    outcome.expect("is there");
+                    self.step();
+                }
             }
         };
         self.streams[index].expire(self.now);
@@ -311,7 +313,7 @@ impl World {
     /// Purges everything, if that can be done at once.
     pub(super) fn purge_all(&mut self, index: usize) -> bool {
         let of = self.streams[index].of;
-        let Ok(Purged::Done { after, .. }) = self.store.purge(&Clock::at(self.now), of, &Purge::default()) else {
+        let Ok(Some(Purged { after, .. })) = self.store.purge(&Clock::at(self.now), of, &Purge::default()) else {
             return false;
         };
         self.streams[index].did(Op::Purge { filter: None, below: None, keep: 0 }, Some(after));
@@ -395,7 +397,7 @@ impl World {
                     .into_iter()
                     .any(|(seq, stored)| stored.expires != Some(stream::NEVER) && of.next_needed(*seq) == Some(*seq))
         });
-        !is_over && !is_old && of.next_deadline(&now).is_none_or(|due| due > now.tick())
+        !is_over && !is_old && !of.has_expired(&now)
     }
 
     /// Lets a stream do what its limits demand. Returns false if a fault keeps it from that.
@@ -422,9 +424,9 @@ impl World {
         self.streams[index].now.expire(self.now, EXPIRY_STEP_BITS);
         let model = self.streams[index].now.clone();
         let state = self.store.state(of).expect("is there").expect("is settled");
-        let expected = model.state(state.after);
+        let expected = model.state();
         if state != expected {
-            let is_there = |seq: &u64| self.store.stream(of).is_some_and(|of| of.is_visible(*seq));
+            let is_there = |seq: &u64| self.store.stream(of).is_some_and(|of| of.is_live(*seq));
             let there = (state.first_seq..=state.last_seq).filter(is_there).collect::<BTreeSet<_>>();
             let expected_there = model.messages.keys().copied().collect::<BTreeSet<_>>();
             let apart = there.symmetric_difference(&expected_there).collect::<Vec<_>>();
@@ -472,7 +474,7 @@ impl World {
         let (store, mut out) = (&self.store, String::new());
         for of in store.streams() {
             let stream = store.stream(of).expect("is listed");
-            let numbers = (stream.first_seq(), stream.last_seq(), stream.messages(), stream.visible(), stream.lost());
+            let numbers = (stream.first_seq(), stream.last_seq(), stream.messages(), stream.last_seq(), stream.lost());
             let occupied = stream.occupied().collect::<Vec<_>>();
             writeln!(out, "{stream:?} {numbers:?} {:?} {occupied:?} {:?}", stream.state(), stream.config()).unwrap();
             for key in store.consumers(of) {

@@ -20,7 +20,6 @@ use super::candidates::Candidates;
 use crate::clock::Clock;
 use crate::log::{Incarnation, Kind, Pending, Urgency};
 use crate::store::reads::Fetched;
-use crate::store::sink::Body;
 use crate::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
 use crate::stream::{Lookup, Retention};
 
@@ -63,7 +62,7 @@ fn is_needed(
 impl StreamSlot {
     /// Whether a candidate stays. `None` if its subject decides, which is not given.
     fn keeps(&self, seq: u64, subject: Option<&[u8]>) -> Option<bool> {
-        if self.stream.config().retention == Retention::WorkQueue && !self.doubtful.acknowledged.contains(seq) {
+        if self.draft.config().retention == Retention::WorkQueue && !self.doubtful.acknowledged.contains(seq) {
             // The sweep of a queue stands for a copier's acknowledgements, which cover only its subjects.
             let subject = subject?;
             let mut copiers = self.audience.copiers.iter().filter_map(|number| self.consumers.get(number));
@@ -74,14 +73,10 @@ impl StreamSlot {
         is_needed(&self.consumers, &self.audience, seq, subject)
     }
 
-    fn seqs(&self) -> Range<u64> {
-        self.stream.first_seq()..self.stream.last_seq() + 1
-    }
-
     /// Whether a consumer's acknowledgements are reviewed once, by a sweep, and then forgotten. A copied job that a worker
     /// still needs must outlast that worker. Only copiers that share a queue without workers wait for each other.
-    fn acks_lapse(&self, number: u32) -> bool {
-        self.stream.config().retention == Retention::WorkQueue
+    fn acks_lapse(&self, retention: Retention, number: u32) -> bool {
+        retention == Retention::WorkQueue
             && self.consumers.get(&number).is_some_and(|entry| entry.consumer.config().copies)
             && (self.consumers.len() == 1 || self.consumers.values().any(|entry| !entry.consumer.config().copies))
     }
@@ -89,16 +84,17 @@ impl StreamSlot {
     /// Recovery has met the end of a consumer. Released versions recorded no sweep beside it.
     pub(in crate::store) fn replay_consumer_end(&mut self) {
         if self.stream.config().retention == Retention::Interest {
-            self.doubtful.extend_sweep(self.seqs());
+            self.doubtful.extend_sweep(self.stream.first_seq()..self.stream.last_seq() + 1);
         }
     }
 
     /// Recovery has met acknowledgements, as ranges of first and last. The removals that followed may be lost.
     pub(in crate::store) fn replay_acks(&mut self, number: u32, ranges: &[(u64, u64)]) {
-        if self.stream.config().retention == Retention::Limits {
+        let retention = self.stream.config().retention;
+        if retention == Retention::Limits {
             return;
         }
-        let lapse = self.acks_lapse(number);
+        let lapse = self.acks_lapse(retention, number);
         for &(mut from, last) in ranges {
             while let Some(seq) = self.stream.next_needed(from).filter(|seq| *seq <= last) {
                 if lapse {
@@ -114,7 +110,7 @@ impl StreamSlot {
 
 impl Store {
     fn retention(&self, of: Incarnation) -> Retention {
-        self.slot(of).map_or(Retention::Limits, |slot| slot.stream.config().retention)
+        self.slot(of).map_or(Retention::Limits, |slot| slot.draft.config().retention)
     }
 
     /// Removes what a consumer has acknowledged since the last call, unless others need it.
@@ -128,20 +124,23 @@ impl Store {
             return;
         }
         let before = self.bytes_of(of);
-        let lapse = self.slot(of).is_some_and(|slot| slot.acks_lapse(key.number));
+        let lapse = self.slot(of).is_some_and(|slot| slot.acks_lapse(retention, key.number));
         let mut has_sweep = false;
-        let Some((slot, mut sink)) = self.parts_of(now, of) else { return };
-        let Body { stream, consumers, audience, doubtful, .. } = slot;
+        let Some(StreamSlot { stream, consumers, audience, doubtful, .. }) = self.streams.get_mut(&of).map(Box::as_mut)
+        else {
+            return;
+        };
+        let mut consumed = Vec::new();
         // The consumers of a queue share no subject.
         let is_exclusive = retention == Retention::WorkQueue && audience.copiers.is_empty();
         for seq in ranges.into_iter().flatten() {
             let needed = if is_exclusive { Some(false) } else { is_needed(consumers, audience, seq, None) };
             if needed == Some(false) {
-                stream.acknowledged(seq, &mut sink);
+                consumed.push(seq);
                 doubtful.removed(seq..=seq);
             } else if lapse {
                 has_sweep |= doubtful.extend_sweep(seq..seq + 1);
-            } else if stream.is_visible(seq) {
+            } else if stream.is_live(seq) {
                 doubtful.acknowledged.insert(seq);
                 if needed.is_none() {
                     doubtful.due.insert(seq);
@@ -151,9 +150,15 @@ impl Store {
         if has_sweep {
             self.record_sweep(now, of);
         }
-        self.heed_removals(of);
+        self.remove_consumed(now, of, consumed);
         self.note_size(of, before);
         self.wake(Wake::Stream(of));
+    }
+
+    fn remove_consumed(&mut self, now: &Clock, of: Incarnation, seqs: Vec<u64>) {
+        let Some((stream, draft, mut recorder)) = self.decide(now, of).filter(|_| !seqs.is_empty()) else { return };
+        draft.on(stream).consumed(seqs, &mut recorder);
+        self.decided(of, &[]);
     }
 
     /// Applies a consumer's acknowledgements and appends them with their removals. Comes before a deletion, update or
@@ -166,21 +171,15 @@ impl Store {
         if let Some(urgency) = self.entry(key).and_then(|consumer| consumer.changed()) {
             self.record(now, key, urgency);
         }
-        self.append_removals(now, key.stream)
-    }
-
-    fn append_removals(&mut self, now: &Clock, of: Incarnation) -> Pending {
-        let Some((slot, mut sink)) = self.parts_of(now, of) else { return Pending::NONE };
-        let pending = slot.stream.record_removals(Urgency::Now, &mut sink).expect("removals are never refused");
-        self.expect(of);
-        pending
+        self.expedite(key.stream);
+        self.slot(key.stream).map_or(Pending::NONE, |slot| slot.draft.consumed())
     }
 
     /// A consumer may need fewer messages than before. Called before that change is appended, so that no crash leaves
     /// the change without its sweep.
     pub(in crate::store) fn interest_reduced(&mut self, now: &Clock, of: Incarnation) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
-        match slot.stream.config().retention {
+        match slot.draft.config().retention {
             Retention::Limits => {}
             Retention::Interest => self.sweep(now, of, 0..u64::MAX),
             Retention::WorkQueue => slot.doubtful.review_acknowledged(),
@@ -198,7 +197,7 @@ impl Store {
     /// Records that the messages which the stream now has in `range` are to be reviewed.
     pub(in crate::store) fn sweep(&mut self, now: &Clock, of: Incarnation, range: Range<u64>) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
-        let seqs = slot.seqs();
+        let seqs = slot.draft.first_seq()..slot.draft.last_seq() + 1;
         if slot.doubtful.extend_sweep(range.start.max(seqs.start)..range.end.min(seqs.end)) {
             self.record_sweep(now, of);
         }
@@ -219,7 +218,6 @@ impl Store {
         for key in self.consumers(of).collect::<Vec<_>>() {
             self.apply_acks(now, key);
         }
-        self.append_removals(now, of);
         if let Some(record) = self.slot(of).and_then(|slot| slot.doubtful.full_record()) {
             self.log.control(now, Some(of), Kind::Consumer, &record, Urgency::RideAlong);
         }
@@ -228,7 +226,7 @@ impl Store {
     /// Looks at what may be needed no longer.
     pub(in crate::store) fn review(&mut self, now: &Clock, of: Incarnation) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
-        if slot.stream.config().retention == Retention::Limits {
+        if slot.draft.config().retention == Retention::Limits {
             slot.doubtful = Candidates::default();
             return;
         }
@@ -239,21 +237,31 @@ impl Store {
         }
         if was_sweeping && self.slot(of).is_some_and(|slot| slot.doubtful.sweep.is_empty()) {
             // Recovery must not repeat the sweep: consumers in memory, for which it kept messages, are gone by then.
-            self.append_removals(now, of);
             self.record_sweep(now, of);
         }
     }
 
     fn review_slice(&mut self, now: &Clock, of: Incarnation) {
+        let mut consumed = Vec::new();
+        if self.find_consumed(of, &mut consumed).is_some() {
+            self.wake(Wake::Stream(of));
+        }
+        self.remove_consumed(now, of, consumed);
+    }
+
+    /// Reviews a slice of the candidates. `None` unless there are more that can be reviewed at once.
+    fn find_consumed(&mut self, of: Incarnation, consumed: &mut Vec<u64>) -> Option<()> {
         let mut near = None;
         for _ in 0..SLICE {
-            let Some(slot) = self.streams.get_mut(&of) else { return };
-            let Some(seq) = slot.doubtful.first() else { return };
+            let slot = self.streams.get_mut(&of)?;
+            let seq = slot.doubtful.first()?;
             let Lookup::Found { block, .. } = slot.stream.locate(seq) else {
+                let committed = slot.stream.last_seq();
                 let gone_upto = match slot.stream.next_needed(seq) {
-                    // It is looked at when it is flushed.
-                    Some(next) if next == seq && seq > slot.stream.visible() => return,
                     Some(next) => seq.max(next - 1),
+                    None if seq <= committed => committed,
+                    // It is looked at when it is committed.
+                    None if seq <= slot.draft.last_seq() => return None,
                     None => u64::MAX,
                 };
                 slot.doubtful.removed(seq..=gone_upto);
@@ -263,7 +271,7 @@ impl Store {
             let mut keeps = slot.keeps(seq, None);
             if keeps.is_none() {
                 match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
-                    Fetched::Wait(_) => return,
+                    Fetched::Wait(_) => return None,
                     Fetched::Lost(_) => {}
                     Fetched::Run(run) => {
                         keeps = run.find(seq).and_then(|(message, _)| self.slot(of)?.keeps(seq, Some(message.subject)));
@@ -271,14 +279,13 @@ impl Store {
                     }
                 }
             }
-            let Some((Body { stream, doubtful, .. }, mut sink)) = self.parts_of(now, of) else { return };
+            let doubtful = &mut self.streams.get_mut(&of)?.doubtful;
             doubtful.reviewed(seq);
             if keeps == Some(false) {
-                stream.acknowledged(seq, &mut sink);
+                consumed.push(seq);
                 doubtful.removed(seq..=seq);
             }
-            self.heed_removals(of);
         }
-        self.wake(Wake::Stream(of));
+        Some(())
     }
 }

@@ -62,9 +62,14 @@ impl Store {
     /// A consumer is new, or has another position or other filters: its matching messages are to be counted. The audience
     /// learns at once what it needs, since a review may come before its next turn.
     pub(super) fn recount(&mut self, key: ConsumerKey) {
-        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
-        let Some(entry) = slot else { return };
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.count = (!entry.consumer.config().filters.is_empty()).then(Count::default);
+        if !slot.draft.consumed().is_none() {
+            entry.begins_after = self.log.pending();
+            self.log.expedite(entry.begins_after);
+            self.unproven.push_back((entry.begins_after, Wake::Consumer(key)));
+        }
         self.note_held(key);
         self.wake(Wake::Consumer(key));
     }
@@ -74,12 +79,13 @@ impl Store {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.dirty = false;
+        let may_begin = entry.begins_after.is_none();
         #[cfg(test)]
         SERVED.set(SERVED.get() + 1);
         // Each delivery tells how many messages are left. Without filters the stream knows; with filters they are
         // counted, and nothing is delivered before that is done.
         self.count_left(key);
-        if !self.counted(key) {
+        if !may_begin || !self.counted(key) {
             // That may take long on a disk that fails: requests end in their time all the same.
             if let Some(entry) = self.entry(key) {
                 entry.expire(now.tick());
@@ -128,7 +134,7 @@ impl Store {
                 NextMessage::Dry => {
                     let stream = self.stream(key.stream);
                     let goes_with_ack = stream
-                        .is_some_and(|stream| stream.config().retention != Retention::Limits && stream.is_visible(seq));
+                        .is_some_and(|stream| stream.config().retention != Retention::Limits && stream.is_live(seq));
                     let Some(entry) = self.entry(key) else { return };
                     match is_new {
                         true => entry.dry(),
@@ -187,7 +193,7 @@ impl Store {
             && let Some((message, _)) = run.get(index)
             && let Want::New { from, to } = entry.consumer.next(now.tick())
             && from == message.seq
-            && slot.stream.is_visible(from)
+            && slot.stream.is_live(from)
             && outlet.takes(key, to) == Takes::Now
         {
             index += 1;
@@ -229,7 +235,7 @@ impl Store {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         if entry.consumer.config().filters.is_empty() {
-            let keeps_all = slot.stream.config().retention == Retention::Limits;
+            let keeps_all = slot.draft.config().retention == Retention::Limits;
             let next = (!keeps_all).then(|| entry.consumer.next_seq());
             let lowest = entry.consumer.lowest_held().into_iter().chain(next).min();
             slot.audience.holds(key.number, std::mem::replace(&mut entry.holds, lowest), lowest);
@@ -246,19 +252,19 @@ impl Store {
         }
     }
 
-    /// Consumers hear which messages of a stream have gone, if it concerns them.
+    /// Consumers hear which messages of a stream have gone, if it concerns them. They have heard of those up to
+    /// `counted_upto`.
     #[inline]
-    pub(super) fn heed_removals(&mut self, of: Incarnation) {
+    pub(super) fn heed_removals(&mut self, of: Incarnation, counted_upto: u64) {
         if !self.removed.is_empty() {
-            self.tell_removals(of);
+            self.tell_removals(of, counted_upto);
         }
     }
 
-    fn tell_removals(&mut self, of: Incarnation) {
+    fn tell_removals(&mut self, of: Incarnation, counted_upto: u64) {
         let mut removed = std::mem::take(&mut self.removed);
         let mut concerned = Numbers::new();
         if let Some(slot) = self.streams.get_mut(&of) {
-            let visible = slot.stream.visible();
             for (seq, subject) in removed.singles() {
                 slot.doubtful.removed(seq..=seq);
                 let selecting = slot.audience.selecting(subject);
@@ -267,7 +273,7 @@ impl Store {
                     let Some(entry) = slot.consumers.get_mut(number) else { continue };
                     entry.consumer.removed(seq, seq);
                     if place < selecting.len() {
-                        entry.uncount(seq, visible);
+                        entry.uncount(seq, counted_upto);
                     }
                 }
                 concerned.extend(numbers);
@@ -301,11 +307,11 @@ impl Store {
         }
     }
 
-    /// Messages were stored. Those of a stream in memory can be read at once.
+    /// Messages of a stream in memory can be read now.
     #[inline]
     pub(super) fn appeared(&mut self, of: Incarnation, messages: &[Inbound<'_>]) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
-        if !slot.stream.config().is_memory() || slot.consumers.is_empty() {
+        let Some(slot) = self.streams.get_mut(&of).filter(|_| !messages.is_empty()) else { return };
+        if slot.consumers.is_empty() {
             return;
         }
         let mut concerned = Numbers::new();
@@ -333,7 +339,7 @@ impl Store {
         let in_memory = slot.stream.config().is_memory();
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return Pending::NONE };
         let in_memory = in_memory || entry.consumer.config().memory;
-        let mut content = std::mem::take(&mut self.delta);
+        let mut content = std::mem::take(&mut self.scratch);
         content.clear();
         content.extend_from_slice(&head(key.number, DELTA));
         let mark = entry.consumer.take_delta(&mut content);
@@ -349,7 +355,7 @@ impl Store {
             self.unproven.push_back((pending, Wake::Consumer(key)));
             pending
         };
-        self.delta = content;
+        self.scratch = content;
         pending
     }
 
@@ -437,7 +443,7 @@ impl Store {
                 if message.seq > upto {
                     break;
                 }
-                if slot.stream.is_visible(message.seq) && wanted(message.subject) {
+                if slot.stream.is_live(message.seq) && wanted(message.subject) {
                     let seq = message.seq;
                     return NextMessage::Found(run, seq);
                 }
@@ -456,28 +462,19 @@ impl Store {
         let mut budget = COUNT_SLICE;
         loop {
             let Some(slot) = self.streams.get_mut(&key.stream) else { return false };
-            let visible = slot.stream.visible();
             let Some(entry) = slot.consumers.get_mut(&key.number) else { return false };
             let Some(count) = &mut entry.count else { return true };
             if count.next == 0 {
-                *count = Count { matching: 0, next: entry.consumer.next_seq(), upto: visible };
-                // What begins with the first message is known by the subjects, also of messages that cannot be read yet.
+                *count = Count { matching: 0, next: entry.consumer.next_seq(), upto: slot.stream.last_seq() };
+                // What begins with the first message is known by the subjects.
                 if count.next <= slot.stream.first_seq()
                     && let [filter] = &entry.consumer.config().filters[..]
                     && let Some(matching) = slot.stream.count_matching(filter.as_bytes())
                 {
-                    let last = slot.stream.last_seq();
-                    *count = Count { matching, next: last + 1, upto: last };
+                    *count = Count { matching, next: count.upto + 1, upto: count.upto };
                 }
             }
             let (next, upto) = (count.next, count.upto);
-            // What cannot be read yet is waited for, unless it has gone already.
-            if upto > visible && slot.stream.next_needed(visible + 1).is_some_and(|seq| seq <= upto) {
-                if !std::mem::replace(&mut entry.waits, true) {
-                    slot.audience.wait(key.number);
-                }
-                return false;
-            }
             let lookup = if next > upto { Lookup::None } else { slot.stream.next(next) };
             let block = match lookup {
                 Lookup::Found { block, .. } | Lookup::Read(block) if block.from <= upto => block,
@@ -503,7 +500,7 @@ impl Store {
             let mut matching = 0;
             for index in run.index_of(block.from).. {
                 let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= upto) else { break };
-                matching += u64::from(slot.stream.is_visible(message.seq) && entry.wants(message.subject));
+                matching += u64::from(slot.stream.is_live(message.seq) && entry.wants(message.subject));
             }
             self.count_on(key, matching, run.last_seq.max(block.from) + 1);
             self.keep_current(key, run);
@@ -533,7 +530,7 @@ impl Store {
             if let Fetched::Run(decoded) = fetched {
                 for index in decoded.index_of(run.first_seq).. {
                     let Some((message, _)) = decoded.get(index) else { break };
-                    if slot.stream.is_visible(message.seq) {
+                    if slot.stream.is_live(message.seq) {
                         slot.count_one(message.subject, message.seq, &mut concerned);
                     }
                 }
@@ -580,16 +577,16 @@ impl super::ConsumerSlot {
         filters.is_empty() || filters.iter().any(|filter| matches(filter.as_bytes(), subject))
     }
 
-    /// A message that matches has gone: it was counted if it is new and could be read, or was counted early.
-    fn uncount(&mut self, seq: u64, visible: u64) {
+    /// A message that matches has gone: it was counted if it is new and had been committed.
+    fn uncount(&mut self, seq: u64, counted_upto: u64) {
         if seq < self.consumer.next_seq() {
             return;
         }
         match &mut self.count {
             Some(count) if count.next == 0 => {}
-            Some(count) if seq < count.next || seq > count.upto && seq <= visible => count.matching -= 1,
+            Some(count) if seq < count.next || seq > count.upto && seq <= counted_upto => count.matching -= 1,
             Some(_) => {}
-            None if seq <= visible => self.consumer.unstored(1),
+            None if seq <= counted_upto => self.consumer.unstored(1),
             None => {}
         }
     }

@@ -2,16 +2,18 @@
 
 pub(super) mod cache;
 pub(super) mod search;
+pub(super) mod views;
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use self::cache::{DecodedRun, Looked, MessageSearch, READ_BYTES};
+use super::recording::StreamRecorder;
 use super::{FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::clock::{Clock, Tick};
 use crate::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Incarnation, Position, RequestId, SegmentNo};
-use crate::stream::{Block, Inbound, Settled};
+use crate::stream::{Block, Draft, Inbound, Settled, Stream};
 
 /// After a read that failed it is tried again so much later.
 const READ_RETRY_NS: i64 = 1_000_000_000;
@@ -357,40 +359,52 @@ impl Store {
         self.has_found |= was_delayed && self.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
         // Each round has read one block; what is not in memory ends it.
         for _ in 0..SETTLE_ROUNDS {
-            let marked = self.marked.len();
-            let Some((slot, mut sink)) = self.parts_of(now, of) else { return };
-            let settled = slot.stream.settle(now, &mut sink);
-            self.heed_removals(of);
-            self.markers_appeared(of, marked);
-            self.has_found |= settled == Settled::Done;
+            let Some(settled) =
+                self.decide_unasked(now, of, |stream, draft, recorder| draft.settle(stream, now, recorder))
+            else {
+                return;
+            };
+            let slot = self.streams.get_mut(&of).expect("it has just settled");
+            self.has_found |= slot.draft.is_settled();
             match settled {
-                Settled::Done | Settled::AfterFlush => {
-                    let due = self.streams.get(&of).and_then(|slot| slot.stream.next_deadline(now));
+                Settled::Done => {
+                    let due = slot.draft.on(&slot.stream).next_deadline(now);
                     return self.arm(Wake::Stream(of), due);
                 }
+                // It was committed at once.
+                Settled::AfterCommit if slot.draft.pending().is_none() => {}
+                Settled::AfterCommit => {
+                    self.expedite(of);
+                    return self.arm(Wake::Stream(of), None);
+                }
                 Settled::Again => break,
-                Settled::Needs(block) => match self.gather(of, &block) {
-                    None => return,
-                    Some(gathering) => {
-                        let Some((slot, mut sink)) = self.parts_of(now, of) else { return };
-                        slot.stream.supply(gathering.details(), &mut sink);
-                        self.has_found = true;
-                        self.heed_removals(of);
-                    }
-                },
+                Settled::Needs(block) => {
+                    let Some(gathering) = self.gather(of, &block) else { return };
+                    let details = gathering.details();
+                    self.decide_unasked(now, of, |stream, draft, recorder| {
+                        draft.supply(stream, now, details, recorder)
+                    });
+                    self.has_found = true;
+                }
             }
         }
         self.wake(Wake::Stream(of));
     }
 
-    /// Markers were stored: those behind that place of the list.
-    fn markers_appeared(&mut self, of: Incarnation, from: usize) {
-        if self.marked.len() > from {
-            let subjects = self.marked[from..].iter().map(|(_, marked)| marked.subject.clone()).collect::<Vec<_>>();
-            let messages = subjects.iter().map(|subject| Inbound { subject, ..Inbound::default() });
-            self.appeared(of, &messages.collect::<Vec<_>>());
-            self.expect(of);
-        }
+    /// Lets a stream make decisions of its own, which may store markers.
+    fn decide_unasked<T>(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        decide: impl FnOnce(&mut Stream, &mut Draft, &mut StreamRecorder<'_>) -> T,
+    ) -> Option<T> {
+        let before = self.marked.len();
+        let (stream, draft, mut recorder) = self.decide(now, of)?;
+        let outcome = decide(stream, draft, &mut recorder);
+        let subjects = self.marked[before..].iter().map(|(_, marked)| marked.subject.clone()).collect::<Vec<_>>();
+        let markers = subjects.iter().map(|subject| Inbound { subject, ..Inbound::default() });
+        self.await_commit(of, &markers.collect::<Vec<_>>());
+        Some(outcome)
     }
 
     /// The runs with the needed messages of a block; `None` if they are being read. What was read before that is kept.

@@ -6,7 +6,7 @@
 use super::Fetched;
 use crate::clock::Time;
 use crate::log::Incarnation;
-use crate::store::{Got, ReadError, Store, Wake};
+use crate::store::{Got, ReadError, Store, StreamSlot, Wake};
 use crate::stream::{Block, Lookup};
 use crate::subject::matches;
 
@@ -26,7 +26,36 @@ pub enum Search {
     Failed(ReadError),
 }
 
+/// How far a look for the newest message of a subject has come.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Backwards {
+    /// The first number that was not committed when the look began.
+    from: u64,
+    /// Nothing matched after this number; `None` before the look has begun.
+    upto: Option<u64>,
+}
+
 impl Store {
+    /// The last message whose subject `filter` matches. If that is replaced while older blocks are read, its successor
+    /// is found.
+    pub(crate) fn newest_match(&mut self, of: Incarnation, filter: &[u8], search: &mut Backwards) -> Search {
+        let last = self.stream(of).map_or(0, |stream| stream.last_seq());
+        if let Some(upto) = &mut search.upto {
+            let found = self.last_match(of, filter, upto);
+            if found == Search::Later || search.from > last {
+                return found;
+            }
+            // An older message would be the wrong answer too, since it never was the last one.
+            match self.first_match(of, filter, &mut search.from) {
+                Search::Nothing => return found,
+                Search::Later => return Search::Later,
+                Search::Found(_) | Search::Failed(_) => {}
+            }
+        }
+        search.from = last + 1;
+        self.last_match(of, filter, search.upto.insert(last))
+    }
+
     /// As [`Store::search_since`], for those who wait until the device works again.
     pub(crate) fn first_since(&mut self, of: Incarnation, time: Time) -> Option<u64> {
         self.search_since(of, time)?.ok()
@@ -35,15 +64,14 @@ impl Store {
     /// The first message that is not older than `time` (or is damaged, and may not be), or the number that the next one
     /// will get. `None` if something has to be read first: ask again after the next turn.
     pub(crate) fn search_since(&mut self, of: Incarnation, time: Time) -> Option<Result<u64, ReadError>> {
-        let Some(stream) = self.stream(of) else { return Some(Ok(1)) };
-        let next = stream.last_seq() + 1;
+        let Some(StreamSlot { stream, draft, .. }) = self.slot(of) else { return Some(Ok(1)) };
         let (mut low, mut high) = match stream.locate_time(time) {
             Lookup::Found { seq, .. } => return Some(Ok(seq)),
-            // What is not flushed yet is later than all else.
-            Lookup::None if stream.last_time().is_some_and(|last| last >= time) => {
-                return Some(Ok(stream.visible() + 1));
+            // What is not committed yet is later than all else.
+            Lookup::None if draft.last_time().is_some_and(|last| last >= time) => {
+                return Some(Ok(stream.last_seq() + 1));
             }
-            Lookup::None => return Some(Ok(next)),
+            Lookup::None => return Some(Ok(draft.last_seq() + 1)),
             Lookup::Read(block) => (block.from, block.upto + 1),
         };
         let mut first = high;
@@ -130,7 +158,7 @@ impl Store {
                         let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= block.upto) else {
                             break;
                         };
-                        if stream.is_visible(message.seq) && matches(filter, message.subject) {
+                        if stream.is_live(message.seq) && matches(filter, message.subject) {
                             note(Search::Found(message.seq));
                         }
                     }

@@ -23,7 +23,7 @@ use crate::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_referenc
 use crate::store_tool::describe::count;
 use crate::store_tool::directory::key_for;
 use crate::store_tool::reading::Notices;
-use crate::stream::{Entry, Inbound, RefusalReason, SUBJECT_BYTES_MAX};
+use crate::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
 use crate::streaming::{ImportedGroup, ImportedMember, Importer, stored_at, stored_subject};
 
 /// A log of the store, and what takes channels into it.
@@ -167,10 +167,10 @@ impl Target {
                     unreadable += 1;
                     return true;
                 };
-                let inbound =
-                    Inbound { subject: subject.as_bytes(), reply: message.reply, payload, ..Inbound::default() };
-                let entry = Entry { seq: message.sequence, time: stored_at(message.timestamp), message: &inbound };
-                match self.store(of, &entry) {
+                let numbering =
+                    Numbering::Restored(Stamp { seq: message.sequence, time: stored_at(message.timestamp) });
+                let (subject, reply) = (subject.as_bytes(), message.reply);
+                match self.store(of, &Inbound { subject, reply, payload, numbering, ..Inbound::default() }) {
                     Ok(true) => messages += 1,
                     Ok(false) => refused += 1,
                     Err(why) => failure = Some(why),
@@ -204,13 +204,13 @@ impl Target {
     }
 
     /// Stores a message when there is room. Returns whether it was: numbers only rise.
-    fn store(&mut self, of: Incarnation, entry: &Entry<'_>) -> Result<bool, String> {
-        if entry.message.reply.len() > SUBJECT_BYTES_MAX {
+    fn store(&mut self, of: Incarnation, message: &Inbound<'_>) -> Result<bool, String> {
+        if message.reply.len() > SUBJECT_BYTES_MAX {
             return Ok(false);
         }
         loop {
             let (now, store) = self.engine.parts();
-            let applied = store.apply(now, of, entry);
+            let applied = store.publish(now, of, message);
             let is_full = matches!(&applied, Err(refused) if refused.why == RefusalReason::Full);
             if is_full || !store.has_room() {
                 let gone_on = self.engine.run(&mut Notices::default(), |engine, _| {

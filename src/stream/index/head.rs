@@ -1,6 +1,7 @@
 //! What is known of the oldest messages, so that limits can take them away without a read.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use super::subjects::SubjectId;
 use crate::compact::First as _;
@@ -61,9 +62,30 @@ impl Head {
         self.known.remove(at)
     }
 
-    /// The first known message after `seq`.
-    pub(crate) fn after(&self, seq: u64) -> Option<&Known> {
-        self.known.get(self.known.partition_point(|known| known.seq <= seq))
+    pub(crate) fn remove_range(&mut self, range: RangeInclusive<u64>) {
+        self.known.drain(self.count_below(*range.start())..self.count_below(range.end() + 1));
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, seq: u64) -> Option<&Known> {
+        let front = self.known.front().filter(|_| seq <= self.upto)?;
+        // Mostly there are no gaps before it.
+        let guess = self.known.get(usize::try_from(seq.checked_sub(front.seq)?).ok()?).filter(|known| known.seq == seq);
+        guess.or_else(|| self.known.get(self.count_below(seq)).filter(|known| known.seq == seq))
+    }
+
+    /// Known messages before `seq`.
+    pub(crate) fn count_below(&self, seq: u64) -> usize {
+        self.known.partition_point(|known| known.seq < seq)
+    }
+
+    /// Gives back what a burst of removals has made it grow by.
+    #[inline]
+    pub(crate) fn shrink(&mut self) {
+        const KEPT: usize = 2048;
+        if self.known.capacity() > 8 * KEPT.max(self.known.len()) {
+            self.known.shrink_to(KEPT);
+        }
     }
 
     /// Forgets all: nothing is known.

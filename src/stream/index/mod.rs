@@ -1,5 +1,6 @@
 //! Where messages lie, and which subjects they have.
 
+pub(crate) mod expiry;
 pub(crate) mod head;
 pub(crate) mod order;
 pub(crate) mod places;

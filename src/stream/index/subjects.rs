@@ -52,7 +52,7 @@ pub(crate) struct Kept {
 }
 
 /// What is known of one subject.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subject {
     pub(crate) count: u64,
     /// No message is older.
@@ -63,6 +63,37 @@ pub(crate) struct Subject {
     pub(crate) is_exact: bool,
     /// Size of `last`, if exact.
     pub(crate) size: u32,
+}
+
+/// A subject with those of its messages that are known one by one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SubjectView<'a> {
+    pub(crate) subject: Subject,
+    /// Messages before the last, ascending, in two parts.
+    pub(crate) older: (&'a [Kept], &'a [Kept]),
+}
+
+impl<'a> SubjectView<'a> {
+    /// Whether each message of the subject is known.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.subject.is_exact && (self.older.0.len() + self.older.1.len()) as u64 == self.subject.count - 1
+    }
+
+    /// Known messages but the last, ascending.
+    pub(crate) fn older(&self) -> impl Iterator<Item = Kept> + Clone + use<'a> {
+        self.older.0.iter().chain(self.older.1).copied()
+    }
+
+    /// The last message, if it is known.
+    pub(crate) fn last(&self) -> Option<Kept> {
+        let Subject { last: seq, size, is_exact, .. } = self.subject;
+        is_exact.then(|| Kept { seq, size, record: record_bytes(size) })
+    }
+
+    /// All known messages, ascending.
+    pub(crate) fn known(&self) -> impl Iterator<Item = Kept> + use<'a> {
+        self.older().chain(self.last())
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -152,7 +183,7 @@ impl Subjects {
         debug_assert!(slot.count == 0 || slot.last & !VAGUE < message.seq, "newer than {}", slot.last & !VAGUE);
         if keep && slot.count > 0 && slot.last & VAGUE == 0 {
             let (seq, size, count) = (slot.last, slot.size, slot.count);
-            // Not known one by one so far, and so never: see `is_listed`.
+            // Not known one by one so far, and so never: see `SubjectView::is_listed`.
             if count == 1 || self.older.get(&id).is_some_and(|older| older.len() as u64 == count - 1) {
                 let record = record_bytes(size);
                 self.older.entry(id).or_default().push_back(Kept { seq, size, record });
@@ -218,11 +249,6 @@ impl Subjects {
         }
     }
 
-    /// Whether the last message of the subject is not known. `false` for one that has gone.
-    pub(crate) fn is_vague(&self, id: SubjectId) -> bool {
-        self.vague.contains(&id)
-    }
-
     /// A read has found the last message of a vague subject.
     pub(crate) fn set_last(&mut self, id: SubjectId, seq: u64, size: u32) {
         let slot = &mut self.slots[id as usize];
@@ -248,33 +274,11 @@ impl Subjects {
         self.vague.first().copied()
     }
 
-    /// Whether each message of the subject is known.
-    pub(crate) fn is_listed(&self, id: SubjectId) -> bool {
-        let slot = &self.slots[id as usize];
-        let older = self.older.get(&id).map_or(0, VecDeque::len) as u64;
-        slot.last & VAGUE == 0 && older == slot.count - 1
-    }
-
-    /// Known messages of a subject but the last, ascending.
-    pub(crate) fn older(&self, id: SubjectId) -> impl Iterator<Item = Kept> + Clone + '_ {
-        self.older.get(&id).into_iter().flatten().copied()
-    }
-
-    /// The last message of a subject, if it is known.
-    pub(crate) fn last(&self, id: SubjectId) -> Option<Kept> {
-        let slot = &self.slots[id as usize];
-        let kept = Kept { seq: slot.last, size: slot.size, record: record_bytes(slot.size) };
-        (slot.last & VAGUE == 0).then_some(kept)
-    }
-
-    /// Whether there is a subject of that number.
-    pub(crate) fn is_used(&self, id: SubjectId) -> bool {
-        self.slots.get(id as usize).is_some_and(|slot| slot.count > 0)
-    }
-
-    /// Subjects of which more than the last message is known.
-    pub(crate) fn listed(&self) -> impl Iterator<Item = SubjectId> + '_ {
-        self.older.keys().copied()
+    #[inline]
+    pub(crate) fn view(&self, id: SubjectId) -> SubjectView<'_> {
+        let subject = self.get(id);
+        let older = if subject.count > 1 { self.older.get(&id) } else { None };
+        SubjectView { subject, older: older.map_or((&[], &[]), VecDeque::as_slices) }
     }
 
     /// Forgets what is known of single messages before the last ones.
@@ -451,11 +455,11 @@ mod tests {
             subjects.push(b"other", kept(seq), false);
         }
         let (known, other) = (subjects.find(b"known").unwrap(), subjects.find(b"other").unwrap());
-        assert!(subjects.is_listed(known) && !subjects.is_listed(other));
+        assert!(subjects.view(known).is_listed() && !subjects.view(other).is_listed());
         subjects.removed(known, 3);
         subjects.removed(other, 6);
-        assert_eq!(subjects.last(known).map(|last| last.seq), Some(2));
-        assert_eq!(subjects.last(other), None);
+        assert_eq!(subjects.view(known).last().map(|last| last.seq), Some(2));
+        assert_eq!(subjects.view(other).last(), None);
         assert_eq!(subjects.first_vague(), Some(other));
         subjects.set_last(other, 5, 5);
         assert_eq!(subjects.first_vague(), None);

@@ -51,8 +51,8 @@ impl Model {
         self.messages.iter().map(|(seq, stored)| self.size(*seq, stored)).sum()
     }
 
-    /// The numbers that a settled stream tells of itself, but for what an answer with them waits for.
-    pub(crate) fn state(&self, after: Pending) -> State {
+    /// The numbers that a settled stream tells of itself.
+    pub(crate) fn state(&self) -> State {
         let subjects = self.messages.values().map(|stored| &stored.subject).collect::<BTreeSet<_>>();
         State {
             messages: self.messages.len() as u64,
@@ -63,7 +63,6 @@ impl Model {
             last_time: self.last_time,
             subjects: subjects.len() as u64,
             deleted: self.last + 1 - self.first() - self.messages.len() as u64,
-            after,
         }
     }
 
@@ -134,14 +133,14 @@ impl Model {
         if let Some(id) = m.id {
             self.ids.insert(id, (self.last, time));
         }
-        if m.unwanted {
-            return Ok((self.last, false));
-        }
         self.last_id = m.id;
         match m.rollup {
             Rollup::Nothing => {}
             Rollup::Stream => self.messages.clear(),
             Rollup::Subject => self.messages.retain(|_, stored| stored.subject != m.subject),
+        }
+        if m.unwanted {
+            return Ok((self.last, false));
         }
         self.messages.insert(self.last, stored);
         // A stream that discards new ones has counted with the room of those that give way.

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
-use crate::log::Detail;
+use crate::log::{Detail, Message};
 
 pub(super) const MS: i64 = 1_000_000;
 /// As in `expiry.rs`.
@@ -61,6 +61,8 @@ pub(super) enum Op {
         keep: usize,
         older: bool,
     },
+    /// What is not committed is dropped, as an election does.
+    Abandon,
     Update {
         max_messages: Option<u64>,
         max_per_subject: Option<u64>,
@@ -101,6 +103,7 @@ pub(super) fn ops(count: Range<usize>) -> impl Strategy<Value = Vec<Op>> {
         2 => (0..4_usize, any::<bool>()).prop_map(|(keep, older)| Op::Crash { keep, older }),
         1 => (prop::option::of(2..20_u64), prop::option::of(1..8_u64))
             .prop_map(|(max_messages, max_per_subject)| Op::Update { max_messages, max_per_subject }),
+        2 => Just(Op::Abandon),
         1 => any::<bool>().prop_map(Op::Full),
     ];
     prop::collection::vec(op, count)
@@ -160,14 +163,12 @@ struct Written {
     ends_turn: bool,
 }
 
-/// The sink: the open batch and what the stream tells.
+/// The open batch, and what the stream tells.
 #[derive(Default)]
 struct Log {
     open: Batch,
     open_no: u64,
     is_full: bool,
-    /// Nothing at all is taken any more.
-    reserve_is_full: bool,
     is_memory: bool,
     is_replaying: bool,
     /// Messages of a stream in memory.
@@ -178,49 +179,40 @@ struct Log {
     marked: Vec<Marked>,
 }
 
-impl Sink for Log {
-    fn message(&mut self, first_live: u64, m: &Message<'_>) -> Result<Appended, Full> {
-        if self.is_full {
-            return Err(Full);
-        }
-        let stored = Stored {
-            time: m.time,
-            subject: m.subject.to_vec(),
-            headers: m.headers.len(),
-            payload: m.payload.len(),
-            expires: m.expires,
-            id: m.id,
-        };
-        let record = Record { seq: m.seq, stored };
-        let record_bytes = record.bytes();
-        if self.is_memory {
-            self.memory.insert(m.seq, record);
-            return Ok(Appended { after: Pending::NONE, record_bytes });
-        }
-        self.open.messages.push(record);
-        self.open.first_live = first_live;
-        Ok(Appended { after: Pending::nth(self.open_no), record_bytes })
+impl Recorder for Log {
+    fn reserve(&mut self, _: &[Message<'_>]) -> Result<(), Full> {
+        if self.is_full { Err(Full) } else { Ok(()) }
     }
 
-    fn batch(&mut self, first: u64, messages: &[Message<'_>], record_bytes: &mut Vec<u32>) -> Result<Pending, Full> {
-        let mut after = Pending::NONE;
-        for message in messages {
-            let appended = self.message(first, message)?;
-            record_bytes.push(appended.record_bytes);
-            after = appended.after;
+    fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
+        for m in entry.messages {
+            let (headers, payload) = (m.headers.len(), m.payload.len());
+            let stored =
+                Stored { time: m.time, subject: m.subject.to_vec(), headers, payload, expires: m.expires, id: m.id };
+            let record = Record { seq: m.seq, stored };
+            record_bytes.push(record.bytes());
+            if self.is_memory {
+                self.memory.insert(m.seq, record);
+            } else {
+                self.open.messages.push(record);
+                self.open.first_live = entry.first_live;
+            }
         }
-        Ok(after)
+        let mut changes = Vec::new();
+        entry.changes.encode(&mut changes);
+        if self.is_memory || changes.is_empty() && entry.messages.is_empty() {
+            return Pending::NONE;
+        }
+        self.open.removals.extend(Some(changes).filter(|changes| !changes.is_empty()));
+        Pending::nth(self.open_no)
     }
 
-    fn removal(&mut self, content: &[u8], _: Urgency) -> Result<Pending, Full> {
-        assert!(!self.is_memory);
-        if self.reserve_is_full {
-            return Err(Full);
-        }
-        self.open.removals.push(content.to_vec());
-        Ok(Pending::nth(self.open_no))
+    fn marked(&mut self, marked: Marked) {
+        self.marked.push(marked);
     }
+}
 
+impl Observer for Log {
     fn dead(&mut self, segment: SegmentNo, bytes: u64) {
         if self.is_replaying {
             return;
@@ -237,15 +229,17 @@ impl Sink for Log {
     fn gone(&mut self, seqs: RangeInclusive<u64>) {
         self.memory.retain(|seq, _| !seqs.contains(seq));
     }
-
-    fn marked(&mut self, marked: &Marked) {
-        self.marked.push(marked.clone());
-    }
 }
 
 pub(super) struct World {
     pub(super) stream: Stream,
+    pub(super) draft: Draft,
+    /// A second copy, which gets nothing but the records of flushed batches.
+    follower: Stream,
+    /// What is decided.
     model: Model,
+    /// What is committed, unless the last flush came in the middle of a settle.
+    committed: Option<Model>,
     /// The configuration it was created with.
     first: Config,
     log: Log,
@@ -264,11 +258,13 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(config: Config) -> Self {
-        let mut stream = Stream::new(config.clone(), Incarnation::new(1).unwrap());
-        stream.grain = &GRAIN;
+        let empty = || Stream { grain: &GRAIN, ..Stream::new(config.clone(), Incarnation::new(1).unwrap()) };
         let is_memory = config.is_memory();
         Self {
-            stream,
+            stream: empty(),
+            draft: Draft::new(&empty()),
+            follower: empty(),
+            committed: Some(Model::new(config.clone())),
             model: Model::new(config.clone()),
             first: config,
             log: Log { open_no: 1, is_memory, ..Log::default() },
@@ -291,17 +287,13 @@ impl World {
             Op::Batch { subjects, id } => self.run_batch(subjects, *id),
             Op::Remove { nth } => {
                 let Some(seq) = self.nth(*nth) else { return };
-
-                let is_visible = self.stream.is_visible(seq);
-                match self.stream.remove(seq, &mut self.log) {
-                    Ok(_) => assert!(is_visible && self.model.messages.remove(&seq).is_some()),
-                    Err(refused) => assert!(!is_visible && refused.why == RefusalReason::NotFound),
-                }
+                self.decide(|decider, log| decider.remove(seq, log)).unwrap();
+                self.model.messages.remove(&seq);
             }
             Op::Acknowledge { nth } => {
-                let seq = self.nth(*nth).filter(|seq| self.stream.is_visible(*seq));
+                let seq = self.nth(*nth).filter(|seq| self.stream.is_live(*seq));
                 let Some(seq) = seq.filter(|_| self.model.config.retention != Retention::Limits) else { return };
-                self.stream.acknowledged(seq, &mut self.log);
+                self.decide(|decider, log| decider.consumed([seq], log));
                 self.model.messages.remove(&seq);
             }
             Op::Purge { filter, below, keep } => {
@@ -313,6 +305,7 @@ impl World {
             Op::Checkpoint => self.checkpoint(),
             Op::Clean { nth, cut } => self.clean(*nth, *cut),
             Op::Crash { keep, older } => self.crash(*keep, *older),
+            Op::Abandon => self.abandon(),
             Op::Update { max_messages, max_per_subject } => {
                 // What is due goes first: it may be what a limit would have taken.
                 self.settle();
@@ -323,7 +316,8 @@ impl World {
                     ..self.model.config.clone()
                 };
                 self.model.config.validate_update(&config).unwrap();
-                self.stream.update(config.clone(), &mut self.log).unwrap();
+                let after = if config.is_memory() { Pending::NONE } else { Pending::nth(self.log.open_no) };
+                self.decide(|decider, _| decider.configure(config.clone(), after));
                 self.log.open.configs.push(config.clone());
                 self.model.update(config);
                 self.was_updated = true;
@@ -338,17 +332,36 @@ impl World {
         if !self.is_lazy() {
             self.check_state();
         }
-        for seq in self.model.first().min(self.stream.first_seq())..=self.model.last + 1 {
-            assert_eq!(self.stream.is_live(seq), self.model.messages.contains_key(&seq), "{seq} after {op:?}");
+        for seq in self.model.first().min(self.draft.first_seq())..=self.model.last + 1 {
+            let is_live = self.draft.on(&self.stream).is_live(seq);
+            assert_eq!(is_live, self.model.messages.contains_key(&seq), "{seq} after {op:?}");
         }
+        self.check_committed();
+    }
+
+    /// Makes a decision, and commits what waits for nothing.
+    fn decide<T>(&mut self, decide: impl FnOnce(&mut Decider<'_>, &mut Log) -> T) -> T {
+        let outcome = decide(&mut self.draft.on(&self.stream), &mut self.log);
+        self.draft.commit(&mut self.stream, None, &mut self.log);
+        outcome
     }
 
     /// Whether the stream may be left unsettled for a while: whatever it does later is the same as if done at once.
     fn is_lazy(&self) -> bool {
         let config = &self.model.config;
-        !self.was_updated
-            && config.max_bytes.is_none()
-            && config.max_per_subject.is_none_or(|max| max <= GRAIN.kept_per_subject)
+        config.max_bytes.is_none() && self.is_lazy_by_subject()
+    }
+
+    /// Whether the oldest message of a full subject is known without a read.
+    fn is_lazy_by_subject(&self) -> bool {
+        !self.was_updated && self.model.config.max_per_subject.is_none_or(|max| max <= GRAIN.kept_per_subject)
+    }
+
+    /// What the store does for a decision that cannot be made yet.
+    fn catch_up(&mut self) {
+        self.settle();
+        self.flush_all();
+        self.settle();
     }
 
     fn nth(&self, nth: usize) -> Option<u64> {
@@ -383,8 +396,7 @@ impl World {
                 1 | 2 => Rollup::Subject,
                 _ => Rollup::Nothing,
             },
-            // An id that came with a message that was not stored is forgotten in a crash: not to be compared.
-            unwanted: *unwanted && id.is_none(),
+            unwanted: *unwanted,
             ..Inbound::default()
         };
         let _ = self.admit(&message);
@@ -400,19 +412,17 @@ impl World {
         if !self.is_lazy() {
             self.settle();
         }
+        let now = Clock::at(self.now);
         let answer = loop {
-            match self.stream.admit(&Clock::at(self.now), message, &mut self.log) {
-                Err(Refused { why: RefusalReason::Unsettled, .. }) => self.settle(),
+            match self.decide(|decider, log| decider.admit(&now, message, log)) {
+                Err(Refused { why: RefusalReason::Unsettled, .. }) => self.catch_up(),
                 Err(Refused { why: RefusalReason::Full, after }) => {
                     return Err(Refused { why: RefusalReason::Full, after });
                 }
                 answer => break answer,
             }
         };
-        let subject = self.stream.subjects.find(message.subject);
-        if answer.is_err_and(|refused| refused.why == RefusalReason::MaxBytes)
-            && subject.is_some_and(|id| !self.stream.subjects.is_listed(id))
-        {
+        if answer.is_err_and(|refused| refused.why == RefusalReason::MaxBytes) && !self.is_lazy_by_subject() {
             // See `Config::max_per_subject`: the room of the one that would give way is not known.
             return answer;
         }
@@ -430,7 +440,8 @@ impl World {
 
     pub(super) fn admit_batch(&mut self, messages: &[Inbound<'_>]) -> Result<Admitted, BatchRefused> {
         self.settle();
-        let answer = self.stream.admit_batch(&Clock::at(self.now), messages, &mut self.log)?;
+        let now = Clock::at(self.now);
+        let answer = self.decide(|decider, log| decider.admit_batch(&now, messages, log))?;
         self.model.admit_batch(self.now, messages);
         assert_eq!(answer.seq, self.model.last);
         Ok(answer)
@@ -438,8 +449,9 @@ impl World {
 
     /// Admits a batch that replaces older messages, which the model does not know.
     pub(super) fn admit_rollups(&mut self, messages: &[Inbound<'_>]) -> Admitted {
+        let now = Clock::at(self.now);
         loop {
-            match self.stream.admit_batch(&Clock::at(self.now), messages, &mut self.log) {
+            match self.decide(|decider, log| decider.admit_batch(&now, messages, log)) {
                 Err(BatchRefused { refused: Refused { why: RefusalReason::Unsettled, .. }, .. }) => self.settle(),
                 answer => return answer.unwrap(),
             }
@@ -454,13 +466,14 @@ impl World {
         let message = |subject: &usize| Inbound { subject: SUBJECTS[*subject].as_bytes(), ..Inbound::default() };
         let mut messages: Vec<_> = subjects.iter().map(message).collect();
         messages[0].id = id.map(u128::from);
-        let before = self.snapshot();
+        self.settle();
+        let before = self.decided();
         if let Err(refused) = self.admit_batch(&messages) {
             assert!(
                 matches!(refused.refused.why, RefusalReason::Full | RefusalReason::DuplicateInBatch { .. }),
                 "{refused:?}"
             );
-            assert_eq!(self.snapshot(), before);
+            assert_eq!(self.decided(), before);
         }
     }
 
@@ -468,11 +481,9 @@ impl World {
         self.settle();
         let purge = Purge { filter, below, keep };
         let count = loop {
-            match self.stream.purge(&purge, &Clock::at(self.now), &mut self.log).unwrap() {
-                Purged::Done { count, .. } => break count,
-                Purged::Needs(block) => self.supply(block),
-                Purged::AfterFlush => self.flush_one(),
-                Purged::Again => {}
+            match self.decide(|decider, log| decider.purge(&purge, log)) {
+                Some(purged) => break purged.count,
+                None => self.settle(),
             }
         };
         assert_eq!(count, self.model.purge(filter, below, keep));
@@ -480,26 +491,35 @@ impl World {
 
     pub(super) fn purge_unchecked(&mut self, below: u64) {
         let purge = Purge { below: Some(below), ..Purge::default() };
-        assert!(matches!(self.stream.purge(&purge, &Clock::at(self.now), &mut self.log), Ok(Purged::Done { .. })));
-        self.settle();
+        self.decide(|decider, log| decider.purge(&purge, log)).unwrap();
+        self.catch_up();
     }
 
     /// Settles, reading and flushing as it must.
     pub(super) fn settle(&mut self) {
+        // A message's own time counts from its commit on.
+        let is_due = |stored: &Stored| stored.expires.is_some_and(|at| at <= self.now);
+        if self.model.messages.range(self.stream.last_seq() + 1..).any(|(_, stored)| is_due(stored)) {
+            while !self.draft.pending().is_none() {
+                self.flush_one();
+            }
+        }
         self.model.expire(self.now, STEP_BITS);
         loop {
-            match self.stream.settle(&Clock::at(self.now), &mut self.log) {
+            let settled = self.draft.settle(&mut self.stream, &Clock::at(self.now), &mut self.log);
+            self.draft.commit(&mut self.stream, None, &mut self.log);
+            match settled {
                 Settled::Done => break,
                 Settled::Needs(block) => self.supply(block),
-                Settled::AfterFlush => self.flush_one(),
-                Settled::Again => {}
+                Settled::AfterCommit if !self.draft.pending().is_none() => self.flush_one(),
+                Settled::AfterCommit | Settled::Again => {}
             }
         }
         self.marked.append(&mut self.log.marked);
     }
 
     pub(super) fn state(&mut self) -> State {
-        self.settle();
+        self.catch_up();
         self.check();
         self.stream.state().expect("settled")
     }
@@ -507,12 +527,18 @@ impl World {
     pub(super) fn snapshot(&mut self) -> Vec<u8> {
         self.settle();
         let mut bytes = Vec::new();
-        self.stream.snapshot(&mut self.log, &mut bytes).unwrap();
+        self.stream.snapshot(&mut bytes);
         bytes
     }
 
+    /// What a decision would change: the draft's numbers, and the open batch.
+    pub(super) fn decided(&self) -> String {
+        let draft = &self.draft;
+        format!("{:?}", (draft.first_seq(), draft.last_seq(), draft.messages(), draft.bytes(), &self.log.open))
+    }
+
     pub(super) fn fill_log(&mut self, is_full: bool) {
-        (self.log.is_full, self.log.reserve_is_full) = (is_full, is_full);
+        self.log.is_full = is_full;
     }
 
     fn supply(&mut self, block: Block) {
@@ -531,11 +557,12 @@ impl World {
                 record_bytes: record.bytes(),
             })
             .collect();
-        assert!(block.from <= block.upto && block.upto <= self.stream.visible(), "{block:?}");
-        let lost = self.stream.lost();
+        assert!(block.from <= block.upto && block.upto <= self.stream.last_seq(), "{block:?}");
+        let needed = self.stream.needed_in(block.from..=block.upto);
         let seqs: Vec<u64> = details.iter().map(|detail| detail.seq).collect();
-        self.stream.supply(details, &mut self.log);
-        assert!(self.unreadable.is_some() || self.stream.lost() == lost, "{block:?}: only {seqs:?}");
+        self.draft.supply(&mut self.stream, &Clock::at(self.now), details, &mut self.log);
+        self.draft.commit(&mut self.stream, None, &mut self.log);
+        assert!(self.unreadable.is_some() || seqs.len() as u64 == needed, "{block:?}: only {seqs:?}");
     }
 
     /// As a reader does: from the position forward within the segment, runs of the range, until its last number.

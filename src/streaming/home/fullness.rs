@@ -3,7 +3,7 @@
 use super::{Channel, Home};
 use crate::log::Incarnation;
 use crate::store::Store;
-use crate::stream::Stream;
+use crate::stream::Draft;
 use crate::streaming::ChannelLimits;
 use crate::streaming::report::friendly_bytes;
 
@@ -27,9 +27,9 @@ impl Fullness {
     }
 
     /// Looks. Returns the bytes if messages have been pushed out.
-    fn look(&mut self, stream: &Stream, limits: &ChannelLimits) -> Option<u64> {
+    fn look(&mut self, stream: &Draft, limits: &ChannelLimits) -> Option<u64> {
         let (messages, last) = (stream.messages(), stream.last_seq());
-        let bytes = stream.state().map_or(0, |state| state.bytes);
+        let bytes = if stream.is_settled() { stream.bytes() } else { 0 };
         if limits.max_msgs == 0 && limits.max_bytes == 0 {
             self.next_look = u64::MAX;
             return None;
@@ -56,7 +56,7 @@ impl Home {
     /// Looks whether a channel is full.
     #[cold]
     pub(super) fn look_whether_full(&mut self, store: &Store, channel: usize, of: Incarnation) {
-        let (Some(stream), Some(channel)) = (store.stream(of), self.channels.get_mut(channel)) else { return };
+        let (Some(stream), Some(channel)) = (store.draft(of), self.channels.get_mut(channel)) else { return };
         let Channel { name, limits, fullness, .. } = &mut **channel;
         if let Some(bytes) = fullness.look(stream, limits) {
             tracing::warn!(

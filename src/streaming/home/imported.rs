@@ -91,7 +91,7 @@ impl Importer {
 
     /// All of a channel has come.
     pub(crate) fn end(&self, now: &Clock, store: &mut Store, name: &str, of: Incarnation) {
-        let config = store.stream(of).map(|stream| stream.config().clone());
+        let config = store.draft(of).map(|draft| draft.config().clone());
         if let Some(config) = config {
             let _ = store.update_stream(now, of, config, &recover::channel_meta(name, now.time(), false));
         }
@@ -113,7 +113,7 @@ impl Importer {
         let config = group_config(&what, (*ack_wait_secs).max(1), false);
         let pair = |seq| Pair { consumer_seq: seq, stream_seq: seq };
         // Numbers after the last message will be given again, to messages that the group has not seen.
-        let last_sent = store.stream(of).map_or(0, |stream| stream.last_seq().min(*last_sent));
+        let last_sent = store.draft(of).map_or(0, |draft| draft.last_seq().min(*last_sent));
         let pending = pending.iter().filter(|seq| (1..=last_sent).contains(*seq));
         let floor = pending.clone().next().map_or(last_sent, |first| first - 1);
         let held = pending.map(|seq| Unacknowledged { seq: *seq, consumer_seq: *seq, deliveries: 1 });

@@ -457,7 +457,7 @@ impl Home {
             let Some(idle) = self.channels.get_mut(channel) else { continue };
             idle.is_watched = false;
             // Clients of JetStream publish too, and have consumers of their own.
-            let last = context.store.stream(idle.stream).map_or(0, crate::stream::Stream::last_seq);
+            let last = context.store.draft(idle.stream).map_or(0, crate::stream::Draft::last_seq);
             let is_others = |key: &ConsumerKey| !self.groups.contains_key(key);
             let has_others = context.store.consumers(idle.stream).any(|key| is_others(&key));
             if std::mem::replace(&mut idle.seen, last) != last || has_others {

@@ -288,7 +288,7 @@ pub(super) fn terms(record: &MemberRecord) -> Terms {
 
 /// Where a new subscription begins.
 fn start_of(store: &Store, of: Incarnation, request: &SubscriptionRequest, now: &Clock) -> Start {
-    let Some(stream) = store.stream(of) else { return Start::At(1) };
+    let Some(stream) = store.draft(of) else { return Start::At(1) };
     let next = stream.last_seq() + 1;
     if stream.messages() == 0 {
         return Start::At(next);

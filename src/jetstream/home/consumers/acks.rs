@@ -13,7 +13,7 @@ use crate::jetstream::api::subjects::AckSubject;
 use crate::jetstream::home::{Context, Home};
 use crate::jetstream::relay::Passed;
 use crate::shard::service::Source;
-use crate::store::ConsumerKey;
+use crate::store::{Barrier, ConsumerKey};
 
 /// What a client says of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +132,21 @@ impl Home {
         let name = |name: &[u8]| Arc::<str>::from(String::from_utf8_lossy(name));
         let (stream, consumer) = (name(ack.stream), name(ack.consumer));
         let (subject, reply, path, body) = (Box::default(), passed.reply.into(), passed.return_path(), body.into());
-        self.pull(context, Asked { account, source, subject, reply, path, stream, consumer, body, has_room: false });
+        self.pull(
+            context,
+            Asked {
+                account,
+                source,
+                subject,
+                reply,
+                path,
+                stream,
+                consumer,
+                body,
+                has_room: false,
+                barrier: Barrier::default(),
+            },
+        );
     }
 }
 

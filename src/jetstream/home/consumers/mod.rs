@@ -34,7 +34,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::log::{Incarnation, Pending};
-use crate::store::{ConsumerKey, ReadError, Search};
+use crate::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
 use crate::version;
 
 const NAMES_PER_PAGE: usize = 1024;
@@ -73,7 +73,8 @@ pub(super) struct Creation {
     config: ConsumerConfig,
     action: Action,
     /// How far back the last message of each filter has been looked for.
-    searched: Vec<u64>,
+    searched: Vec<Backwards>,
+    barrier: Barrier,
 }
 
 impl ConsumerEntry {
@@ -223,8 +224,16 @@ impl Home {
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
         let name = name.unwrap_or_else(|| std::iter::repeat_with(fastrand::alphanumeric).take(NAME_CHARS).collect());
-        let searched = vec![u64::MAX; config.filters().count()];
-        let creation = Creation { asker: asker.clone(), of, name, config, action: request.action, searched };
+        let searched = vec![Backwards::default(); config.filters().count()];
+        let creation = Creation {
+            asker: asker.clone(),
+            of,
+            name,
+            config,
+            action: request.action,
+            searched,
+            barrier: Barrier::default(),
+        };
         self.go_on_creating(context, Box::new(creation));
         Ok(())
     }
@@ -385,11 +394,22 @@ impl Home {
         key: ConsumerKey,
         pending: Pending,
     ) {
+        self.try_consumer_info(context, asker, key, pending, Barrier::default());
+    }
+
+    pub(super) fn try_consumer_info(
+        &mut self,
+        context: &mut Context<'_>,
+        asker: Asker,
+        key: ConsumerKey,
+        pending: Pending,
+        mut barrier: Barrier,
+    ) {
         let Some(entry) = self.consumers.get_mut(&key) else {
             return self.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND);
         };
-        if !context.store.is_counted(key) {
-            return self.tasks.push(Task::ConsumerInfo(asker, key, pending));
+        if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
+            return self.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
         }
         if let Some(push) = &mut entry.push
             && !std::mem::replace(&mut push.is_told, true)
@@ -462,7 +482,7 @@ impl Home {
             Task::Pull(asked) => {
                 asked.account == entry.account && asked.stream == entry.stream && asked.consumer == entry.name
             }
-            Task::ConsumerInfo(_, awaited, _) => *awaited == key,
+            Task::ConsumerInfo(_, awaited, ..) => *awaited == key,
             _ => false,
         });
         if is_awaited {
@@ -490,7 +510,7 @@ impl Home {
         match self.find_consumer(of, name.as_bytes()) {
             Some(key) if self.consumers.get(&key).is_some_and(|entry| !entry.requests.is_empty()) => {
                 self.crowded.push(key);
-                self.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE));
+                self.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
             }
             Some(key) => self.consumer_info(context, asker, key),
             None => self.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
@@ -598,25 +618,29 @@ pub(super) fn info_of<'a>(
 
 /// Where a new consumer begins; `None` if something has to be read first.
 fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> {
-    let Creation { of, config, searched, .. } = creation;
+    let Creation { of, config, searched, barrier, .. } = creation;
     let store = &mut *context.store;
+    if !store.is_current(*of, barrier) {
+        return None;
+    }
     let stream = store.stream(*of)?;
-    let (first, next, visible) = (stream.first_seq(), stream.last_seq() + 1, stream.visible());
+    // What is not committed yet comes as what is new.
+    let (first, next) = (stream.first_seq(), stream.last_seq() + 1);
     Some(match config.deliver_policy {
         DeliverPolicy::All => Origin::at(first),
-        DeliverPolicy::New => Origin::at(next),
+        DeliverPolicy::New => Origin::at(store.draft(*of)?.last_seq() + 1),
         DeliverPolicy::ByStartSequence => Origin::at(config.opt_start_seq.max(first)),
         DeliverPolicy::ByStartTime => Origin::at(store.first_since(*of, config.opt_start_time.0.unwrap_or(0))?),
         // What is new comes, too, if the last message has been removed.
         DeliverPolicy::Last if searched.is_empty() => Origin::at(stream.last_seq().max(first)),
         DeliverPolicy::Last => {
             let mut last = None;
-            for (filter, upto) in config.filters().zip(searched) {
-                match store.last_match(*of, filter.as_bytes(), upto) {
+            for (filter, search) in config.filters().zip(searched) {
+                match store.newest_match(*of, filter.as_bytes(), search) {
                     // An older message must not pass for the last one.
                     Search::Found(seq) | Search::Failed(ReadError::Damaged(seq)) => last = last.max(Some(seq)),
                     Search::Nothing => {}
-                    Search::Later | Search::Failed(ReadError::Device(_)) => return None,
+                    Search::Later | Search::Failed(_) => return None,
                 }
             }
             Origin::at(last.unwrap_or(next))
@@ -624,16 +648,18 @@ fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> 
         DeliverPolicy::LastPerSubject => {
             let mut each = Vec::new();
             for filter in config.filters() {
-                stream.subjects(filter.as_bytes(), |_, _, last| {
+                let visited = stream.subjects(filter.as_bytes(), |_, _, last| {
                     each.push(last);
                     true
-                })?;
+                });
+                if visited.is_none() {
+                    store.wake_stream(*of);
+                    return None;
+                }
             }
             each.sort_unstable();
             each.dedup();
-            // What is not flushed yet comes as what is new.
-            each.retain(|seq| *seq <= visible);
-            Origin { each, from: visible + 1 }
+            Origin { each, from: next }
         }
     })
 }

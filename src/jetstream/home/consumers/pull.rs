@@ -12,7 +12,7 @@ use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::service::{Interest, Letter, Outbox, ReturnPath, Source, Surroundings};
-use crate::store::ConsumerKey;
+use crate::store::{Barrier, ConsumerKey};
 
 /// Shorter heartbeat intervals are raised to this, so that one request cannot keep a core busy.
 const HEARTBEAT_NS_MIN: i64 = 1_000_000;
@@ -34,6 +34,7 @@ pub(in crate::jetstream) struct Asked {
     pub(in crate::jetstream) body: Box<[u8]>,
     /// Requests that nobody waits for have been dropped for it.
     pub(in crate::jetstream) has_room: bool,
+    pub(in crate::jetstream) barrier: Barrier,
 }
 
 /// Where the messages of a request go.
@@ -90,7 +91,7 @@ fn read(body: &[u8]) -> Result<NextRequest, String> {
 
 impl Home {
     /// Takes a request for messages.
-    pub(in crate::jetstream) fn pull(&mut self, context: &mut Context<'_>, asked: Asked) {
+    pub(in crate::jetstream) fn pull(&mut self, context: &mut Context<'_>, mut asked: Asked) {
         let key = self.find(asked.account, asked.stream.as_bytes());
         let key = key.and_then(|of| self.find_consumer(of, asked.consumer.as_bytes()));
         let Some((key, entry)) = key.and_then(|key| Some((key, self.consumers.get_mut(&key)?))) else {
@@ -121,7 +122,9 @@ impl Home {
             // Its time is over already.
             return say(context.out, "408 Request Timeout");
         }
-        if !context.store.is_counted(key) {
+        // Only a request that does not wait could miss a message.
+        let is_early = request.no_wait && !context.store.has_acknowledged(key.stream, &mut asked.barrier);
+        if is_early || !context.store.is_counted(key) {
             return self.tasks.push(Task::Pull(Box::new(asked)));
         }
         let now = context.now.tick();

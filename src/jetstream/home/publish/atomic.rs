@@ -19,6 +19,7 @@ use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
 use crate::log::{Incarnation, Pending};
+use crate::store::Messages;
 use crate::stream::{Admitted, BatchRefused, Inbound, RefusalReason, Rollup};
 use crate::subject::{has_wildcard, selects};
 
@@ -209,7 +210,7 @@ impl Home {
         }
         let parts =
             || messages.iter().zip(&altered).map(|(message, altered)| Altered::apply(message.publish(), altered));
-        let last = context.store.stream(of).map_or(0, |stream| stream.last_seq());
+        let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
         let mut inbound: Vec<Inbound<'_>> = Vec::with_capacity(messages.len());
         let mut objections = Vec::with_capacity(messages.len());
         let mut steps = COMPARISONS_MAX;
@@ -235,7 +236,7 @@ impl Home {
         for publish in parts().filter(|_| has_schedules && objections.iter().all(Option::is_none)) {
             planned = planned.max(self.plan(context, of, &publish));
         }
-        let mut admitted = match context.store.publish_group(context.now, of, &inbound) {
+        let mut admitted = match context.store.append(context.now, of, Messages::Batch(&inbound), None) {
             Ok(admitted) => admitted,
             Err(BatchRefused { refused, .. }) if refused.why == RefusalReason::Unsettled => {
                 return Err(Objection::Later);
@@ -341,11 +342,11 @@ impl StreamEntry {
 
     /// For each message of a batch the one before it on its subject.
     fn before_each<'a>(
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         of: Incarnation,
         batch: &'a [Inbound<'a>],
     ) -> Result<Vec<u64>, Objection> {
-        let first = context.store.stream(of).map_or(0, |stream| stream.last_seq()) + 1;
+        let first = context.store.draft(of).map_or(0, |draft| draft.last_seq()) + 1;
         let mut latest = HashMap::<&[u8], u64, RandomState>::default();
         let before = |(seq, message): (u64, &'a Inbound<'a>)| {
             let known = latest.insert(message.subject, seq);

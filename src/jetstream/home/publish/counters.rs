@@ -114,7 +114,7 @@ impl Counters {
         let mut read = None;
         match context.store.get(of, last, |message| read = Counter::read(message)) {
             Ok(Got::Message) => read.ok_or(errors::COUNTER_BROKEN.into()),
-            Ok(Got::Nothing) if context.store.stream(of).is_some_and(|stream| stream.visible() >= last) => {
+            Ok(Got::Nothing) if context.store.stream(of).is_some_and(|stream| stream.last_seq() >= last) => {
                 Ok(Counter::default())
             }
             Ok(Got::Unreadable(error)) => Err(errors::ApiError::from(error).into()),
@@ -122,11 +122,11 @@ impl Counters {
         }
     }
 
-    /// Remembers a value that message `seq` says. `visible` is the last message that can be read: values behind it
+    /// Remembers a value that message `seq` says. `committed` is the last message that can be read: values behind it
     /// must not be forgotten.
-    pub(in crate::jetstream::home) fn remember(&mut self, subject: &[u8], seq: u64, counter: Counter, visible: u64) {
+    pub(in crate::jetstream::home) fn remember(&mut self, subject: &[u8], seq: u64, counter: Counter, committed: u64) {
         if self.known.len() >= KNOWN_MAX {
-            self.known.retain(|_, known| known.seq > visible);
+            self.known.retain(|_, known| known.seq > committed);
         }
         self.known.insert(subject.into(), Counter { seq, ..counter });
     }

@@ -117,7 +117,7 @@ impl Home {
         };
         let Some(part) = part.filter(|_| refused.is_none()) else {
             // What is sent behind the end of a batch is answered behind that, which may wait for its messages.
-            let latest = context.store.stream(of).map_or(Pending::NONE, |stream| stream.pending());
+            let latest = context.store.pending_of(of, context.store.draft(of).map_or(0, |draft| draft.last_seq()));
             self.refuse_publish(context, of, publish, latest, &refused.unwrap_or(errors::BAD_FAST_BATCH));
             return Ok(());
         };
@@ -143,7 +143,7 @@ impl Home {
             // What came before counts.
         } else if is_ping {
             batch.last = batch.last.max(part.number);
-            let latest = context.store.stream(of).map_or(Pending::NONE, |stream| stream.pending());
+            let latest = context.store.pending_of(of, context.store.draft(of).map_or(0, |draft| draft.last_seq()));
             said.push((latest, format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow)));
         } else if is_known {
             is_over = part.operation == Operation::Commit;
@@ -210,7 +210,7 @@ impl Home {
     ) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         entry.fast_batches.remove(id);
-        let latest = context.store.stream(of).map_or(Pending::NONE, |stream| stream.pending_of(batch.stored));
+        let latest = context.store.pending_of(of, batch.stored);
         let head = String::from_utf8_lossy(&entry.ack_head);
         let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
         let answer = format!("{head}{},\"batch\":{id},\"count\":{}}}", batch.stored, batch.last);

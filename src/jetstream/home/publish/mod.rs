@@ -333,8 +333,8 @@ impl Home {
     ) {
         let Some(counter) = counter else { return };
         if let Some(entry) = self.streams.get_mut(&of) {
-            let visible = context.store.stream(of).map_or(0, |stream| stream.visible());
-            entry.counters.remember(subject, seq, counter, visible);
+            let committed = context.store.stream(of).map_or(0, |stream| stream.last_seq());
+            entry.counters.remember(subject, seq, counter, committed);
         }
     }
 
@@ -384,7 +384,7 @@ pub(super) fn refusal_of(why: RefusalReason) -> ApiError {
 
 /// The id of the last message, from its headers.
 fn last_id(context: &mut Context<'_>, of: Incarnation) -> Option<Vec<u8>> {
-    let last = context.store.stream(of)?.last_seq();
+    let last = context.store.draft(of)?.last_seq();
     let mut id = None;
     let take = |message: &crate::log::Message<'_>| {
         id = headers::value(message.headers, "Nats-Msg-Id").map(Into::into);
@@ -478,7 +478,7 @@ impl StreamEntry {
     /// What is wrong with a message beside what the engine looks at.
     fn objection(
         &self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         of: Incarnation,
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,

@@ -45,8 +45,8 @@ impl Home {
         of: Incarnation,
         marked: &Marked,
     ) {
-        let Some(stream) = context.store.stream(of) else { return };
-        let after = stream.pending_of(marked.seq);
+        let Some(stream) = context.store.draft(of) else { return };
+        let after = context.store.pending_of(of, marked.seq);
         let headers = stream.config().marker.as_ref().map(|marker| marker.headers.clone()).unwrap_or_default();
         let Marked { ref subject, seq, before, time } = *marked;
         let stored = Stored { subject, headers: headers.as_bytes(), payload: b"", seq, time, before };

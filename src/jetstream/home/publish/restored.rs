@@ -7,7 +7,7 @@ use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::home::{Context, Home};
 use crate::log::Incarnation;
 use crate::shard::service::Source;
-use crate::stream::{Entry, Inbound, Refused};
+use crate::stream::{Inbound, Numbering, Refused, Stamp};
 
 impl<'a> Publish<'a> {
     /// A message that was published once.
@@ -38,8 +38,9 @@ impl Home {
         let ttl = said.ttl().ok().flatten().filter(|_| entry.config.allow_msg_ttl);
         let expires = ttl.map(|ttl| ttl.after(time));
         let id = said.id.map(hash);
-        let message = Inbound { subject, headers, payload, expires, id, ..Inbound::default() };
-        context.store.apply(context.now, of, &Entry { seq, time, message: &message })?;
+        let numbering = Numbering::Restored(Stamp { seq, time });
+        let message = Inbound { subject, headers, payload, expires, id, numbering, ..Inbound::default() };
+        context.store.publish(context.now, of, &message)?;
         if has_schedules {
             self.plan_again(context, of, publish, &said);
         }

@@ -46,7 +46,7 @@ impl StreamEntry {
     /// Why a message cannot be stored that says something of schedules.
     pub(super) fn schedule_error(
         &self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         of: Incarnation,
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,
@@ -75,7 +75,7 @@ impl StreamEntry {
             return None;
         }
         // It ends another schedule.
-        let is_schedule =
+        let mut is_schedule =
             |subject: &[u8]| self.schedules.contains_key(subject) || context.store.last_on(of, subject) == Some(0);
         let scheduler = said.scheduler.filter(|subject| is_valid_subscription(subject) && !has_wildcard(subject));
         let is_good = scheduler.is_some_and(|subject| subject != publish.subject && is_schedule(subject));
@@ -263,7 +263,7 @@ fn last_message(context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> R
     match got {
         Ok(Got::Later | Got::Unreadable(ReadError::Device(_))) => Err(Undecided),
         // It is not flushed yet.
-        Ok(Got::Nothing) if context.store.stream(of).is_some_and(|stream| stream.visible() < seq) => Err(Undecided),
+        Ok(Got::Nothing) if context.store.stream(of).is_some_and(|stream| stream.last_seq() < seq) => Err(Undecided),
         _ => Ok(content),
     }
 }

@@ -57,12 +57,14 @@ impl World {
         }
         let written = self.in_flight.remove(0);
         self.flushed = written.no;
+        self.draft.commit(&mut self.stream, Some(&Durable::of_nth(written.no)), &mut self.log);
+        replay(&mut self.follower, &written);
+        self.committed = written.ends_turn.then(|| written.model.clone());
         for run in runs(&written) {
             let segment = self.log.segments.entry(written.position.segment()).or_default();
             segment.0 += u64::from(run.content_bytes);
             self.stream.placed(&run, &mut self.log);
         }
-        self.stream.flushed(&Durable::of_nth(written.no));
         if let Some((_, floor)) = &written.batch.snapshot {
             self.checkpoints.push((written.no, *floor));
         }
@@ -82,7 +84,7 @@ impl World {
             return;
         }
         let mut bytes = Vec::new();
-        self.stream.snapshot(&mut self.log, &mut bytes).unwrap();
+        self.stream.snapshot(&mut bytes);
         let floor = self.in_flight.first().map_or(self.log.open_no, |written| written.no);
         self.log.open.snapshot = Some((bytes, floor));
     }
@@ -156,6 +158,7 @@ impl World {
         self.log.is_full = false;
         let kept: Vec<Written> = self.in_flight.drain(..).take(keep).collect();
         for written in &kept {
+            replay(&mut self.follower, written);
             let bytes: u64 = runs(written).iter().map(|run| u64::from(run.content_bytes)).sum();
             self.log.segments.entry(written.position.segment()).or_default().0 += bytes;
             if let Some((_, floor)) = &written.batch.snapshot {
@@ -163,12 +166,6 @@ impl World {
             }
         }
         self.disk.extend(kept);
-        self.log.open = Batch::default();
-        self.log.open_no = self.disk.last().map_or(0, |written| written.no) + 1;
-        self.model = match self.disk.last() {
-            Some(written) => written.model.clone(),
-            None => Model::new(self.first.clone()),
-        };
         if older && self.checkpoints.len() > 1 {
             // The latest is damaged. Then there is only one until the next.
             self.checkpoints.pop();
@@ -181,32 +178,9 @@ impl World {
             None => (Stream::new(self.first.clone(), self.stream.incarnation()), 0),
         };
         stream.grain = &GRAIN;
-
-        let mut replaying = Log { is_replaying: true, ..Log::default() };
-        for written in self.disk.iter().filter(|written| written.no >= from) {
-            for config in &written.batch.configs {
-                stream.replay_update(config.clone());
-            }
-            for content in &written.batch.removals {
-                stream.replay_removal(content, &mut replaying).unwrap();
-            }
-            let mut runs = runs(written).into_iter();
-            if !written.batch.messages.is_empty() {
-                let run = runs.next().unwrap();
-                let messages = written.batch.messages.iter().map(|record| (message_of(record), record.bytes()));
-                let messages: Vec<_> = if stream.wants(&run) { messages.collect() } else { Vec::new() };
-                stream.replay(&run, messages, &mut replaying);
-            }
-            for run in runs {
-                assert!(!stream.wants(&run));
-                stream.replay(&run, [], &mut replaying);
-            }
-        }
-        stream.replayed(&mut replaying);
+        self.disk.iter().filter(|written| written.no >= from).for_each(|written| replay(&mut stream, written));
+        stream.replayed(&mut Log { is_replaying: true, ..Log::default() });
         self.stream = stream;
-        if self.disk.last().is_some_and(|written| !written.ends_turn) {
-            self.adopt_survivors();
-        }
         // What a log counts when it is opened.
         for (bytes, dead) in self.log.segments.values_mut() {
             *dead = *bytes;
@@ -216,13 +190,31 @@ impl World {
             *dead = all.checked_sub(bytes).expect("not more than there is");
         }
         self.log.removed.clear();
+        self.abandon();
+    }
+
+    /// Drops what is not flushed. The stream is left as it is, and gets a new draft.
+    pub(super) fn abandon(&mut self) {
+        if self.model.config.is_memory() {
+            return;
+        }
+        self.in_flight.clear();
+        self.log.open = Batch::default();
+        self.log.open_no = self.disk.last().map_or(0, |written| written.no) + 1;
+        self.model = self.disk.last().map_or_else(|| Model::new(self.first.clone()), |written| written.model.clone());
+        self.committed = Some(self.model.clone());
+        if self.disk.last().is_some_and(|written| !written.ends_turn) {
+            self.committed = None;
+            self.adopt_survivors();
+        }
+        self.draft = Draft::new(&self.stream);
         // The time limits of the meantime.
         self.settle();
         self.check();
     }
 
-    /// A message that a limit had taken is back when the crash came before that was recorded, and the limit may not
-    /// want it any more.
+    /// The model has removed at once what a limit had still to read for. Such a message is back, and the limit may not want
+    /// it any more.
     fn adopt_survivors(&mut self) {
         for seq in self.model.messages.keys() {
             assert!(self.stream.is_live(*seq), "{seq}");
@@ -235,6 +227,28 @@ impl World {
             self.model.messages.insert(record.seq, record.stored);
         }
         self.model.update(self.model.config.clone());
+    }
+}
+
+/// Gives a stream the records of a batch, as recovery does.
+fn replay(stream: &mut Stream, written: &Written) {
+    let observer = &mut Log { is_replaying: true, ..Log::default() };
+    for config in &written.batch.configs {
+        stream.replay_update(config.clone(), observer);
+    }
+    for content in &written.batch.removals {
+        stream.replay_changes(content, Sizes::Recorded, observer).unwrap();
+    }
+    let mut runs = runs(written).into_iter();
+    if !written.batch.messages.is_empty() {
+        let run = runs.next().unwrap();
+        let messages = written.batch.messages.iter().map(|record| (message_of(record), record.bytes()));
+        let messages: Vec<_> = if stream.wants(&run) { messages.collect() } else { Vec::new() };
+        stream.replay(&run, messages, observer);
+    }
+    for run in runs {
+        assert!(!stream.wants(&run));
+        stream.replay(&run, [], observer);
     }
 }
 

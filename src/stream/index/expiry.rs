@@ -40,18 +40,22 @@ impl Expiry {
         Some(end_of(*step))
     }
 
-    /// Takes one message that is due.
-    pub(crate) fn pop(&mut self, now: Time) -> Option<u64> {
-        let mut step = self.due.first_entry()?;
-        if end_of(*step.key()) > now {
-            return None;
+    /// The messages that are due, some of which may have gone.
+    pub(crate) fn due(&self, now: Time) -> impl Iterator<Item = u64> + '_ {
+        let steps = self.due.iter().take_while(move |(step, _)| end_of(**step) <= now);
+        steps.flat_map(|(_, seqs)| seqs.iter().rev().copied())
+    }
+
+    /// Forgets messages that do not live, up to the first that [`Expiry::due`] would name and that does.
+    #[inline]
+    pub(crate) fn prune(&mut self, is_live: impl Fn(u64) -> bool) {
+        while let Some(mut step) = self.due.first_entry() {
+            match step.get().last() {
+                Some(seq) if is_live(*seq) => return,
+                Some(_) => self.len -= usize::from(step.get_mut().pop().is_some()),
+                None => drop(step.remove()),
+            }
         }
-        let seq = step.get_mut().pop();
-        if step.get().is_empty() {
-            step.remove();
-        }
-        self.len -= usize::from(seq.is_some());
-        seq
     }
 
     /// Forgets messages that do not live, if they may be more than those that do.
@@ -118,9 +122,9 @@ mod tests {
     #[test]
     fn lists_without_tags_are_due_at_the_end_of_their_period() {
         // One period, number 3, with the messages 5 and 6.
-        let mut expiry = Expiry::decode(&mut Reader::new(&[1, 6, 2, 10, 2])).unwrap();
+        let expiry = Expiry::decode(&mut Reader::new(&[1, 6, 2, 10, 2])).unwrap();
         assert_eq!(expiry.next(), Some(4 << 27));
-        assert_eq!([(); 3].map(|()| expiry.pop(4 << 27)), [Some(6), Some(5), None]);
+        assert_eq!(expiry.due(4 << 27).collect::<Vec<_>>(), [6, 5]);
     }
 
     #[test]
@@ -131,8 +135,9 @@ mod tests {
         expiry.encode(&mut bytes);
         let mut expiry = Expiry::decode(&mut Reader::new(&bytes)).unwrap();
         for (seq, deadline) in deadlines() {
-            assert_eq!(expiry.pop(deadline - 1), None);
-            assert_eq!(expiry.pop(deadline.saturating_add(5_000_000)), Some(seq));
+            assert_eq!(expiry.due(deadline - 1).next(), None);
+            assert_eq!(expiry.due(deadline.saturating_add(5_000_000)).next(), Some(seq));
+            expiry.prune(|other| other > seq);
         }
     }
 
@@ -145,15 +150,16 @@ mod tests {
         }
         let next = expiry.next().unwrap();
         assert!((1_000_010_000..1_000_000_000 + (1 << STEP_BITS)).contains(&next), "{next}");
-        assert_eq!(expiry.pop(next - 1), None);
+        assert_eq!(expiry.due(next - 1).next(), None);
         expiry.sweep(10, |seq| seq > 9_990);
         assert_eq!(expiry.len, 10);
         let mut bytes = Vec::new();
         expiry.encode(&mut bytes);
         assert_eq!(Expiry::decode(&mut Reader::new(&bytes)).as_ref(), Ok(&expiry));
-        let mut due: Vec<u64> = std::iter::from_fn(|| expiry.pop(next)).collect();
+        let mut due: Vec<u64> = expiry.due(next).collect();
         due.sort_unstable();
         assert_eq!(due, (9_991..=10_000).collect::<Vec<_>>());
+        expiry.prune(|_| false);
         assert_eq!(expiry, Expiry::default());
     }
 }

@@ -1,0 +1,243 @@
+//! Applying a committed change: the only code that changes which messages a stream has.
+//!
+//! It has neither clock nor chance, decides nothing, and is the same at run time and in recovery. So streams that get
+//! the same changes stay the same.
+
+use super::change::{Cause, Change, Stored};
+use super::*;
+
+impl Stream {
+    /// # Panics
+    /// If the change was not decided for this state.
+    #[inline]
+    pub(super) fn apply(&mut self, change: Change<&[u8]>, observer: &mut impl Observer) {
+        match change {
+            Change::Store(message) => self.store(&message),
+            Change::Skip { seq, time, id } => {
+                assert!(seq > self.last, "{seq} is skipped after {}", self.last);
+                self.take_numbers(seq);
+                self.note_last(seq, time, id);
+            }
+            Change::Remove { first, last, cause } => self.remove(first..=last, cause, observer),
+            Change::Account { seq, size, record, subject, cause } => {
+                let subject = self.subjects.find(subject).expect("a message that is accounted for has its subject");
+                self.remove_known(Known { seq, time: 0, subject, size, record }, cause, observer);
+            }
+            Change::Configure(config) => {
+                self.config = config;
+                if !self.config.lists_subjects(self.grain) {
+                    self.subjects.forget_older();
+                }
+            }
+        }
+    }
+
+    /// Lets go of what only removed messages have needed. Comes after the changes of a commit.
+    pub(super) fn tidy(&mut self) {
+        let Self { expiry, first, deleted, .. } = self;
+        expiry.prune(|seq| seq >= *first && !deleted.contains(seq));
+        self.index.forget_below(self.needed_from());
+        self.head.shrink();
+    }
+
+    fn store(&mut self, message: &Stored<&[u8]>) {
+        let Stored { seq, time, subject: text, size, record, expires, id, is_unmarked } = *message;
+        assert!(seq > self.last, "message {seq} is stored after {}", self.last);
+        assert!(seq < config::SEQ_MAX, "out of numbers");
+        self.take_numbers(seq - 1);
+        let covers_all = self.head.upto() == self.last;
+        let subject = self.subjects.push(text, Kept { seq, size, record }, self.config.lists_subjects(self.grain));
+        if self.index.is_masked() {
+            self.bits.push_back(Subjects::mask_bit(text));
+        } else if self.subjects.len() > 1 && !self.config.is_memory() {
+            self.index.start_masks();
+            self.bits_from = seq + 1;
+        }
+        self.last = seq;
+        if self.messages == 0 {
+            self.first = seq;
+            self.first_time = Some(time);
+            self.deleted.remove_below(seq);
+        }
+        self.messages += 1;
+        self.bytes += u64::from(size);
+        if covers_all && self.head.len() < self.head_max() {
+            self.head.push(Known { seq, time, subject, size, record });
+        }
+        if is_unmarked {
+            self.unmarked.insert(seq);
+        }
+        match expires {
+            None => {}
+            Some(NEVER) => drop(self.exempt.insert(seq)),
+            Some(expires) => {
+                self.expiry.insert(seq, expires);
+                let Self { expiry, first, deleted, messages, .. } = self;
+                expiry.sweep(*messages, |seq| seq >= *first && !deleted.contains(seq));
+            }
+        }
+        self.note_last(seq, time, id);
+    }
+
+    fn note_last(&mut self, seq: u64, time: Time, id: Option<u128>) {
+        self.last_time = self.last_time.max(Some(time));
+        self.last_id = id;
+        let Some(id) = id.filter(|_| self.config.duplicate_window > 0) else { return };
+        let dedup = self.dedup.get_or_insert_with(|| Box::new(Dedup::new()));
+        dedup.insert(id, seq, time, self.config.duplicate_window, self.config.duplicate_ids_max);
+    }
+
+    /// Gives numbers to no message.
+    #[inline]
+    pub(super) fn take_numbers(&mut self, upto: u64) {
+        if upto <= self.last {
+            return;
+        }
+        let covers_all = self.head.upto() == self.last;
+        if self.messages == 0 {
+            self.first = upto + 1;
+        } else {
+            self.deleted.insert_range(self.last + 1..=upto);
+        }
+        if self.index.is_masked() && upto == self.last + 1 {
+            self.bits.push_back(0);
+        } else {
+            // Whatever the bits were for cannot be excluded from its block.
+            self.bits.clear();
+            self.bits_from = upto + 1;
+        }
+        self.last = upto;
+        if covers_all {
+            self.head.extend(upto);
+        }
+    }
+
+    fn remove_known(&mut self, known: Known, cause: Cause, observer: &mut impl Observer) {
+        let seq = known.seq;
+        if !self.is_live(seq) {
+            if !self.owed.remove(seq) {
+                assert!(cause == Cause::Damage, "message {seq} is accounted for twice");
+                self.lost = self.lost.saturating_sub(1);
+            }
+            return self.account(&known, observer);
+        }
+        self.count_down(1);
+        self.exempt.remove(seq);
+        self.unmarked.remove(seq);
+        // The head knows the size in the log, too.
+        let known = self.head.remove(seq).unwrap_or(known);
+        if cause == Cause::Damage {
+            self.damaged.insert(seq);
+        }
+        if cause != Cause::Consumed {
+            observer.removed_one(seq, self.subjects.text(known.subject));
+        }
+        self.account(&known, observer);
+        if seq == self.first {
+            self.move_first(seq + 1);
+        } else {
+            self.deleted.insert(seq);
+        }
+    }
+
+    fn remove(&mut self, range: RangeInclusive<u64>, cause: Cause, observer: &mut impl Observer) {
+        let (from, upto) = ((*range.start()).max(self.first), (*range.end()).min(self.last));
+        if cause == Cause::Damage {
+            self.lost += self.needed_in(range.clone());
+            self.owed.remove_range(range);
+        } else if from == self.first && upto == self.last && from <= upto {
+            return self.remove_all(cause, observer);
+        }
+        if from > upto {
+            return;
+        }
+        let mut start = self.deleted.next_absent(from);
+        while start <= upto {
+            let end = self.deleted.next_present(start).map_or(upto, |next| upto.min(next - 1));
+            self.count_down(end - start + 1);
+            self.exempt.remove_range(start..=end);
+            self.unmarked.remove_range(start..=end);
+            let unaccounted = if cause == Cause::Damage { &mut self.damaged } else { &mut self.owed };
+            unaccounted.insert_range(start..=end);
+            if from > self.first {
+                self.deleted.insert_range(start..=end);
+            }
+            start = self.deleted.next_absent(end + 1);
+        }
+        self.head.remove_range(from..=upto);
+        if from == self.first {
+            self.move_first(upto + 1);
+        }
+        if cause != Cause::Consumed {
+            observer.removed(from..=upto);
+        }
+    }
+
+    /// No message lives any more, and none is owed: what is not known needs no looking up.
+    fn remove_all(&mut self, cause: Cause, observer: &mut impl Observer) {
+        let removed = self.first..=self.last;
+        for (segment, bytes) in std::mem::take(&mut self.space).iter() {
+            observer.dead(segment, bytes);
+        }
+        if self.config.is_memory() {
+            observer.gone(self.needed_from()..=self.last);
+        }
+        (self.messages, self.bytes, self.lost) = (0, 0, 0);
+        for seqs in [&mut self.damaged, &mut self.owed, &mut self.exempt, &mut self.unmarked] {
+            *seqs = Seqs::default();
+        }
+        self.subjects = Subjects::new();
+        self.expiry.clear();
+        self.index.clear();
+        self.pieces.clear();
+        self.move_first(self.last + 1);
+        if cause != Cause::Consumed {
+            observer.removed(removed);
+        }
+    }
+
+    /// With a wrong count the stream would take itself for over full, and remove the other messages.
+    fn count_down(&mut self, count: u64) {
+        assert!(count <= self.messages, "{count} messages go, and {} live", self.messages);
+        self.messages -= count;
+    }
+
+    /// No message below `from` lives any more.
+    fn move_first(&mut self, from: u64) {
+        self.first = if self.messages == 0 { self.last + 1 } else { self.deleted.next_absent(from) };
+        self.deleted.remove_below(self.first);
+        if self.messages == 0 {
+            self.head.clear(self.last);
+        }
+        self.first_time = self.head.front().filter(|known| known.seq == self.first).map(|known| known.time);
+    }
+
+    /// Takes a message that does not live off all accounts.
+    fn account(&mut self, known: &Known, observer: &mut impl Observer) {
+        let size = u64::from(known.size);
+        assert!(size <= self.bytes, "message {} has {size} bytes, and the stream {}", known.seq, self.bytes);
+        self.bytes -= size;
+        self.release(known.seq, known.record, observer);
+        self.subjects.removed(known.subject, known.seq);
+    }
+
+    /// A message needs its place no longer.
+    fn release(&mut self, seq: u64, record: u32, observer: &mut impl Observer) {
+        if self.config.is_memory() {
+            return observer.gone(seq..=seq);
+        }
+        if seq > self.placed {
+            // Its run will find that it is not needed when it is placed.
+            return;
+        }
+        for piece in self.pieces.remove(&seq).unwrap_or_default() {
+            let bytes = self.space.take(piece.segment, 1, u64::from(piece.bytes));
+            observer.dead(piece.segment, bytes);
+        }
+        if let Some(stretch) = self.index.stretch(seq) {
+            let segment = stretch.entry.position.segment();
+            let bytes = self.space.take(segment, 1, u64::from(record));
+            observer.dead(segment, bytes);
+        }
+    }
+}
