@@ -183,6 +183,8 @@ pub struct Options {
     pub ring_bytes: usize,
     /// Most bytes of a segment of a log.
     pub segment_size: usize,
+    /// Bytes of recently written or read messages that each log keeps in memory.
+    pub cache_size: usize,
     /// Microseconds that the first record of a commit waits for company.
     pub commit_delay_us: u64,
 }
@@ -323,6 +325,7 @@ impl Default for Options {
             ring_slots: 256,
             ring_bytes: 1 << 20,
             segment_size: 64 << 20,
+            cache_size: 64 << 20,
             commit_delay_us: 0,
         }
     }
@@ -462,6 +465,7 @@ impl Options {
             ("ring_bytes", self.ring_bytes as u64, 4096, 1 << 30),
             ("spin_us", self.spin_us, 0, 1_000_000),
             ("segment_size", self.segment_size as u64, 1 << 20, 1 << 30),
+            ("cache_size", self.cache_size as u64, 1 << 20, 1 << 40),
             ("commit_delay_us", self.commit_delay_us, 0, 1_000_000),
         ] {
             rule((low..=high).contains(&value), &|| format!("{name} ({value}) must be between {low} and {high}"));

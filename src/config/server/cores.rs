@@ -62,6 +62,8 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .flag(&[], "number"),
     number!(&["io_memory"], "64KB", "Memory registered with each io_uring", io_memory, read::count).flag(&[], "size"),
     number!(&["segment_size"], "64MB", "Largest log segment", segment_size, read::count).flag(&[], "size"),
+    number!(&["cache_size"], "64MB", "Messages that each log keeps in memory", cache_size, read::count)
+        .flag(&[], "size"),
     number!(
         &["commit_delay_us"],
         "0",
