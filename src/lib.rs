@@ -236,6 +236,7 @@
 //! | [`store_tool`] | looking at a stopped store: inspect, verify, dump; import from nats-server |
 //! | [`manual`] | the pages for those who run a broker, as `leat manual` prints them |
 //! | [`launch`] | from arguments to exit code |
+//! | [`verify`] | histories of what clients saw, and the checks that `leat-bench verify` and the simulator apply to them |
 //! | `sim` | simulated clocks, sockets, networks and disks, under which tests run shards and stores |
 
 #![deny(unsafe_code)]
@@ -275,6 +276,7 @@ pub mod subject;
 mod system;
 mod tls;
 mod topology;
+pub mod verify;
 mod version;
 pub mod websocket;
 pub mod wire;
