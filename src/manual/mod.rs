@@ -57,6 +57,8 @@ pages! {
     system
     /// looking into a stopped store
     store
+    /// checking that a JetStream server keeps its promises
+    verify
 }
 
 /// The text of a page, or the list of pages.

@@ -34,7 +34,8 @@ fn documents(folder: &Path, found: &mut Vec<Document>) {
 
 /// The pages for those who run a broker: a flag that they name is Leat's.
 fn for_operators() -> Vec<Document> {
-    let pages = PAGES.iter().map(|page| format!("src/manual/{}.md", page.name));
+    // The flags of `verify` are those of `leat-bench`.
+    let pages = PAGES.iter().filter(|page| page.name != "verify").map(|page| format!("src/manual/{}.md", page.name));
     let paths = pages.chain(["README.md".to_owned()]).map(|path| root().join(path));
     paths.map(|path| Document { text: fs::read_to_string(&path).unwrap(), path }).collect()
 }

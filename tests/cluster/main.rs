@@ -28,5 +28,6 @@ mod streaming;
 #[path = "../support/mod.rs"]
 mod support;
 mod system;
+mod verify;
 
 use scripts::installs;

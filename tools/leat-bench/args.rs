@@ -9,6 +9,7 @@ use crate::js;
 use crate::js::args::Storage;
 use crate::stan::args::Work;
 use crate::units::{self, Batch, CpuList, ServerUrl};
+use crate::verify::args::Verify;
 
 /// Load generator for NATS servers: throughput, latency from the intended send time, and the server's CPU per message.
 ///
@@ -256,6 +257,9 @@ pub(crate) enum Mode {
         #[arg(long, value_name = "FILE")]
         json_file: Option<PathBuf>,
     },
+    /// Check that a JetStream server keeps its promises while clients race; exits with 1 if it does not. Runs for
+    /// --duration [default: 1m] on streams of its own; `leat manual verify` says what is checked
+    Verify(Verify),
     /// A server that does next to nothing, to find the limits of this program
     #[command(hide = true)]
     Sink {
@@ -308,6 +312,7 @@ impl Mode {
             Mode::Js { .. } => "js",
             Mode::Stan { .. } => "stan",
             Mode::Suite { .. } => "suite",
+            Mode::Verify(_) => "verify",
             Mode::Sink { .. } => "sink",
         }
     }
@@ -343,7 +348,7 @@ impl Mode {
             Mode::Stan { cluster, work } => {
                 json!({ "cluster": cluster, "work": work.name(), "work_options": work.as_json() })
             }
-            Mode::Suite { .. } | Mode::Sink { .. } => json!({}),
+            Mode::Suite { .. } | Mode::Verify(_) | Mode::Sink { .. } => json!({}),
         }
     }
 }

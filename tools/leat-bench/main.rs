@@ -14,6 +14,7 @@ pub(crate) mod results;
 mod stan;
 mod sys;
 mod units;
+mod verify;
 
 use std::process::ExitCode;
 

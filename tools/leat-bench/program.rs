@@ -14,7 +14,7 @@ use crate::procfs::ProcessProbe;
 use crate::results::progress::Progress;
 use crate::results::report;
 use crate::results::stats::hgrm;
-use crate::sys;
+use crate::{sys, verify};
 
 /// Pairs of runs for a comparison unless told otherwise.
 const ROUNDS_COMPARED: usize = 5;
@@ -36,6 +36,9 @@ pub(crate) fn run(cli: &Cli) -> Outcome<Verdict> {
         pin(&cli.options)?;
         sink::serve(*listen)?;
         return Ok(Verdict::Sound);
+    }
+    if let Some(Mode::Verify(args)) = &cli.mode {
+        return verify::run(&cli.options, args);
     }
     let mut options = cli.options.clone();
     let servers = Servers::find(&mut options)?;

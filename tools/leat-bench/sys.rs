@@ -209,6 +209,20 @@ pub(crate) fn terminate(pid: u32) {
     }
 }
 
+/// Has the kernel kill a child when the thread that starts it ends, however that happens. The child gets a process
+/// group of its own, so that Ctrl-C reaches only this program.
+pub(crate) fn tie_to_this_thread(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt;
+    command.process_group(0);
+    // SAFETY: the closure makes one system call with integers, which is allowed between fork and exec.
+    unsafe {
+        command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong) {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        });
+    }
+}
+
 static STOP_ASKED: AtomicBool = AtomicBool::new(false);
 
 extern "C" fn note_stop(_signal: libc::c_int) {

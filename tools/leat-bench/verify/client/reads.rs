@@ -1,0 +1,230 @@
+//! Every way to read a stream without a durable consumer: gets, direct gets, stream info and watchers.
+
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use leat::verify::{Answer, Filter, OpId, Query, Request, Seen, Subject, Time, header};
+use serde_json::{Value, json};
+
+use super::{Client, unexpected};
+use crate::failure::{Failure, Outcome};
+use crate::verify::connection::{Inbox, Message, TIMEOUT};
+
+const NO_MESSAGE_FOUND: u64 = 10037;
+const STATUS_END_OF_BATCH: u16 = 204;
+const STATUS_NOT_FOUND: u16 = 404;
+
+/// The most that one request of a scan asks for.
+const SCAN_MESSAGES: u64 = 500;
+const SCAN_BYTES: u64 = 4 << 20;
+
+/// A consumer as key-value and object clients make it: ephemeral, pushed, without acknowledgements.
+struct Watcher {
+    name: String,
+    inbox: Inbox,
+    /// The server has said that there is nothing to deliver at first.
+    is_empty: bool,
+}
+
+impl Client {
+    /// The last message of a subject, by one of the three requests for it.
+    pub(in crate::verify) async fn last(&mut self, subject: Subject) -> Outcome<Option<Seen>> {
+        let filter = Filter::one(subject);
+        let name = self.stream.pattern(&filter);
+        let op = self.begin(Request::Read(Query::Last(filter)));
+        let found = match self.rng.u8(..4) {
+            0 => self.get(&json!({"last_by_subj": name})).await?,
+            1 => self.direct_get("", &json!({"last_by_subj": name}).to_string()).await?,
+            _ => self.direct_get(&format!(".{name}"), "").await?,
+        };
+        Ok(self.record_found(op, found.into_iter().collect()).pop())
+    }
+
+    /// Reads the message with a number.
+    pub(in crate::verify) async fn at(&mut self, seq: u64) -> Outcome<()> {
+        let (op, body) = (self.begin(Request::Read(Query::At(seq))), json!({"seq": seq}));
+        let found =
+            if self.rng.bool() { self.get(&body).await? } else { self.direct_get("", &body.to_string()).await? };
+        self.record_found(op, found.into_iter().collect());
+        Ok(())
+    }
+
+    /// Reads the last messages of several subjects at once.
+    pub(in crate::verify) async fn multi_get(&mut self, filter: Filter) -> Outcome<()> {
+        let body = json!({"multi_last": self.stream.patterns(&filter)});
+        self.get_several(Query::Last(filter), &body).await.map(drop)
+    }
+
+    /// Up to so many messages of one subject or of all, from a number on.
+    pub(in crate::verify) async fn next(&mut self, filter: Filter, from: u64, count: u64) -> Outcome<Vec<Seen>> {
+        let pattern = self.stream.pattern(&filter);
+        let body = json!({"seq": from, "batch": count, "max_bytes": SCAN_BYTES, "next_by_subj": pattern});
+        self.get_several(Query::Next(filter, from), &body).await
+    }
+
+    /// Reads all messages of one subject or of all, as far as the stream goes now.
+    pub(in crate::verify) async fn scan(&mut self, filter: Filter) -> Outcome<()> {
+        let (mut from, last_seq) = (1, self.info().await?);
+        loop {
+            match self.next(filter.clone(), from, SCAN_MESSAGES).await?.last() {
+                Some(seen) if (from..=last_seq).contains(&seen.seq) => from = seen.seq + 1,
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Asks for the subjects of the stream and its last number, which is returned.
+    pub(in crate::verify) async fn info(&mut self) -> Outcome<u64> {
+        let op = self.begin(Request::Read(Query::Info));
+        let answer = self.api(&format!("STREAM.INFO.{}", self.stream.name), &json!({"subjects_filter": ">"})).await?;
+        let last_seq = answer["state"]["last_seq"].as_u64().ok_or_else(|| unexpected(&answer))?;
+        let names = answer["state"]["subjects"].as_object().into_iter().flat_map(|subjects| subjects.keys());
+        let subjects = names.filter_map(|name| name.rsplit('.').next()?.parse().ok()).collect();
+        self.stream.finish(op, Answer::Info { last_seq, subjects });
+        Ok(last_seq)
+    }
+
+    /// Reads the initial values of a watcher, as `keys()` does.
+    pub(in crate::verify) async fn list(&mut self, filter: Filter) -> Outcome<()> {
+        let op = self.begin(Request::Read(Query::List(filter.clone())));
+        let watcher = self.watch(&filter, "last_per_subject").await?;
+        let found = self.initial_messages(&watcher).await?;
+        self.record_found(op, found);
+        self.unwatch(&watcher).await
+    }
+
+    /// Reads all messages of a subject through a consumer, as the get of an object does.
+    pub(in crate::verify) async fn download(&mut self, subject: Subject) -> Outcome<()> {
+        let filter = Filter::one(subject);
+        let (begin, op) = (self.stream.target.now(), self.begin(Request::Read(Query::Next(filter.clone(), 1))));
+        let watcher = self.watch(&filter, "all").await?;
+        let found = self.initial_messages(&watcher).await?;
+        if let Some(last) = self.record_found(op, found).last() {
+            self.record_since(begin, Query::Next(filter, last.seq.saturating_add(1)), Vec::new());
+        }
+        self.unwatch(&watcher).await
+    }
+
+    /// Follows the whole stream until it has come to the number that `write` returns, which is called once the watcher
+    /// is there and must store a message that stays.
+    pub(in crate::verify) async fn follow(
+        &mut self,
+        write: impl AsyncFnOnce(&mut Client) -> Outcome<u64>,
+    ) -> Outcome<()> {
+        let begin = self.stream.target.now();
+        let watcher = self.watch(&Filter::All, "all").await?;
+        let (mut from, mut awaited, mut write) = (1, u64::MAX, Some(write));
+        let mut written = begin;
+        let until = begin + self.rng.u64(..300_000_000);
+        while from <= awaited {
+            if let Some(write) = write.take_if(|_| self.stream.target.now() > until) {
+                awaited = write(self).await?;
+                written = self.stream.target.now();
+            }
+            let limit = if write.is_some() { Duration::from_millis(20) } else { TIMEOUT };
+            match self.connection().receive(&watcher.inbox, limit).await? {
+                Some(message) => {
+                    let seen = self.delivery(message)?.seen;
+                    let query = Query::Next(Filter::All, std::mem::replace(&mut from, seen.seq.saturating_add(1)));
+                    self.record_since(begin, query, vec![seen]);
+                }
+                None if write.is_some() => {}
+                None => {
+                    // A server that answers, and has been silent for so long, has nothing more for this watcher.
+                    self.api(&self.about(&watcher, "INFO"), &Value::Null).await?;
+                    self.record_since(written, Query::Next(Filter::All, from), Vec::new());
+                    break;
+                }
+            }
+        }
+        self.unwatch(&watcher).await
+    }
+
+    async fn get(&mut self, body: &Value) -> Outcome<Option<Seen>> {
+        let answer = self.api(&format!("STREAM.MSG.GET.{}", self.stream.name), body).await?;
+        if answer["error"]["err_code"] == NO_MESSAGE_FOUND {
+            return Ok(None);
+        }
+        let message = &answer["message"];
+        let bytes = |field: &str| BASE64.decode(message[field].as_str().unwrap_or_default().as_bytes()).ok();
+        match (message["seq"].as_u64(), message["subject"].as_str(), bytes("hdrs"), bytes("data")) {
+            (Some(seq), Some(subject), Some(headers), Some(payload)) => {
+                Ok(Some(self.stream.history.borrow().recognise(seq, subject, &headers, &payload)))
+            }
+            _ => Err(unexpected(&answer)),
+        }
+    }
+
+    async fn direct_get(&mut self, suffix: &str, body: &str) -> Outcome<Option<Seen>> {
+        let subject = format!("$JS.API.DIRECT.GET.{}{suffix}", self.stream.name);
+        let message = self.connection().request(&subject, body.as_bytes()).await?;
+        if message.status() == Some(STATUS_NOT_FOUND) { Ok(None) } else { self.direct(&message).map(Some) }
+    }
+
+    async fn get_several(&mut self, query: Query, body: &Value) -> Outcome<Vec<Seen>> {
+        let (op, subject) = (self.begin(Request::Read(query)), format!("$JS.API.DIRECT.GET.{}", self.stream.name));
+        let inbox = self.connection().reply_inbox();
+        self.connection().publish(&subject, Some(&inbox), "", body.to_string().as_bytes());
+        let mut found = Vec::new();
+        loop {
+            let message = self.connection().receive(&inbox, TIMEOUT).await?;
+            let message = message.ok_or_else(|| Failure::new("a batch of messages does not end"))?;
+            if matches!(message.status(), Some(STATUS_END_OF_BATCH | STATUS_NOT_FOUND)) {
+                return Ok(self.record_found(op, found));
+            }
+            found.push(self.direct(&message)?);
+        }
+    }
+
+    /// The message in the answer to a direct get.
+    fn direct(&self, message: &Message) -> Outcome<Seen> {
+        let seq = header(&message.headers, "Nats-Sequence").and_then(|seq| seq.parse().ok());
+        let (seq, subject) = seq.zip(header(&message.headers, "Nats-Subject")).ok_or_else(|| message.unexpected())?;
+        Ok(self.stream.history.borrow().recognise(seq, subject, &message.headers, &message.payload))
+    }
+
+    async fn watch(&mut self, filter: &Filter, deliver_policy: &str) -> Outcome<Watcher> {
+        let inbox = self.connection().subscribe();
+        let config = json!({
+            "deliver_subject": inbox.subject, "deliver_policy": deliver_policy, "ack_policy": "none",
+            "filter_subject": self.stream.pattern(filter), "mem_storage": true,
+        });
+        let body = json!({"stream_name": self.stream.name, "config": config});
+        let answer = self.api(&format!("CONSUMER.CREATE.{}", self.stream.name), &body).await?;
+        let name = answer["name"].as_str().ok_or_else(|| unexpected(&answer))?.to_owned();
+        Ok(Watcher { name, inbox, is_empty: answer["num_pending"] == 0 && answer["delivered"]["consumer_seq"] == 0 })
+    }
+
+    /// The messages up to the first one that has no others behind it.
+    async fn initial_messages(&mut self, watcher: &Watcher) -> Outcome<Vec<Seen>> {
+        let (mut found, mut is_complete) = (Vec::new(), watcher.is_empty);
+        while !is_complete {
+            // What was announced may have been removed since, and then nothing comes.
+            let message = self.connection().receive(&watcher.inbox, Duration::from_secs(1)).await?;
+            let delivery = self.delivery(message.ok_or_else(|| Failure::new("a watcher gets nothing"))?)?;
+            is_complete = delivery.pending == 0;
+            found.push(delivery.seen);
+        }
+        Ok(found)
+    }
+
+    async fn unwatch(&mut self, watcher: &Watcher) -> Outcome<()> {
+        self.connection().unsubscribe(&watcher.inbox);
+        self.api(&self.about(watcher, "DELETE"), &Value::Null).await.map(drop)
+    }
+
+    fn about(&self, watcher: &Watcher, verb: &str) -> String {
+        format!("CONSUMER.{verb}.{}.{}", self.stream.name, watcher.name)
+    }
+
+    fn record_found(&self, op: OpId, found: Vec<Seen>) -> Vec<Seen> {
+        self.stream.finish(op, Answer::Messages(found.clone()));
+        found
+    }
+
+    /// Records what a watcher has got now as a read that began earlier.
+    fn record_since(&mut self, begin: Time, query: Query, found: Vec<Seen>) {
+        let op = self.stream.history.borrow_mut().begin(self.number(), begin, Request::Read(query));
+        self.record_found(op, found);
+    }
+}

@@ -1,0 +1,229 @@
+//! `leat-bench verify`: whether a JetStream server keeps its promises while clients race and the server is killed.
+//!
+//! A run is a series of rounds, each with new streams. After a round, [`leat::verify`] checks the history of each
+//! stream. Streams in files stay for two more rounds and are read and checked again after each, because a fault of
+//! recovery or cleaning may show only later. Then they are deleted and their histories dropped, which bounds memory
+//! and disk space however long the run takes.
+//!
+//! All clients are tasks of one thread. So one clock orders their requests and answers exactly.
+
+pub(crate) mod args;
+mod client;
+mod connection;
+mod process;
+mod report;
+mod round;
+mod stream;
+mod target;
+mod workloads;
+
+use std::cell::RefCell;
+use std::io::IsTerminal;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use leat::verify::{Level, check};
+
+use self::args::Verify;
+use self::connection::Connection;
+use self::process::Installation;
+use self::report::Report;
+use self::round::Round;
+use self::stream::{Storage, Stream};
+use self::target::Target;
+use crate::args::Options;
+use crate::failure::{Failure, Outcome};
+use crate::program::Verdict;
+use crate::results::progress::Progress;
+use crate::sys;
+use crate::units::ServerUrl;
+
+const DURATION_DEFAULT: Duration = Duration::from_secs(60);
+
+const ROUND_TIME: Duration = Duration::from_secs(5);
+
+/// No round is begun for less time than this, except the first.
+const ROUND_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// Later rounds that a stream in files outlasts.
+const ROUNDS_KEPT: u32 = 2;
+
+/// The level of the JetStream API that has atomic batches: that of nats-server 2.12.
+const API_LEVEL_MIN: u64 = 2;
+
+/// Runs the command and prints its report.
+pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
+    if options.embedded || options.compare.is_some() {
+        return Err(Failure::new("verify takes URLs or --binary, not --embedded or --compare"));
+    }
+    let level = if verify.strict { Level::Strict } else { Level::Standard };
+    let installation = verify.binary.as_ref().map(|binary| Installation::new(binary, verify)).transpose()?;
+    let urls = match (&installation, &verify.urls[..]) {
+        (Some(_), _) => Vec::new(),
+        (None, []) => vec![options.url.clone()],
+        (None, urls) => urls.to_vec(),
+    };
+    let seed = verify.seed.unwrap_or_else(|| fastrand::u32(..1_000_000));
+    let run = Run {
+        options,
+        verify,
+        target: Rc::new(Target::new(urls, installation, level)),
+        seed,
+        duration: options.duration.unwrap_or(DURATION_DEFAULT),
+        streams: RefCell::default(),
+        report: RefCell::new(Report::new(seed, level)),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let outcome = tokio::task::LocalSet::new().block_on(&runtime, run.execute());
+    run.conclude(outcome)
+}
+
+struct Run<'a> {
+    options: &'a Options,
+    verify: &'a Verify,
+    target: Rc<Target>,
+    seed: u32,
+    duration: Duration,
+    /// The streams that may exist on the server.
+    streams: RefCell<Vec<Rc<Stream>>>,
+    report: RefCell<Report>,
+}
+
+impl Run<'_> {
+    async fn execute(&self) -> Outcome<()> {
+        self.target.start(2).await?;
+        for url in self.target.urls() {
+            ensure_jetstream(&url).await?;
+        }
+        let progress = Progress::new(self.options.quiet);
+        let outcome = tokio::select! {
+            outcome = self.rounds() => outcome,
+            never = self.show(&progress) => match never {},
+        };
+        progress.clear();
+        // The end of the server explains whatever else has failed.
+        let outcome = self.target.ensure_running().and(outcome);
+        if self.target.folder().is_some() {
+            return outcome;
+        }
+        let mut deleted = Ok(());
+        for stream in self.streams.take() {
+            stream.is_busy.set(false);
+            if deleted.is_ok() {
+                deleted = round::delete(&stream).await;
+            }
+        }
+        outcome.and(deleted)
+    }
+
+    async fn rounds(&self) -> Outcome<()> {
+        let (begin, prefix) = (Instant::now(), format!("VERIFY_{:06x}", fastrand::u32(..1 << 24)));
+        let mut seed = self.seed;
+        loop {
+            let mut round = Round::plan(&self.target, &prefix, seed, &self.verify.workloads());
+            self.streams.borrow_mut().extend(round.streams.iter().cloned());
+            let outcome = round.run(self.duration.saturating_sub(begin.elapsed()).min(ROUND_TIME)).await;
+            self.end_round(&round, outcome).await?;
+            if !self.options.quiet && !std::io::stderr().is_terminal() {
+                eprintln!("{:4} s: {}", begin.elapsed().as_secs(), self.report.borrow().progress());
+            }
+            let has_failed = self.report.borrow().has_violations() && !self.verify.keep_going;
+            if has_failed || begin.elapsed() + ROUND_TIME_MIN > self.duration || sys::stop_asked() {
+                return Ok(());
+            }
+            seed = seed.wrapping_add(1);
+        }
+    }
+
+    /// Audits and checks all streams, and deletes those that have served. Histories are checked even if the round has
+    /// failed, since they may show why.
+    async fn end_round(&self, round: &Round, mut outcome: Outcome<()>) -> Outcome<()> {
+        let streams = self.streams.borrow().clone();
+        for outage in self.target.take_outages() {
+            self.report.borrow_mut().count_outage(outage);
+            streams.iter().for_each(|stream| stream.record_outage(outage));
+        }
+        self.report.borrow_mut().rounds += 1;
+        round.streams.iter().for_each(|stream| self.report.borrow_mut().count_operations(stream));
+        for stream in &streams {
+            if outcome.is_ok() {
+                outcome = round::audit(stream).await;
+            }
+            // A restart that has failed is not in the history, and some checks depend on it.
+            if !self.target.urls().is_empty() {
+                self.check(stream)?;
+            }
+        }
+        outcome?;
+        if self.report.borrow().has_violations() && !self.verify.keep_going {
+            return Ok(());
+        }
+        for stream in &streams {
+            if stream.storage != Storage::File || round.seed.wrapping_sub(stream.seed) >= ROUNDS_KEPT {
+                round::delete(stream).await?;
+                self.streams.borrow_mut().retain(|other| !Rc::ptr_eq(other, stream));
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&self, stream: &Stream) -> Outcome<()> {
+        let history = stream.history.borrow();
+        for violation in check(&history, self.target.level) {
+            if self.report.borrow_mut().add(stream, violation)
+                && let Some(folder) = self.target.folder()
+            {
+                let file = folder.join(format!("{}.history", stream.name));
+                let failed = Failure::during(format!("cannot write {}", file.display()));
+                std::fs::write(&file, history.to_string()).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn show(&self, progress: &Progress) -> std::convert::Infallible {
+        let (begin, total) = (self.target.now(), self.duration.as_nanos() as u64);
+        loop {
+            progress.show(&self.report.borrow().progress(), begin, self.target.now(), begin + total);
+            tokio::time::sleep(progress.step()).await;
+        }
+    }
+
+    /// Prints the report, and removes the server's folder unless it is evidence.
+    fn conclude(self, outcome: Outcome<()>) -> Outcome<Verdict> {
+        self.target.shut_down();
+        let report = self.report.into_inner();
+        if report.rounds > 0 && self.options.json {
+            println!("{:#}", report.as_json());
+        } else if report.rounds > 0 {
+            print!("{report}");
+        }
+        if let Some(folder) = self.target.folder() {
+            if report.has_violations() || outcome.is_err() && report.rounds > 0 {
+                eprintln!("The server's store and log, and the histories of violations, are in {}", folder.display());
+            } else {
+                std::fs::remove_dir_all(folder)
+                    .map_err(Failure::during(format!("cannot remove {}", folder.display())))?;
+            }
+        }
+        outcome?;
+        match report.idle_workload() {
+            _ if report.has_violations() => Ok(Verdict::Faulty),
+            Some(idle) => Err(Failure::new(format!("nothing is verified: `{}` has stored no message", idle.name()))),
+            None => Ok(Verdict::Sound),
+        }
+    }
+}
+
+/// Fails unless the server can be reached and has all that the workloads use.
+async fn ensure_jetstream(url: &ServerUrl) -> Outcome<()> {
+    let info = Connection::open(url).await?.request("$JS.API.INFO", b"").await.and_then(|answer| answer.json());
+    let info = info.map_err(|failure| Failure::new(format!("{url} has no JetStream: {failure}")))?;
+    if let Some(reason) = info["error"]["description"].as_str() {
+        return Err(Failure::new(format!("{url} has no JetStream: {reason}")));
+    }
+    if info["api"]["level"].as_u64().unwrap_or(0) < API_LEVEL_MIN {
+        return Err(Failure::new(format!("{url} is too old: verify needs the JetStream API of nats-server 2.12")));
+    }
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! A server from a given binary, on 127.0.0.1 with its store in a temporary folder: starting, stopping, killing.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::args::Verify;
+use crate::failure::{Failure, Outcome};
+use crate::sys;
+use crate::units::ServerUrl;
+
+/// Longest wait for the server to listen, or to end.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Flags that make Leat clean segments and read from disk all the time. Each is used if the binary knows it.
+const SMALL_STORE: [&str; 2] = ["--segment_size", "--cache_size"];
+
+/// How a server is started, and the folder of its store and log.
+pub(super) struct Installation {
+    binary: PathBuf,
+    args: Vec<OsString>,
+    /// It takes `--cores`.
+    is_leat: bool,
+    shards: Option<u8>,
+    pub(super) folder: PathBuf,
+}
+
+/// A running server, which is killed when this is dropped.
+pub(super) struct Process(Child);
+
+impl Installation {
+    /// Finds out what the binary is, and makes the folder.
+    pub(super) fn new(binary: &Path, options: &Verify) -> Outcome<Installation> {
+        let output_of = |flag: &str| {
+            let output = Command::new(binary).arg(flag).stdin(Stdio::null()).output();
+            let output = output.map_err(Failure::during(format_args!("cannot start {}", binary.display())))?;
+            Outcome::Ok(String::from_utf8_lossy(&output.stdout).to_lowercase())
+        };
+        let is_leat = output_of("--version")?.contains("leat");
+        if options.shards.is_some() && !is_leat {
+            return Err(Failure::new(format!("--shards: {} is not Leat", binary.display())));
+        }
+        let help = if is_leat { output_of("--help")? } else { String::new() };
+        let folder = std::env::temp_dir().join(format!("leat-verify-{:08x}", fastrand::u32(..)));
+        fs::create_dir(&folder).map_err(Failure::during(format_args!("cannot make {}", folder.display())))?;
+        let mut args = ["-a", "127.0.0.1", "-p", "-1", "-js", "-sd"].map(OsString::from).to_vec();
+        args.extend([folder.join("store").into(), "--ports_file_dir".into(), folder.clone().into()]);
+        let small = SMALL_STORE.into_iter().filter(|flag| help.contains(flag)).flat_map(|flag| [flag, "1MiB"]);
+        let given = options.binary_args.iter().flat_map(|args| args.split_ascii_whitespace());
+        args.extend(small.chain(given).map(OsString::from));
+        Ok(Installation { binary: binary.to_owned(), args, is_leat, shards: options.shards, folder })
+    }
+
+    /// Starts the server and waits until it listens. `shards` applies unless the user has chosen a number.
+    pub(super) async fn start(&self, shards: u8) -> Outcome<(Process, ServerUrl)> {
+        // A server that was killed has left its file behind.
+        self.ports_files().try_for_each(fs::remove_file)?;
+        let log = File::options().create(true).append(true).open(self.log())?;
+        let mut command = Command::new(&self.binary);
+        command.args(&self.args).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        if self.is_leat {
+            let cores = sys::allowed_cpus().into_iter().cycle().take(self.shards.unwrap_or(shards).into());
+            command.arg("--cores").arg(cores.map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(","));
+        }
+        sys::tie_to_this_thread(&mut command);
+        let child = command.spawn().map_err(Failure::during(format_args!("cannot start {}", self.binary.display())))?;
+        let mut process = Process(child);
+        let begin = Instant::now();
+        while begin.elapsed() < TIMEOUT {
+            if let Some(url) = self.address() {
+                return Ok((process, url));
+            }
+            if let Some(status) = process.exit_status() {
+                return Err(self.failure(&format!("the server does not start ({status})")));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(self.failure("the server does not announce where it listens"))
+    }
+
+    /// A failure of the server, with the end of its log.
+    pub(super) fn failure(&self, what: &str) -> Failure {
+        let mut end = Vec::new();
+        if let Ok(mut log) = File::open(self.log()) {
+            // A shorter log is read from its start, and an unreadable one is left out.
+            let _ = log.seek(SeekFrom::End(-1500));
+            let _ = log.read_to_end(&mut end);
+        }
+        Failure::new(format!("{what}; its log ends:\n{}", String::from_utf8_lossy(&end).trim_end()))
+    }
+
+    fn log(&self) -> PathBuf {
+        self.folder.join("log")
+    }
+
+    /// The files in which servers have announced their ports.
+    fn ports_files(&self) -> impl Iterator<Item = PathBuf> {
+        let paths = fs::read_dir(&self.folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "ports"))
+    }
+
+    fn address(&self) -> Option<ServerUrl> {
+        // A file that is still being written does not parse yet.
+        let ports: Value = serde_json::from_slice(&fs::read(self.ports_files().next()?).ok()?).ok()?;
+        ports["nats"][0].as_str()?.parse().ok()
+    }
+}
+
+impl Process {
+    /// How it has ended, if it has.
+    pub(super) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.0.try_wait().ok().flatten()
+    }
+
+    /// Sends SIGKILL.
+    pub(super) fn kill(&mut self) {
+        // It fails only for a process that has ended already.
+        let _ = self.0.kill();
+    }
+
+    /// Sends SIGTERM.
+    pub(super) fn terminate(&mut self) {
+        if self.exit_status().is_none() {
+            sys::terminate(self.0.id());
+        }
+    }
+
+    /// Waits for its end; `None` if that does not come.
+    pub(super) async fn wait(mut self) -> Option<ExitStatus> {
+        let begin = Instant::now();
+        while self.exit_status().is_none() && begin.elapsed() < TIMEOUT {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.exit_status()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,111 @@
+//! One round: new streams, a few seconds of racing clients and of faults, and then an audit of all that is stored.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use leat::verify::{Answer, Filter};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::args::Workload;
+use super::client::Client;
+use super::stream::{Storage, Stream};
+use super::target::Target;
+use super::workloads;
+use crate::failure::{Failure, Outcome};
+use crate::sys;
+
+/// Every so many rounds have no faults, so that they can use storage that need not survive them.
+const CALM_EVERY: u32 = 4;
+
+/// How long a server runs between two faults.
+const UPTIME_MS: std::ops::Range<u64> = 300..1200;
+
+pub(super) struct Round {
+    pub(super) seed: u32,
+    target: Rc<Target>,
+    rng: Rng,
+    has_faults: bool,
+    pub(super) streams: Vec<Rc<Stream>>,
+}
+
+impl Round {
+    /// Chooses what the round will do. The names of its streams begin with `prefix`.
+    pub(super) fn plan(target: &Rc<Target>, prefix: &str, seed: u32, workloads: &[Workload]) -> Round {
+        let rng = Rng::with_seed(seed.into());
+        let has_faults = target.folder().is_some() && !seed.is_multiple_of(CALM_EVERY);
+        let storages: &[Storage] = match (has_faults, target.folder()) {
+            (true, _) => &[Storage::File],
+            (false, Some(_)) => &[Storage::Async, Storage::Memory],
+            (false, None) => &[Storage::File, Storage::File, Storage::Async, Storage::Memory],
+        };
+        let stream = |&workload: &Workload| {
+            // A stream is the same whichever others run beside it.
+            let mut rng = Rng::with_seed(u64::from(seed) << 8 | workload as u64);
+            let storage = storages[rng.usize(..storages.len())];
+            let name = format!("{prefix}_{seed}_{}", workload.name());
+            Rc::new(Stream::new(target, name, workload, storage, seed, workload.settings(storage, &mut rng)))
+        };
+        let streams = workloads.iter().map(stream).collect();
+        Round { seed, target: Rc::clone(target), rng, has_faults, streams }
+    }
+
+    /// Creates the streams, lets their clients race for about so long, and drains the consumers.
+    pub(super) async fn run(&mut self, time: Duration) -> Outcome<()> {
+        for stream in &self.streams {
+            let answer = Client::new(stream, &mut self.rng).insist(Client::create_stream).await?;
+            if answer != Answer::Done {
+                return Err(Failure::new(format!("cannot create the stream {}: {answer}", stream.config())));
+            }
+        }
+        let mut tasks = JoinSet::new();
+        for stream in &self.streams {
+            workloads::start(stream, &mut self.rng, &mut tasks);
+        }
+        self.supervise(Instant::now() + time).await?;
+        self.streams.iter().for_each(|stream| stream.is_busy.set(false));
+        tasks.join_all().await;
+
+        let mut drains = JoinSet::new();
+        for stream in &self.streams {
+            for consumer in stream.consumers.take() {
+                let mut client = Client::new(stream, &mut self.rng);
+                drains.spawn_local(async move {
+                    let drained = client.insist(async |client| client.drain(consumer).await).await;
+                    let name = &client.stream.name;
+                    drained.map_err(|failure| Failure::new(format!("consumer {consumer} of {name} fails: {failure}")))
+                });
+            }
+        }
+        drains.join_all().await.into_iter().collect()
+    }
+
+    async fn supervise(&mut self, until: Instant) -> Outcome<()> {
+        let ambushes: Vec<_> = self.streams.iter().filter_map(|stream| stream.workload.ambush()).collect();
+        loop {
+            let uptime = Duration::from_millis(self.rng.u64(UPTIME_MS));
+            sleep(uptime.min(until.saturating_duration_since(Instant::now()))).await;
+            self.target.ensure_running()?;
+            if Instant::now() >= until || sys::stop_asked() {
+                return Ok(());
+            }
+            if self.has_faults {
+                self.target.deal_fault(&mut self.rng, &ambushes).await?;
+            }
+        }
+    }
+}
+
+/// Reads all of a stream, so that the history shows whatever is missing, changed or back.
+pub(super) async fn audit(stream: &Rc<Stream>) -> Outcome<()> {
+    let read_all = async |client: &mut Client| client.scan(Filter::All).await;
+    let outcome = Client::new(stream, &mut Rng::new()).insist(read_all).await;
+    outcome.map_err(|failure| Failure::new(format!("cannot read the stream {}: {failure}", stream.name)))
+}
+
+/// Deletes a stream.
+pub(super) async fn delete(stream: &Rc<Stream>) -> Outcome<()> {
+    let outcome = Client::new(stream, &mut Rng::new()).insist(Client::delete_stream).await;
+    outcome.map_err(|failure| Failure::new(format!("cannot delete the stream {}: {failure}", stream.name)))
+}
