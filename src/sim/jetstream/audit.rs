@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::model::{Stream, There};
+use super::model::{Stream, There, subject_of};
+use super::records::info_of;
 use super::run::{Answering, Call, Run};
 use super::world::{API, SECOND};
 use crate::sim::storage::disk::Faults;
+use crate::verify::{Answer, Filter, Query, Request, Subject, header};
 
 /// Where messages come that the audit asks for, before their number.
 const READ: &str = "_INBOX.read.";
@@ -40,6 +42,8 @@ impl Run {
         // Nobody answers for what deserves no answer.
         self.calls.retain(|_, (_, call)| !matches!(call, Call::Confirm { .. }));
         assert!(self.calls.is_empty() || self.is_narrow, "{}: no answers to {:?}", self.context, self.calls);
+        // A stream that turns out to be gone takes its history along.
+        (0..self.streams.len()).for_each(|stream| self.verify(stream));
         self.audit_streams();
         let (mut consumers, mut bytes) = (0, 0);
         for stream in 0..self.streams.len() {
@@ -72,8 +76,8 @@ impl Run {
         assert!(listed.is_empty(), "{}: {listed:?} are there too", self.context);
     }
 
-    /// The messages of a stream, by number.
-    fn read(&mut self, stream: usize, numbers: std::ops::RangeInclusive<u64>) -> BTreeMap<u64, usize> {
+    /// Reads and records all messages of a stream. Returns their subjects, by number.
+    fn read(&mut self, stream: usize, numbers: std::ops::RangeInclusive<u64>) -> BTreeMap<u64, Subject> {
         let name = self.streams[stream].name.clone();
         for seq in numbers {
             let body = json!({"seq": seq}).to_string();
@@ -84,22 +88,25 @@ impl Run {
             std::mem::take(&mut self.world.got).into_iter().partition(|got| got.inbox.starts_with(READ));
         self.world.got = others;
         let read: Vec<crate::sim::persistence::Got> = read;
-        let mut found = BTreeMap::new();
+        let (mut found, mut seen) = (BTreeMap::new(), Vec::new());
         for got in read.iter().filter(|got| !got.headers.starts_with(b"NATS/1.0 404")) {
-            let seq = got.inbox[READ.len()..].parse().expect("a number");
-            let header =
-                |name| crate::jetstream::api::headers::value(&got.headers, name).expect("it says where it is from");
-            let subject = std::str::from_utf8(header("Nats-Subject")).expect("text").to_owned();
-            assert_eq!(header("Nats-Sequence"), format!("{seq}").as_bytes(), "{}", self.context);
-            found.insert(seq, self.recognise(stream, &subject, &got.headers, &got.payload));
+            let message = self.direct(stream, got);
+            assert_eq!(got.inbox, format!("{READ}{}", message.seq), "{}", self.context);
+            found.insert(message.seq, subject_of(header(&got.headers, "Nats-Subject").expect("it has a subject")));
+            seen.push(message);
         }
+        seen.sort_by_key(|message| message.seq);
+        let end = seen.last().map_or(1, |message| message.seq + 1);
+        self.record(stream, Request::Read(Query::Next(Filter::All, 1)), Answer::Messages(seen));
+        self.record(stream, Request::Read(Query::Next(Filter::All, end)), Answer::Messages(Vec::new()));
         found
     }
 
     /// Everything in a stream. Returns its bytes.
     fn audit_stream(&mut self, stream: usize) -> u64 {
         let name = self.streams[stream].name.clone();
-        let info = self.world.done(0, &format!("STREAM.INFO.{name}"), &Value::Null);
+        let info = self.world.done(0, &format!("STREAM.INFO.{name}"), &json!({"subjects_filter": ">"}));
+        self.record(stream, Request::Read(Query::Info), info_of(&info).expect("it is no error"));
         let state = &info["state"];
         let (first, last) = (number(&state["first_seq"]), number(&state["last_seq"]));
         let found = self.read(stream, first.max(1)..=last);
@@ -107,51 +114,33 @@ impl Run {
         assert_eq!(number(&state["messages"]), found.len() as u64, "{context}: {found:?}");
         let expected_first = found.keys().next().copied().unwrap_or(if last == 0 { 0 } else { last + 1 });
         assert_eq!(first, expected_first, "{context}");
+        self.verify(stream);
         let one = &self.streams[stream];
-        for (seq, sent) in &one.known {
-            match found.get(seq) {
-                Some(other) => {
-                    assert_eq!(other, sent, "{context}: {seq} is another message now");
-                    assert!(
-                        !one.is_surely_gone(*seq, &self.sent),
-                        "{context}: {seq} is there again: {:?}",
-                        one.consumers
-                    );
-                }
-                None => {
-                    let may_be_gone = one.may_be_gone(*seq, stream, &self.sent);
-                    assert!(may_be_gone, "{context}: {seq} ({:?}) is lost", self.sent[*sent]);
-                }
-            }
-        }
-        let is_new = |seq: &u64| *seq > one.audited || one.known.contains_key(seq);
-        assert!(found.keys().all(is_new), "{context}: {found:?}, of {:?} up to {}", one.known, one.audited);
-        assert!(last >= one.audited.max(one.known.last_key_value().map_or(0, |(seq, _)| *seq)), "{context}");
-        let different = found.values().collect::<BTreeSet<_>>();
-        assert_eq!(different.len(), found.len(), "{context}: a message is there twice: {found:?}");
+        let released = found.iter().find(|(seq, subject)| one.is_released(**seq, **subject));
+        assert!(released.is_none(), "{context}: {released:?} is there again: {:?}", one.consumers);
         self.audit_consumers(stream, &found);
         let one = &mut self.streams[stream];
-        (one.known, one.audited, one.has_released) = (found, last, false);
-        one.removals.clear();
+        (one.known, one.has_released) = (found, false);
         number(&state["bytes"])
     }
 
     /// Which consumers a stream has, and how far they are.
-    fn audit_consumers(&mut self, stream: usize, found: &BTreeMap<u64, usize>) {
+    fn audit_consumers(&mut self, stream: usize, found: &BTreeMap<u64, Subject>) {
         let name = self.streams[stream].name.clone();
         let listed = self.world.done(0, &format!("CONSUMER.NAMES.{name}"), &Value::Null);
         let mut listed = names(&listed["consumers"]);
-        let (context, since) = (&self.context, self.sent.len());
+        let (context, mut made) = (&self.context, Vec::new());
         self.streams[stream].consumers.retain_mut(|consumer| {
             let is_there = listed.remove(&consumer.name);
             assert!(is_there || consumer.there != There::Yes, "{context}: {consumer:?} of {name} is lost");
-            if consumer.there == There::Coming {
-                consumer.since = since;
+            if consumer.there == There::Coming && is_there {
+                made.push(Request::Configure(consumer.id, consumer.subjects()));
             }
             consumer.there = There::Yes;
             is_there
         });
         assert!(listed.is_empty(), "{context}: {listed:?} of {name} are there too");
+        made.into_iter().for_each(|request| self.record(stream, request, Answer::Done));
         for nth in 0..self.streams[stream].consumers.len() {
             let consumer = &self.streams[stream].consumers[nth];
             let call = format!("CONSUMER.INFO.{name}.{}", consumer.name);
@@ -159,7 +148,7 @@ impl Run {
             let (one, context) = (&self.streams[stream], format!("{}, {info}", self.context));
             let consumer = &one.consumers[nth];
             let delivered = number(&info["delivered"]["stream_seq"]);
-            let wanted = found.iter().filter(|(_, sent)| consumer.wants(&self.sent[**sent].subject));
+            let wanted = found.iter().filter(|(_, subject)| consumer.wants(**subject));
             let (before, behind): (Vec<_>, Vec<_>) = wanted.map(|(seq, _)| *seq).partition(|seq| *seq <= delivered);
             assert_eq!(number(&info["num_pending"]), behind.len() as u64, "{context}: {behind:?}");
             let open = number(&info["num_ack_pending"]);
@@ -202,13 +191,18 @@ impl Run {
         self.collect(Answering::Nothing);
         for (before, stream) in everything.iter().zip(&mut self.streams) {
             for consumer in &mut stream.consumers {
-                let wanted = before.known.iter().filter(|(_, sent)| consumer.wants(&self.sent[**sent].subject));
+                let wanted = before.known.iter().filter(|(_, subject)| consumer.wants(**subject));
                 let missing = wanted
                     .map(|(seq, _)| seq)
                     .find(|seq| !consumer.delivered.contains(seq) && !consumer.acked.contains(seq));
                 assert!(missing.is_none(), "{}: {missing:?} of {} never came", self.context, before.name);
                 // The server knows of all of them, and goes on.
                 consumer.finals.extend(&consumer.acked);
+            }
+        }
+        for stream in 0..self.streams.len() {
+            for consumer in self.streams[stream].consumers.clone() {
+                self.record(stream, Request::Drain(consumer.id), Answer::Done);
             }
         }
         self.audit();

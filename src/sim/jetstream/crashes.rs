@@ -39,9 +39,9 @@ fn run_all(faults: Faults, capacity: Option<u64>) -> Counts {
 
 #[test]
 fn kills() {
-    let Counts { answered, duplicates, outrun, confirmed, again, .. } = run_all(Faults::default(), None);
-    let least = [answered, duplicates, outrun, confirmed, again].into_iter().min();
-    assert!(!are_fixed() || least > Some(0), "{answered} {duplicates} {outrun} {confirmed} {again}");
+    let Counts { answered, duplicates, outrun, confirmed, again, read, .. } = run_all(Faults::default(), None);
+    let least = [answered, duplicates, outrun, confirmed, again, read].into_iter().min();
+    assert!(!are_fixed() || least > Some(0), "{answered} {duplicates} {outrun} {confirmed} {again} {read}");
 }
 
 #[test]

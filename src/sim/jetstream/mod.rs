@@ -1,8 +1,10 @@
 //! JetStream on several shards, with simulated disks and clock, as its clients see it.
 //!
 //! `run` is a client that makes streams and consumers, publishes, asks for messages and acknowledges them, purges and
-//! deletes, whatever the seed says, and does not wait for answers. `model` is what it knows of a stream: what is there
-//! for certain, what may be there, and what cannot be. `audit` looks at everything that the server holds and compares.
+//! deletes, whatever the seed says, and does not wait for answers. `records` has its publishes and its reads, which
+//! race with them, and writes the history of each stream. [`crate::verify`] checks that at its strict level, as it does
+//! for real connections. `model` is what the client knows of streams and consumers. `audit` reads everything that the
+//! server holds into the histories, and compares what those do not cover.
 //! `crashes` has the scenarios, and `promises` what an answer promises in a few cases that chance seldom meets.
 //!
 //! What must hold whenever the server is looked at, and above all after each crash:
@@ -11,6 +13,7 @@
 //! - no number comes back with another message, and no message is there twice, however often it was published with its
 //!   id;
 //! - what was purged, deleted or replaced for certain is gone, and streams and consumers are those that were made;
+//! - a get finds a key while it is overwritten, and a compare-and-set succeeds exactly on the revision that it names;
 //! - an acknowledgement that was confirmed is final, and every other message comes again;
 //! - numbers of messages, also of those that a consumer has not had yet, are exact.
 
@@ -19,5 +22,6 @@ mod cold_reads;
 mod crashes;
 mod model;
 mod promises;
+mod records;
 mod run;
 mod world;

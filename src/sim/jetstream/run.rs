@@ -4,29 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::model::{Consumer, Kind, Removal, SUBJECTS, Sent, Stream, There};
+use super::model::{Consumer, Kind, SUBJECTS, Stream, There, subject_of};
+use super::records::Awaited;
 use super::world::{API, HOUR, SECOND, Served, World, consumer_request, error_of};
 use crate::sim::persistence::Got;
 use crate::sim::storage::disk::Faults;
+use crate::verify::{Answer, Filter, OpId, Request, Restart, Time};
 
-const KINDS: [(&str, Kind); 5] = [
+const KINDS: [(&str, Kind); 6] = [
     ("LOG", Kind::Log),
     ("ONCE", Kind::Once),
-    ("BUCKET", Kind::Bucket),
+    ("BUCKET", Kind::Bucket { history: 2 }),
+    ("KEYS", Kind::Bucket { history: 1 }),
     ("QUEUE", Kind::Queue),
     ("INTEREST", Kind::Interest),
 ];
 /// Consumers of a stream at most.
 const CONSUMERS: usize = 3;
-/// What an answer to a publish comes to, before its number.
-const ANSWER: &str = "_INBOX.stored.";
 
 /// The stream is being removed, or not yet made.
 const STREAM_NOT_FOUND: u64 = 10059;
 const CONSUMER_NOT_FOUND: u64 = 10014;
-const WRONG_LAST_SEQUENCE: u64 = 10071;
-/// There is no space.
-const INSUFFICIENT_RESOURCES: u64 = 10023;
 const MESSAGE_DELETE_FAILED: u64 = 10057;
 const SEQUENCE_NOT_FOUND: u64 = 10043;
 
@@ -35,10 +33,10 @@ const SEQUENCE_NOT_FOUND: u64 = 10043;
 pub(super) enum Call {
     Create { stream: usize },
     Delete { stream: usize },
-    Remove { stream: usize, removal: usize },
-    CreateConsumer { stream: usize, name: String },
+    Remove { stream: usize, op: OpId },
+    CreateConsumer { stream: usize, name: String, op: OpId },
     DeleteConsumer { stream: usize, name: String },
-    Confirm { stream: usize, name: String, seq: u64 },
+    Confirm { stream: usize, name: String, seq: u64, op: OpId },
 }
 
 /// What becomes of messages that have come.
@@ -59,6 +57,7 @@ pub(super) struct Counts {
     pub(super) refused: u64,
     pub(super) confirmed: u64,
     pub(super) again: u64,
+    pub(super) read: u64,
 }
 
 impl std::ops::AddAssign for Counts {
@@ -69,6 +68,7 @@ impl std::ops::AddAssign for Counts {
         self.refused += other.refused;
         self.confirmed += other.confirmed;
         self.again += other.again;
+        self.read += other.read;
     }
 }
 
@@ -77,9 +77,14 @@ pub(super) struct Run {
     pub(super) rng: fastrand::Rng,
     pub(super) shards: u16,
     pub(super) streams: Vec<Stream>,
-    /// Every message that was published, by its number.
-    pub(super) sent: Vec<Sent>,
-    /// By where their answers go, with the stream's life.
+    /// The clock of the histories, and its reading when the server was started.
+    pub(super) now: Time,
+    started: Time,
+    /// Consumers that have been made.
+    consumers: u32,
+    /// Publishes and reads, by where their answers go.
+    pub(super) awaited: BTreeMap<String, Awaited>,
+    /// Other requests, by where their answers go, with the stream's life.
     pub(super) calls: BTreeMap<String, (u32, Call)>,
     pub(super) counts: Counts,
     /// Space is short.
@@ -97,7 +102,10 @@ impl Run {
             shards,
             streams: KINDS.iter().map(|(name, kind)| Stream::new(name, *kind)).collect(),
             rng,
-            sent: Vec::new(),
+            now: 0,
+            started: 0,
+            consumers: 0,
+            awaited: BTreeMap::new(),
             calls: BTreeMap::new(),
             counts: Counts::default(),
             is_narrow: false,
@@ -114,7 +122,7 @@ impl Run {
         self.world.disks.values_mut().for_each(|disk| disk.capacity = bytes);
     }
 
-    fn shard(&mut self) -> u16 {
+    pub(super) fn shard(&mut self) -> u16 {
         self.rng.u16(..self.shards)
     }
 
@@ -133,68 +141,26 @@ impl Run {
     }
 
     pub(super) fn act(&mut self) {
-        match self.rng.u8(..40) {
-            0..=15 => self.publish(),
+        let stream = self.rng.usize(..self.streams.len());
+        match self.rng.u8(..46) {
+            0..=15 => self.publish(stream),
             16..=17 => self.publish_again(),
             18..=24 => drop(self.world.turn()),
             25..=28 => self.collect(Answering::Anything),
             29..=31 => self.fetch(),
             32 => self.create_or_delete(),
             33..=34 => self.create_or_delete_consumer(),
-            35 => self.remove(),
-            36 => self.purge(),
+            35 => self.remove(stream),
+            36 => self.purge(stream),
             37 if self.rng.u8(..10) == 0 => self.world.set_calendar(self.rng.i64(-HOUR..HOUR)),
             38 => self.come_or_go(),
+            39..=41 => self.race_on_keys(),
+            42..=44 => self.read_any(stream),
             _ => self.world.skip(self.rng.i64(0..SECOND / 5)),
         }
     }
 
-    fn publish(&mut self) {
-        let stream = self.rng.usize(..self.streams.len());
-        let one = &self.streams[stream];
-        if one.there == There::No && self.rng.u8(..8) > 0 {
-            return self.create_stream(stream);
-        }
-        let number = self.sent.len();
-        let subject = one.subject(self.rng.u8(..SUBJECTS));
-        let replaces = (one.kind == Kind::Bucket).then(|| one.revision_of(&subject, &self.sent));
-        let headers = match (one.kind, replaces) {
-            (Kind::Once, _) => format!("NATS/1.0\r\nNats-Msg-Id: {number}\r\n\r\n"),
-            (_, Some(seq)) => format!("NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: {seq}\r\n\r\n"),
-            _ if self.rng.u8(..4) == 0 => format!("NATS/1.0\r\nMy-Header: {number}\r\n\r\n"),
-            _ => String::new(),
-        };
-        let filler = match self.rng.u8(..40) {
-            0 => self.rng.usize(..200_000),
-            1..=3 => self.rng.usize(..10_000),
-            _ => self.rng.usize(..100),
-        };
-        let life = one.life;
-        self.sent.push(Sent { stream, life, subject, headers, filler, replaces, seq: None, is_refused: false });
-        self.send(number);
-    }
-
-    fn send(&mut self, number: usize) {
-        let shard = self.shard();
-        let sent = &self.sent[number];
-        let (reply, payload) = (format!("{ANSWER}{number}"), sent.payload(number));
-        self.world.publish_with(shard, &sent.subject, &reply, sent.headers.as_bytes(), &payload);
-    }
-
-    /// Publishes messages with ids again, which may have arrived or not.
-    fn publish_again(&mut self) {
-        let stream = self.streams.iter().position(|stream| stream.kind == Kind::Once).expect("there is one");
-        let life = self.streams[stream].life;
-        let is_open = |sent: &Sent| (sent.stream, sent.life) == (stream, life) && sent.seq.is_none();
-        let open = (0..self.sent.len()).filter(|number| is_open(&self.sent[*number])).collect::<Vec<_>>();
-        for number in open {
-            if self.rng.bool() {
-                self.send(number);
-            }
-        }
-    }
-
-    fn create_stream(&mut self, stream: usize) {
+    pub(super) fn create_stream(&mut self, stream: usize) {
         let one = &mut self.streams[stream];
         if one.there == There::No {
             one.there = There::Coming;
@@ -230,75 +196,82 @@ impl Run {
         let nth = self.rng.usize(..CONSUMERS);
         let name = format!("c{nth}");
         let creates = |call: &Call| match call {
-            Call::CreateConsumer { stream: of, name: other } => (*of, other) == (stream, &name),
+            Call::CreateConsumer { stream: of, name: other, .. } => (*of, other) == (stream, &name),
             _ => false,
         };
         let is_creating = self.calls.values().any(|(_, call)| creates(call));
-        let subject = |verb: &str| format!("{API}CONSUMER.{verb}.{}.{name}", one.name);
         match one.consumers.iter().position(|consumer| consumer.name == name) {
             None => {
                 let filter = match self.rng.u8(..4) {
                     // No two of a work queue want the same.
-                    _ if one.kind == Kind::Queue => Some(one.subject(nth as u8)),
-                    0 => Some(one.subject(self.rng.u8(..SUBJECTS))),
+                    _ if one.kind == Kind::Queue => Some(one.history.subject(nth as u32)),
+                    0 => Some(one.history.subject(self.rng.u32(..SUBJECTS))),
                     1 => Some(format!("{}.*", one.name)),
                     _ => None,
                 };
+                self.consumers += 1;
                 let consumer = Consumer {
                     name: name.clone(),
+                    id: self.consumers,
                     filter,
                     is_pushed: self.rng.u8(..4) == 0,
                     max_ack_pending: self.rng.u32(10..200),
                     there: There::Coming,
-                    since: usize::MAX,
                     acked: BTreeSet::new(),
                     finals: BTreeSet::new(),
                     delivered: BTreeSet::new(),
                 };
-                let (subject, body) = (subject("CREATE"), consumer_request(&one.name, consumer.config(&one.name)));
-                one.consumers.push(consumer);
-                self.call(&subject, &body, Call::CreateConsumer { stream, name });
+                one.consumers.push(consumer.clone());
+                self.create_consumer(stream, &consumer);
             }
             Some(place) if one.consumers[place].there == There::Yes && !is_creating && self.rng.u8(..5) == 0 => {
-                let subject = subject("DELETE");
+                let (subject, id) = (format!("{API}CONSUMER.DELETE.{}.{name}", one.name), one.consumers[place].id);
                 one.consumers[place].there = There::Leaving;
                 one.has_released = true;
+                self.begin(stream, 0, Request::DeleteConsumer(id));
                 self.call(&subject, &Value::Null, Call::DeleteConsumer { stream, name });
             }
             Some(place) if one.consumers[place].there != There::Leaving => {
-                let body = consumer_request(&one.name, one.consumers[place].config(&one.name));
-                let subject = subject("CREATE");
-                self.call(&subject, &body, Call::CreateConsumer { stream, name });
+                let consumer = one.consumers[place].clone();
+                self.create_consumer(stream, &consumer);
             }
             Some(_) => {}
         }
     }
 
-    /// Removes a single message.
-    fn remove(&mut self) {
-        let stream = self.rng.usize(..self.streams.len());
-        let one = &mut self.streams[stream];
-        // Of a bucket, what an older message gives way to would depend on it.
-        if one.kind == Kind::Bucket || one.known.is_empty() {
-            return;
-        }
-        let seq = *one.known.keys().nth(self.rng.usize(..one.known.len())).expect("is one of them");
-        one.removals.push(Removal { filter: None, seqs: seq..seq + 1, is_answered: false });
-        let (removal, subject) = (one.removals.len() - 1, format!("{API}STREAM.MSG.DELETE.{}", one.name));
-        let body = json!({"seq": seq, "no_erase": self.rng.bool()});
-        self.call(&subject, &body, Call::Remove { stream, removal });
+    fn create_consumer(&mut self, stream: usize, consumer: &Consumer) {
+        let op = self.begin(stream, 0, Request::Configure(consumer.id, consumer.subjects()));
+        let (of, name) = (&self.streams[stream].name, consumer.name.clone());
+        let (subject, body) = (format!("{API}CONSUMER.CREATE.{of}.{name}"), consumer_request(of, consumer.config(of)));
+        self.call(&subject, &body, Call::CreateConsumer { stream, name, op });
     }
 
-    fn purge(&mut self) {
-        let stream = self.rng.usize(..self.streams.len());
+    /// Removes a single message.
+    fn remove(&mut self, stream: usize) {
+        let one = &mut self.streams[stream];
+        let Some(&seq) = self.rng.choice(one.known.keys()) else { return };
+        // Deletions would hide from the checks that a key with one value must never be empty.
+        if one.kind == (Kind::Bucket { history: 1 }) {
+            return;
+        }
+        one.known.remove(&seq);
+        let subject = format!("{API}STREAM.MSG.DELETE.{}", one.name);
+        let body = json!({"seq": seq, "no_erase": self.rng.bool()});
+        let op = self.begin(stream, 0, Request::Remove { filter: Filter::All, seqs: seq..seq + 1 });
+        self.call(&subject, &body, Call::Remove { stream, op });
+    }
+
+    fn purge(&mut self, stream: usize) {
         let one = &mut self.streams[stream];
         let Some((last, _)) = one.known.last_key_value() else { return };
         let below = self.rng.u64(1..=last + 1);
-        let filter = self.rng.bool().then(|| one.subject(self.rng.u8(..SUBJECTS)));
-        let body = json!({"seq": below, "filter": filter.clone().unwrap_or_default()});
-        one.removals.push(Removal { filter, seqs: 0..below, is_answered: false });
-        let (removal, subject) = (one.removals.len() - 1, format!("{API}STREAM.PURGE.{}", one.name));
-        self.call(&subject, &body, Call::Remove { stream, removal });
+        let only = self.rng.bool().then(|| self.rng.u32(..SUBJECTS));
+        let body =
+            json!({"seq": below, "filter": only.map(|subject| one.history.subject(subject)).unwrap_or_default()});
+        let (subject, filter) = (format!("{API}STREAM.PURGE.{}", one.name), only.map_or(Filter::All, Filter::one));
+        one.known.retain(|seq, subject| *seq >= below || !filter.matches(*subject));
+        let op = self.begin(stream, 0, Request::Remove { filter, seqs: 0..below });
+        self.call(&subject, &body, Call::Remove { stream, op });
     }
 
     /// Somebody who gets messages goes away, or comes back.
@@ -336,8 +309,8 @@ impl Run {
     /// Takes what has come.
     pub(super) fn collect(&mut self, answering: Answering) {
         for got in std::mem::take(&mut self.world.got) {
-            if let Some(number) = got.inbox.strip_prefix(ANSWER) {
-                self.publish_answered(number.parse().expect("a number"), &got.payload);
+            if let Some(awaited) = self.awaited.remove(&got.inbox) {
+                self.answered(awaited, &got);
             } else if got.inbox.starts_with("_INBOX.messages.") {
                 if !got.reply.is_empty() {
                     self.delivered(&got, answering);
@@ -348,86 +321,24 @@ impl Run {
         }
     }
 
-    fn publish_answered(&mut self, number: usize, answer: &[u8]) {
-        let answer: Value = serde_json::from_slice(answer).expect("an answer is JSON");
-        let context = &self.context;
-        let sent = &mut self.sent[number];
-        let stream = &mut self.streams[sent.stream];
-        assert!(sent.life <= stream.life, "{context}: {answer} of a stream that is not there");
-        let error = error_of(&answer);
-        if error > 0 {
-            let last = answer["error"]["description"].as_str().and_then(|text| text.rsplit(' ').next()?.parse().ok());
-            let is_outrun = error == WRONG_LAST_SEQUENCE && sent.replaces.is_some();
-            let is_lost = sent.replaces.zip(last).is_some_and(|(expected, last): (u64, u64)| last < expected);
-            let may_be_gone = || stream.removals.iter().any(|removal| removal.seqs.start == 0);
-            assert!(
-                is_outrun && (!is_lost || may_be_gone()) || self.is_narrow,
-                "{context}: {answer} for {sent:?} in {stream:?}"
-            );
-            assert!(is_outrun || error == INSUFFICIENT_RESOURCES, "{context}: {answer} for {sent:?}");
-            // What has an id may be taken when it comes again.
-            sent.is_refused = stream.kind != Kind::Once;
-            self.counts.outrun += u64::from(is_outrun);
-            self.counts.refused += u64::from(!is_outrun);
-            return;
-        }
-        let seq = answer["seq"].as_u64().expect("a number");
-        let is_repeated = sent.seq.is_some_and(|before| before == seq);
-        assert!(sent.seq.is_none() || is_repeated, "{context}: {sent:?} is stored as {seq} too");
-        let is_duplicate = answer["duplicate"] == true;
-        assert!(!is_duplicate || stream.kind == Kind::Once, "{context}: {answer} for {sent:?}");
-        self.counts.answered += 1;
-        self.counts.duplicates += u64::from(is_duplicate);
-        sent.seq = Some(seq);
-        if sent.life == stream.life {
-            if stream.there == There::Coming {
-                stream.there = There::Yes;
-            }
-            // An id outlives its message, whose removal an audit has accepted already.
-            let is_removed = is_duplicate && seq <= stream.audited && !stream.known.contains_key(&seq);
-            let stream = sent.stream;
-            if !is_removed {
-                self.learn(stream, seq, number);
-            }
-        }
-    }
-
-    /// A message is stored under that number, and that is flushed.
-    pub(super) fn learn(&mut self, stream: usize, seq: u64, number: usize) {
-        let one = &mut self.streams[stream];
-        let known = *one.known.entry(seq).or_insert(number);
-        let (sent, context) = (&self.sent, &self.context);
-        assert_eq!(known, number, "{context}: {seq} of {} is {:?}, was {:?}", one.name, sent[number], sent[known]);
-    }
-
-    /// What was sent with this content, if it is as it was sent.
-    pub(super) fn recognise(&self, stream: usize, subject: &str, headers: &[u8], payload: &[u8]) -> usize {
-        let number = Sent::number_of(payload).unwrap_or_else(|| panic!("{}: {subject} has no sense", self.context));
-        let sent = &self.sent[number];
-        let is_whole = sent.subject == subject && sent.payload(number) == payload;
-        let is_whole = is_whole && headers.starts_with(sent.headers.trim_end().as_bytes());
-        assert!(is_whole, "{}: {number} is not as it was sent", self.context);
-        let life = self.streams[stream].life;
-        assert_eq!((sent.stream, sent.life), (stream, life), "{}: {number} was for another stream", self.context);
-        assert!(!sent.is_refused, "{}: {sent:?} was refused, and is stored", self.context);
-        number
-    }
-
     fn delivered(&mut self, got: &Got, answering: Answering) {
         let tokens = got.reply.split('.').collect::<Vec<_>>();
         let ["$JS", "ACK", of, name, deliveries, seq, ..] = tokens[..] else { panic!("{}: {got:?}", self.context) };
         let seq = seq.parse::<u64>().expect("a number");
         let stream = self.streams.iter().position(|stream| stream.name == of).expect("there is one");
-        let subject = &got.subject;
-        let number = self.recognise(stream, subject, &got.headers, &got.payload);
-        self.learn(stream, seq, number);
+        let now = self.tick();
         let context = &self.context;
         let Some(consumer) = self.streams[stream].consumer(name) else {
             panic!("{context}: {got:?} from a consumer that has gone");
         };
-        assert!(consumer.wants(subject), "{context}: {subject} came to {consumer:?}");
         assert!(!consumer.finals.contains(&seq), "{context}: {seq} of {of} comes again to {consumer:?}");
         consumer.delivered.insert(seq);
+        let (id, one) = (consumer.id, &mut self.streams[stream]);
+        // Which request a delivery answers is not known, only that this process has got it.
+        let op = one.history.begin(0, self.started, Request::Fetch(id));
+        let seen = one.history.recognise(seq, &got.subject, &got.headers, &got.payload);
+        one.history.finish(op, now, Answer::Messages(vec![seen]));
+        one.known.insert(seq, subject_of(&got.subject));
         self.counts.again += u64::from(deliveries != "1");
         if answering != Answering::Nothing {
             self.answer(stream, name, seq, &got.reply, answering);
@@ -445,30 +356,34 @@ impl Run {
             _ => "+ACK",
         };
         let is_final = matches!(word, "+ACK" | "+TERM");
-        if is_final && let Some(consumer) = self.streams[stream].consumer(name) {
+        let consumer = self.streams[stream].consumer(name).expect("it has delivered");
+        let id = consumer.id;
+        if is_final {
             consumer.acked.insert(seq);
         }
+        let op = is_final.then(|| self.begin(stream, 0, Request::Ack(id, seq)));
         let (shard, confirms) = (self.shard(), self.rng.u8(..3));
         // Some ask for a confirmation, and some only when they say it a second time.
         if confirms != 1 || !is_final {
             self.world.publish(shard, reply, "", word.as_bytes());
         }
-        if confirms > 0 && is_final {
+        if let Some(op) = op.filter(|_| confirms > 0) {
             let (name, inbox) = (name.to_owned(), self.world.reply());
             self.world.publish(shard, reply, &inbox, word.as_bytes());
-            self.calls.insert(inbox, (self.streams[stream].life, Call::Confirm { stream, name, seq }));
+            self.calls.insert(inbox, (self.streams[stream].life, Call::Confirm { stream, name, seq, op }));
         }
     }
 
     fn call_answered(&mut self, life: u32, call: Call, answer: &[u8]) {
-        let context = &self.context;
-        if let Call::Confirm { stream, name, seq } = &call {
+        let context = &self.context.clone();
+        if let Call::Confirm { stream, name, seq, op } = &call {
             let one = &mut self.streams[*stream];
             if one.life == life
                 && let Some(consumer) = one.consumer(name)
             {
                 consumer.finals.insert(*seq);
                 self.counts.confirmed += 1;
+                self.finish(*stream, *op, Answer::Done);
             }
             return;
         }
@@ -485,18 +400,21 @@ impl Run {
             }
             Call::Delete { stream } => {
                 assert_eq!(error, 0, "{context}: {answer}");
+                self.verify(stream);
                 self.streams[stream] = self.streams[stream].successor();
             }
-            Call::Remove { stream, removal } => {
-                let one = &mut self.streams[stream];
+            Call::Remove { stream, op } => {
+                let one = &self.streams[stream];
                 if one.life != life || one.there == There::Leaving {
                     return;
                 }
                 let is_known = matches!(error, 0 | MESSAGE_DELETE_FAILED | SEQUENCE_NOT_FOUND) || self.is_narrow;
                 assert!(is_known, "{context}: {answer}");
-                one.removals[removal].is_answered |= error == 0;
+                if let Some(answer) = Answer::of_json(&answer) {
+                    self.finish(stream, op, answer);
+                }
             }
-            Call::CreateConsumer { stream, name } => {
+            Call::CreateConsumer { stream, name, op } => {
                 let one = &mut self.streams[stream];
                 let is_late = one.life != life || one.there == There::Leaving;
                 if error > 0 {
@@ -508,9 +426,9 @@ impl Run {
                     };
                     return assert!(is_gone, "{context}: {answer}");
                 }
-                let since = self.sent.len();
                 if let Some(consumer) = one.consumer(&name).filter(|one| !is_late && one.there == There::Coming) {
-                    (consumer.there, consumer.since) = (There::Yes, since);
+                    consumer.there = There::Yes;
+                    self.finish(stream, op, Answer::Done);
                 }
             }
             Call::DeleteConsumer { stream, name } => {
@@ -530,6 +448,11 @@ impl Run {
         // What has left the server has arrived.
         self.collect(Answering::Nothing);
         self.calls.clear();
+        self.awaited.clear();
+        for stream in 0..self.streams.len() {
+            self.record(stream, Request::Restart(Restart::Kill), Answer::Done);
+        }
+        self.started = self.tick();
         for consumer in self.streams.iter_mut().flat_map(|stream| &mut stream.consumers) {
             consumer.delivered.clear();
         }
