@@ -143,6 +143,11 @@ impl Service for Persistence {
         self.logs.iter().all(SharedLog::is_stopped)
     }
 
+    #[cfg(test)]
+    fn take_stores(&mut self) -> Vec<(LogId, crate::store::Store)> {
+        self.logs.drain(..).map(|log| (log.id, log.store)).collect()
+    }
+
     fn snapshot(&mut self, now: &Clock, want: &ServiceWant) -> ServiceSnapshot {
         let streaming = self.streaming.as_ref().filter(|_| want.streaming);
         let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());

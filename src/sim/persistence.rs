@@ -97,6 +97,8 @@ pub(in crate::sim) struct World {
     pub(in crate::sim) got: Vec<Got>,
     next_reply: u64,
     pub(in crate::sim) may_deliver: bool,
+    /// Turns for which the disks still do nothing, so that nothing is committed.
+    pub(in crate::sim) delay: u32,
 }
 
 /// What shards are told when nothing is configured.
@@ -150,6 +152,7 @@ impl World {
             got: Vec::new(),
             next_reply: 0,
             may_deliver: true,
+            delay: 0,
         };
         let create = match world.options.store {
             StoreType::Memory => Store::in_memory,
@@ -192,6 +195,24 @@ impl World {
 
     pub(in crate::sim) fn try_kill(&mut self, shards: u16) -> Result<(), CannotStart> {
         self.kill_with(shards, |opened, _| assert_sound(opened))
+    }
+
+    /// What is not committed is dropped, and the protocols begin again: see [`Store::drop_uncommitted`]. For disks
+    /// without faults.
+    pub(in crate::sim) fn elect(&mut self, shards: u16) {
+        let now = Clock::new(self.clock.tick(), self.calendar());
+        let stores = self.instances.drain(..).flat_map(|mut instance| instance.service.take_stores());
+        let mut stores = stores.collect::<Vec<_>>();
+        stores.sort_by_key(|(log, _)| *log);
+        let stores = stores.into_iter().map(|(log, store)| {
+            let disk = self.disks.get_mut(&log).expect("each log has its disk");
+            disk.drop_requests();
+            let opened = store.drop_uncommitted(disk, &now, STORE, options_of_store());
+            assert_sound(&opened);
+            (log, opened.store)
+        });
+        let stores = stores.collect();
+        self.start(stores, shards).unwrap();
     }
 
     /// As [`World::kill`]; as time passes from then on, all segments are cleaned.
@@ -362,7 +383,9 @@ impl World {
 
     /// One turn of each instance. Returns whether there was anything to do, and when there is.
     pub(in crate::sim) fn turn(&mut self) -> (bool, Option<Tick>) {
-        let (mut busy, mut deadline) = (false, None);
+        let is_delayed = self.delay > 0;
+        self.delay -= u32::from(is_delayed);
+        let (mut busy, mut deadline) = (is_delayed, None);
         for index in 0..self.instances.len() {
             let mut out = Outbox::default();
             self.take_in(index);
@@ -378,7 +401,7 @@ impl World {
             for (log, request) in requests {
                 self.disks.get_mut(&log).expect("its own").submit(&mut vec![request]);
             }
-            for log in self.instances[index].logs.clone() {
+            for log in self.instances[index].logs.clone().into_iter().filter(|_| !is_delayed) {
                 let disk = self.disks.get_mut(&log).expect("its own");
                 if let Some((id, outcome)) = disk.step() {
                     busy = true;

@@ -13,7 +13,7 @@ use super::{Access, CREATE, ConsumerKey, ConsumerSlot, DELTA, END, Options, Stor
 use crate::clock::Clock;
 use crate::consumer::Consumer;
 use crate::log::format::varint;
-use crate::log::recovery::{Effect, Files, Refusal, Repair, Visitor, recover};
+use crate::log::recovery::{Effect, Files, Recovered, Refusal, Repair, Visitor, recover};
 use crate::log::{Flaw, Incarnation, Kind, LogId, Message, PlacedRun, SegmentNo, StoreId};
 use crate::stream::{Config, Draft, Observer, Sizes, Stream};
 
@@ -61,8 +61,44 @@ impl Store {
         store: StoreId,
         options: Options,
     ) -> Result<Opened, Refusal> {
-        let mut opening = Opening::default();
-        let recovered = recover(files, id, store, options.log, &mut opening)?;
+        let (opening, recovered) = Opening::replay_log(files, id, store, options)?;
+        Ok(Self::from_replay(access, opening, recovered, now, store, options))
+    }
+
+    /// What an election does to the groups of this store, whose `files` hold exactly what is committed. A second copy is
+    /// made from those. Each stream is compared with it, and goes on with its own committed state and a new draft.
+    /// Consumers and values run ahead of their records, so they come from the second copy.
+    #[cfg(test)]
+    pub(crate) fn drop_uncommitted(
+        mut self,
+        files: &mut impl Files,
+        now: &Clock,
+        store: StoreId,
+        options: Options,
+    ) -> Opened {
+        let (mut opening, recovered) = Opening::replay_log(files, self.log.id(), store, options).expect("opens");
+        for (of, second) in &mut opening.streams {
+            let Some(own) = self.streams.remove(of) else { continue };
+            assert_eq!(own.stream.facts(), second.stream.facts(), "{of:?} and a copy that has got only its entries");
+            second.stream = own.stream;
+        }
+        for (of, own) in self.streams.iter().filter(|(_, own)| !own.stream.config().is_memory()) {
+            assert!(
+                own.stream.messages() == 0 && !own.draft.pending().is_none(),
+                "the creation of {of:?} is committed"
+            );
+        }
+        Self::from_replay(Access::ReadWrite, opening, recovered, now, store, options)
+    }
+
+    fn from_replay(
+        access: Access,
+        mut opening: Opening,
+        recovered: Recovered,
+        now: &Clock,
+        store: StoreId,
+        options: Options,
+    ) -> Opened {
         let mut report =
             Report { repairs: recovered.repairs, senseless: opening.senseless, batches: recovered.batches };
         let latest = opening.streams.values().filter_map(|slot| slot.stream.last_time()).max();
@@ -70,23 +106,7 @@ impl Store {
         let latest = latest.min(recovered.written_at);
         let now = &now.clone().go_on_from(latest);
         let mut opened = Self { latest_time: latest, access, ..Self::with_log(recovered.log, store, options) };
-        for slot in opening.streams.values_mut() {
-            slot.stream.replayed(&mut Unobserved);
-            slot.draft = Draft::new(&slot.stream);
-            let (first, last) = (slot.stream.first_seq(), slot.stream.last_seq());
-            for entry in slot.consumers.values_mut() {
-                entry.consumer.removed_below(first);
-                // A message can be delivered after its removal was recorded, until that is committed.
-                for seq in
-                    entry.consumer.held().filter(|seq| *seq <= last && !slot.stream.is_live(*seq)).collect::<Vec<_>>()
-                {
-                    entry.consumer.removed(seq, seq);
-                }
-                entry.consumer.drain_events().for_each(drop);
-                // When a message was stored is not in memory: the last one is no earlier.
-                entry.consumer.opened(now, |_| slot.stream.last_time());
-            }
-        }
+        opening.streams.values_mut().for_each(|slot| slot.resume(now));
         opening.streams.retain(|_, slot| !slot.is_orphan() || slot.stream.messages() > 0);
         for slot in opening.streams.values() {
             slot.stream.occupied().for_each(|(segment, bytes)| opened.log.occupied(segment, bytes));
@@ -136,7 +156,7 @@ impl Store {
             opened.settle(now, of);
             opened.expedite(of);
         }
-        Ok(Opened { store: opened, report })
+        Opened { store: opened, report }
     }
 
     /// What is known of the streams' ends where that of the log is lost.
@@ -162,6 +182,21 @@ impl Store {
 }
 
 impl StreamSlot {
+    /// Begins to decide, and tells consumers what has gone.
+    fn resume(&mut self, now: &Clock) {
+        let Self { stream, draft, consumers, .. } = self;
+        *draft = Draft::new(stream);
+        for ConsumerSlot { consumer, .. } in consumers.values_mut().map(Box::as_mut) {
+            consumer.removed_below(stream.first_seq());
+            // A message can be delivered after its removal was recorded, until that is committed.
+            let gone = consumer.held().filter(|seq| *seq <= stream.last_seq() && !stream.is_live(*seq));
+            gone.collect::<Vec<_>>().into_iter().for_each(|seq| consumer.removed(seq, seq));
+            consumer.drain_events().for_each(drop);
+            // When a message was stored is not in memory: the last one is no earlier.
+            consumer.opened(now, |_| stream.last_time());
+        }
+    }
+
     fn is_orphan(&self) -> bool {
         self.stream.config().is_fallback && self.meta.is_empty()
     }
@@ -180,6 +215,18 @@ struct Opening {
 }
 
 impl Opening {
+    fn replay_log(
+        files: &mut impl Files,
+        id: LogId,
+        store: StoreId,
+        options: Options,
+    ) -> Result<(Self, Recovered), Refusal> {
+        let mut opening = Self::default();
+        let recovered = recover(files, id, store, options.log, &mut opening)?;
+        opening.streams.values_mut().for_each(|slot| slot.stream.replayed(&mut Unobserved));
+        Ok((opening, recovered))
+    }
+
     /// Makes an orphan of a stream that is not known. If it was deleted before its snapshot was due, its end follows.
     fn ensure_stream(&mut self, of: Incarnation) {
         self.streams.entry(of).or_insert_with(|| {

@@ -239,6 +239,12 @@ pub trait Service {
     /// Whether the stop is complete.
     fn is_stopped(&self) -> bool;
 
+    /// Gives up its stores, for a simulated election.
+    #[cfg(test)]
+    fn take_stores(&mut self) -> Vec<(LogId, crate::store::Store)> {
+        Vec::new()
+    }
+
     /// Figures for monitoring.
     fn snapshot(&mut self, now: &Clock, want: &ServiceWant) -> ServiceSnapshot;
 }

@@ -44,6 +44,26 @@ fn kills() {
     assert!(!are_fixed() || least > Some(0), "{answered} {duplicates} {outrun} {confirmed} {again} {read}");
 }
 
+/// Commits are delayed, and then dropped without a restart of the streams.
+#[test]
+fn elections() {
+    let mut counts = Counts::default();
+    for seed in seeds(4) {
+        let mut run = Run::new(seed);
+        for term in 0..12 {
+            run.context = format!("seed {seed}, term {term}");
+            for _ in 0..run.rng.usize(1..200) {
+                run.act();
+            }
+            run.kill(World::elect);
+        }
+        run.audit();
+        run.drain();
+        counts += run.counts;
+    }
+    assert!(!are_fixed() || counts.answered > 0 && counts.again > 0, "{counts:?}");
+}
+
 #[test]
 fn kills_while_disks_fail() {
     let counts = run_all(Faults { commits: 30, prepares: 30, reads: 30, ..Faults::default() }, None);

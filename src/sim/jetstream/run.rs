@@ -142,7 +142,7 @@ impl Run {
 
     pub(super) fn act(&mut self) {
         let stream = self.rng.usize(..self.streams.len());
-        match self.rng.u8(..46) {
+        match self.rng.u8(..47) {
             0..=15 => self.publish(stream),
             16..=17 => self.publish_again(),
             18..=24 => drop(self.world.turn()),
@@ -156,6 +156,7 @@ impl Run {
             38 => self.come_or_go(),
             39..=41 => self.race_on_keys(),
             42..=44 => self.read_any(stream),
+            45 => self.world.delay = self.rng.u32(..12),
             _ => self.world.skip(self.rng.i64(0..SECOND / 5)),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::consumers::Face;
+use super::disk::Faults;
 use super::stream::Op;
 use super::world::{EXPIRY_STEP_BITS, ID, STORE, Shape, World};
 use crate::clock::Clock;
@@ -38,6 +39,16 @@ impl World {
         report
     }
 
+    /// Drops what is not committed, and compares the rest with a second copy.
+    fn elect(&mut self) -> Report {
+        self.disk.drop_requests();
+        let store = std::mem::replace(&mut self.store, Store::create(ID, STORE, self.options));
+        let Opened { store, report } =
+            store.drop_uncommitted(&mut self.disk, &Clock::at(self.now), STORE, self.options);
+        self.store = store;
+        report
+    }
+
     /// Cleans all segments. Returns whether they have all gone: one with damaged messages stays.
     pub(super) fn clean_all(&mut self) -> bool {
         let newest = self.store.clean_all(&Clock::at(self.now));
@@ -48,10 +59,16 @@ impl World {
         })
     }
 
-    /// Restarts. After a crash it goes on for a little, so that numbers are given again, then cleans and crashes once
+    /// Restarts, or has an election. After a crash it goes on for a little, so that numbers are given again, then cleans and crashes once
     /// more: whatever the first crash has left in the log must not come back.
     pub(super) fn restart_and_clean(&mut self, clean: bool) {
-        self.restart(clean);
+        // A torn write is on the disk without being committed.
+        let may_elect = !clean && self.disk.faults == Faults::default() && !std::mem::take(&mut self.is_torn);
+        if may_elect && self.rng.bool() {
+            self.go_on_after(Self::elect);
+        } else {
+            self.restart(clean);
+        }
         if clean {
             return;
         }
@@ -72,8 +89,13 @@ impl World {
             self.stop();
         }
         self.disk.crash();
+        self.go_on_after(Self::open);
+    }
+
+    /// Compares the store that `open` makes with what may be expected of it.
+    fn go_on_after(&mut self, open: fn(&mut Self) -> Report) {
         let faults = std::mem::take(&mut self.disk.faults);
-        let report = self.open();
+        let report = open(self);
         let damage = report.repairs.iter().filter(|repair| repair.is_damage()).collect::<Vec<_>>();
         assert!(damage.is_empty() && report.senseless == 0, "{}: {report:?}", self.context);
         let face = std::mem::take(&mut self.face);

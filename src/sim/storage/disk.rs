@@ -74,7 +74,7 @@ impl File {
 }
 
 /// How often things go wrong, in thousandths.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::sim) struct Faults {
     /// Writes and flushes that fail.
     pub(in crate::sim) commits: u32,
@@ -299,6 +299,11 @@ impl Disk {
                 self.carry_out(request);
             }
         }
+    }
+
+    /// What is on its way never arrives.
+    pub(in crate::sim) fn drop_requests(&mut self) {
+        self.pending.clear();
     }
 
     /// The machine stops: what was not flushed survives, is gone, or is garbage, sector by sector.

@@ -5,7 +5,8 @@
 //! `consumers`), against the naive model that the unit tests of a stream use too (`stream`), and `crash` compares them;
 //! `busy` does much on one stream, `crowds` has many consumers on one, and `damage` works with faults of which nobody is
 //! told. Every opening is done twice, and must find the same. After a crash all segments are cleaned, and another crash
-//! follows. `losses` has single cases of torn batches, shortened files and lost configurations.
+//! follows. Some lives end with an election instead, which drops what is not committed from the running streams and holds
+//! the rest against a second copy. `losses` has single cases of torn batches, shortened files and lost configurations.
 //!
 //! What they check after each crash:
 //!

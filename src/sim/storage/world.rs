@@ -40,6 +40,8 @@ pub(super) struct World {
     pub(super) face: Face,
     pub(super) now: Time,
     pub(super) streams: Vec<StreamUnderTest>,
+    /// A write has broken off: only a crash can follow.
+    pub(super) is_torn: bool,
     /// Streams that have lost messages.
     pub(super) has_lost: BTreeSet<Incarnation>,
     /// Publishes that were refused for want of space.
@@ -72,6 +74,7 @@ impl World {
             face: Face::default(),
             now: 1_000,
             streams: Vec::new(),
+            is_torn: false,
             has_lost: BTreeSet::new(),
             refused: 0,
             repeated: (0, 0),
@@ -261,6 +264,7 @@ impl World {
         }
         self.turn();
         self.disk.tear();
+        self.is_torn = true;
     }
 
     /// A small message, to see whether it is taken.

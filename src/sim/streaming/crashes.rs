@@ -197,7 +197,12 @@ fn run(seed: u64) {
                 0..=4 => run.publish(),
                 5..=7 => drop(run.world.turn()),
                 8 if run.rng.u8(..10) == 0 => run.world.set_calendar(run.rng.i64(-HOUR..HOUR)),
+                8 if run.rng.u8(..10) == 0 => run.world.delay = run.rng.u32(..12),
                 8 => run.world.skip(run.rng.i64(0..SECOND / 5)),
+                9 if run.rng.u8(..20) == 0 => {
+                    run.collect();
+                    run.kill(World::elect);
+                }
                 _ => run.collect(),
             }
         }
