@@ -19,7 +19,7 @@ const IDENTITY_BYTES_MAX: usize = 4096;
 const PLAIN: u32 = 3;
 const ENCRYPTED: u32 = 4;
 /// The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
-/// of sequence numbers or marks of damage, and coarser TTLs.
+/// of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
 const EARLIER_PLAIN: u32 = 1;
 const EARLIER_ENCRYPTED: u32 = 2;
 
