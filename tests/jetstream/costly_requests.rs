@@ -90,9 +90,12 @@ fn transforms_of_a_copy_do_not_multiply() {
     let mut api = JsApi::new(server.requester());
     api.create_stream("A", &json!({"subjects": ["a.*"]}));
     api.store(&format!("a.{}", "x".repeat(4000)), 1);
-    let source = json!({"name": "A", "subject_transforms": [{"src": "a.*", "dest": (["$1"; 1000].join("."))}]});
-    let hashing = json!({"src": ">", "dest": "{{partition(9)}}.".repeat(880) + ">"});
-    api.create_stream("B", &json!({"sources": [source], "subject_transform": hashing}));
+    let source = |count| json!({"name": "A", "subject_transforms": [{"src": "a.*", "dest": vec!["$1"; count].join(".")}]});
+    let refused = api.ask("$JS.API.STREAM.CREATE.B", &json!({"name": "B", "sources": [source(65)]}).to_string());
+    let why = "transform destination has too many mapping functions, maximum allowed is 64";
+    assert_eq!(refused["error"]["description"], why);
+    let hashing = json!({"src": ">", "dest": "{{partition(9)}}.".repeat(64) + ">"});
+    api.create_stream("B", &json!({"sources": [source(64)], "subject_transform": hashing}));
     wait_until("the copy is refused", PATIENCE, || {
         api.expect("STREAM.INFO.B", &Value::Null)["sources"][0]["error"].is_object()
     });

@@ -7,6 +7,8 @@ use super::errors::{ApiError, fixed};
 /// Longest subject, filter or queue group in a configuration. Two of them fit into a protocol line between servers
 /// together with the subject of a message.
 pub(crate) const SUBJECT_BYTES_MAX: usize = 15 << 10;
+/// Most mapping functions in the destination of a transform. Each may repeat the whole subject of a message.
+const FUNCTIONS_MAX: usize = 64;
 /// Most sources of a stream.
 pub(crate) const SOURCES_MAX: usize = 10_000;
 /// Highest sequence number that is taken from outside. It is out of reach for a stream that has begun with the highest
@@ -26,6 +28,18 @@ pub(crate) const TOO_MANY_COMPARISONS: ApiError =
 pub(crate) fn spend_comparison(steps: &mut usize, bytes: usize) -> Result<(), ApiError> {
     const STEP_BYTES: usize = 32;
     *steps = steps.checked_sub(1 + bytes / STEP_BYTES).ok_or(TOO_MANY_COMPARISONS)?;
+    Ok(())
+}
+
+/// Checks by how much a transform may lengthen a subject.
+///
+/// # Errors
+/// A text that names the field.
+pub(crate) fn check_destination(field: &str, destination: &str) -> Result<(), String> {
+    let functions = destination.split('.').filter(|token| token.starts_with("{{") || token.starts_with('$'));
+    if functions.count() > FUNCTIONS_MAX {
+        return Err(format!("{field} has too many mapping functions, maximum allowed is {FUNCTIONS_MAX}"));
+    }
     Ok(())
 }
 

@@ -95,9 +95,11 @@ impl StreamConfig {
         limits::check_subjects(self.subjects.iter().map(|subject| ("stream subject", subject)))?;
         if let Some(republish) = &self.republish {
             limits::check_subjects([("republish source", &republish.src), ("republish destination", &republish.dest)])?;
+            limits::check_destination("republish destination", &republish.dest)?;
         }
         for transform in self.origins().flat_map(|origin| &origin.subject_transforms).chain(&self.subject_transform) {
             limits::check_subjects([("transform source", &transform.src), ("transform destination", &transform.dest)])?;
+            limits::check_destination("transform destination", &transform.dest)?;
         }
         for origin in self.origins() {
             limits::check_subjects([("source name", &origin.name), ("filter subject", &origin.filter_subject)])?;
