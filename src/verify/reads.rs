@@ -146,9 +146,12 @@ impl<'a> Reads<'a, '_> {
         let Some(last) = op.seen().last() else {
             return self.check_latest(id, op, filter, stored, Promise::Listed, |lifetime| lifetime.may_be_gone);
         };
-        let subjects = self.ledger.by_subject.keys().copied();
-        let quiet = Filter::Only(subjects.filter(|one| filter.matches(*one) && !written.contains(one)).collect());
-        self.check_latest(id, op, &quiet, stored.min(last.seq), Promise::Listed, |lifetime| lifetime.may_be_gone);
+        let is_due = |subject: &Subject| {
+            let is_cut_off = !self.ledger.of_subject(*subject, last.seq..stored).is_empty();
+            filter.matches(*subject) && !written.contains(subject) && !is_cut_off
+        };
+        let due = Filter::Only(self.ledger.by_subject.keys().copied().filter(is_due).collect());
+        self.check_latest(id, op, &due, stored, Promise::Listed, |lifetime| lifetime.may_be_gone);
     }
 
     /// Nothing that a read or a fetch has brought was gone when it began.

@@ -92,7 +92,11 @@ fn a_violation_is_shown_by_its_operations() {
     assert_eq!(output.status.code(), Some(1), "{said}");
     let (_, violation) =
         said.split_once("broken promise: a message has one number").unwrap_or_else(|| panic!("{said}"));
-    let operations: Vec<&str> = violation.lines().filter(|line| line.contains(" -> ")).collect();
+    let operations: Vec<&str> = violation
+        .lines()
+        .take_while(|line| !line.contains("stream VERIFY"))
+        .filter(|line| line.contains(" -> "))
+        .collect();
     assert!((2..=4).contains(&operations.len()), "{said}");
     assert!(operations.iter().any(|line| line.contains("publish to subject") && line.contains("-> seq 2")), "{said}");
     assert!(violation.contains("--seed 7 --only queue"), "{said}");

@@ -26,7 +26,7 @@ use leat::verify::{Level, check};
 
 use self::args::Verify;
 use self::connection::Connection;
-use self::process::Installation;
+use self::process::{Installation, Segments};
 use self::report::Report;
 use self::round::Round;
 use self::stream::{Storage, Stream};
@@ -91,7 +91,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn execute(&self) -> Outcome<()> {
-        self.target.start(2).await?;
+        self.target.start(2, Segments::of_round(self.seed)).await?;
         for url in self.target.urls() {
             ensure_jetstream(&url).await?;
         }

@@ -19,14 +19,27 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Flags that make Leat clean segments and read from disk all the time. Each is used if the binary knows it.
-const SMALL_STORE: [&str; 2] = ["--segment_size", "--cache_size"];
+/// The size of Leat's segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Segments {
+    /// So small that it cleans all the time.
+    Small,
+    /// Larger than a commit, so that a kill can tear a change in the middle of a segment, which is then continued.
+    Large,
+}
+
+impl Segments {
+    /// Those of the round with this seed. They change every four rounds, since segments take time to grow.
+    pub(super) fn of_round(seed: u32) -> Segments {
+        if seed % 8 < 4 { Segments::Small } else { Segments::Large }
+    }
+}
 
 /// How a server is started, and the folder of its store and log.
 pub(super) struct Installation {
     binary: PathBuf,
     args: Vec<OsString>,
-    /// It takes `--cores`.
+    /// It takes Leat's own flags.
     is_leat: bool,
     shards: Option<u8>,
     pub(super) folder: PathBuf,
@@ -52,23 +65,27 @@ impl Installation {
         fs::create_dir(&folder).map_err(Failure::during(format_args!("cannot make {}", folder.display())))?;
         let mut args = ["-a", "127.0.0.1", "-p", "-1", "-js", "-sd"].map(OsString::from).to_vec();
         args.extend([folder.join("store").into(), "--ports_file_dir".into(), folder.clone().into()]);
-        let small = SMALL_STORE.into_iter().filter(|flag| help.contains(flag)).flat_map(|flag| [flag, "1MiB"]);
-        let given = options.binary_args.iter().flat_map(|args| args.split_ascii_whitespace());
-        args.extend(small.chain(given).map(OsString::from));
+        // Reads go to the disk all the time. Early versions of Leat lack the flag.
+        if help.contains("--cache_size") {
+            args.extend(["--cache_size".into(), "1MiB".into()]);
+        }
+        args.extend(options.binary_args.iter().flat_map(|args| args.split_ascii_whitespace()).map(OsString::from));
         Ok(Installation { binary: binary.to_owned(), args, is_leat, shards: options.shards, folder })
     }
 
     /// Starts the server and waits until it listens. `shards` applies unless the user has chosen a number.
-    pub(super) async fn start(&self, shards: u8) -> Outcome<(Process, ServerUrl)> {
+    pub(super) async fn start(&self, shards: u8, segments: Segments) -> Outcome<(Process, ServerUrl)> {
         // A server that was killed has left its file behind.
         self.ports_files().try_for_each(fs::remove_file)?;
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(&self.binary);
-        command.args(&self.args).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         if self.is_leat {
+            command.args(["--segment_size", if segments == Segments::Small { "1MiB" } else { "16MiB" }]);
             let cores = sys::allowed_cpus().into_iter().cycle().take(self.shards.unwrap_or(shards).into());
             command.arg("--cores").arg(cores.map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(","));
         }
+        command.args(&self.args);
         sys::tie_to_this_thread(&mut command);
         let child = command.spawn().map_err(Failure::during(format_args!("cannot start {}", self.binary.display())))?;
         let mut process = Process(child);
@@ -117,6 +134,12 @@ impl Process {
     /// How it has ended, if it has.
     pub(super) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().ok().flatten()
+    }
+
+    /// What it has written to disk, if the kernel says.
+    pub(super) fn written_bytes(&self) -> Option<u64> {
+        let counters = fs::read_to_string(format!("/proc/{}/io", self.0.id())).ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
     }
 
     /// Sends SIGKILL.

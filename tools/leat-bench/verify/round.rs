@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::args::Workload;
 use super::client::Client;
+use super::process::Segments;
 use super::stream::{Storage, Stream};
 use super::target::Target;
 use super::workloads;
@@ -91,7 +92,7 @@ impl Round {
                 return Ok(());
             }
             if self.has_faults {
-                self.target.deal_fault(&mut self.rng, &ambushes).await?;
+                self.target.deal_fault(&mut self.rng, &ambushes, Segments::of_round(self.seed)).await?;
             }
         }
     }

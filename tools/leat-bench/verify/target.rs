@@ -13,12 +13,12 @@ use leat::verify::{Level, Restart, Time};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
-use super::process::{Installation, Process};
+use super::process::{Installation, Process, Segments};
 use crate::failure::Outcome;
 use crate::units::ServerUrl;
 
 /// How long an ambush is on offer before the server is killed anyway.
-const AMBUSH_TIMEOUT: Duration = Duration::from_millis(1500);
+const AMBUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time for most clients to finish their steps.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -135,6 +135,11 @@ impl Target {
         self.is_paused.get()
     }
 
+    /// What a server of our own has written to disk since it was started.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.process.borrow().as_ref().and_then(Process::written_bytes).unwrap_or(0)
+    }
+
     /// Fires an ambush, unless that has timed out: nobody would start the server again.
     pub(super) fn kill(&self) {
         if self.is_kill_due.get() {
@@ -143,9 +148,9 @@ impl Target {
     }
 
     /// Starts a server of our own.
-    pub(super) async fn start(&self, shards: u8) -> Outcome<()> {
+    pub(super) async fn start(&self, shards: u8, segments: Segments) -> Outcome<()> {
         if let Some(installation) = &self.installation {
-            let (process, url) = installation.start(shards).await?;
+            let (process, url) = installation.start(shards, segments).await?;
             self.process.replace(Some(process));
             self.urls.replace(vec![url]);
         }
@@ -169,7 +174,12 @@ impl Target {
     }
 
     /// Ends the server in a way that `rng` chooses, and starts it again.
-    pub(super) async fn deal_fault(&self, rng: &mut fastrand::Rng, ambushes: &[Ambush]) -> Outcome<()> {
+    pub(super) async fn deal_fault(
+        &self,
+        rng: &mut fastrand::Rng,
+        ambushes: &[Ambush],
+        segments: Segments,
+    ) -> Outcome<()> {
         let (choice, ambush, shards) = (rng.u8(..5), rng.choice(ambushes), rng.u8(1..=2));
         let no_changes = if self.level == Level::Standard { Some(self.settings.write().await) } else { None };
         if choice > 1 && ambush.is_some() {
@@ -186,7 +196,7 @@ impl Target {
         self.ensure_running()?;
         self.end(if choice == 0 { Restart::Stop } else { Restart::Kill });
         drop(no_changes);
-        self.restart(shards).await
+        self.restart(shards, segments).await
     }
 
     fn end(&self, kind: Restart) {
@@ -200,7 +210,7 @@ impl Target {
         }
     }
 
-    async fn restart(&self, shards: u8) -> Outcome<()> {
+    async fn restart(&self, shards: u8, segments: Segments) -> Outcome<()> {
         let installation = self.installation.as_ref().expect("faults are dealt to a server of our own");
         let (kind, begin) = self.down.get().expect("the server was ended");
         let process = self.process.take().expect("the server was started");
@@ -208,7 +218,7 @@ impl Target {
         if !status.success() && !matches!(status.signal(), Some(libc::SIGKILL | libc::SIGTERM)) {
             return Err(installation.failure(&format!("the server has ended with an error ({status})")));
         }
-        self.start(shards).await?;
+        self.start(shards, segments).await?;
         self.down.set(None);
         self.outages.borrow_mut().push(Outage { kind, begin, end: self.now() });
         Ok(())

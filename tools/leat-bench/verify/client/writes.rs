@@ -1,6 +1,7 @@
 //! Requests that add or remove messages.
 
 use std::collections::HashMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use leat::verify::{Answer, BatchPart, Filter, OpId, Publish, Request};
@@ -9,6 +10,9 @@ use serde_json::json;
 use super::{Client, outcome_of};
 use crate::failure::{Failure, Outcome};
 use crate::verify::connection::{Inbox, TIMEOUT};
+
+/// Longest wait for a write that the kernel may not count, as on a tmpfs.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A publish that has been queued, and whose answer has not been read.
 pub(in crate::verify) struct Sent {
@@ -56,14 +60,17 @@ impl Client {
         Ok(self.send_message(commit, ops))
     }
 
-    /// Writes what is queued, and waits for a random part of `time`.
-    pub(in crate::verify) async fn write_and_wait(&mut self, time: Duration) -> Outcome<()> {
+    /// Sends what is queued, and fires an ambush when the server has written a part of so many bytes to its files.
+    pub(in crate::verify) async fn kill_while_writing(&mut self, bytes: usize) -> Outcome<()> {
+        let target = Rc::clone(&self.stream.target);
+        let enough = target.written_bytes() + self.rng.u64(1..=bytes as u64 * 2 / 3 + 1);
         self.connection().write().await?;
-        let until = Instant::now() + time.mul_f64(self.rng.f64());
-        // Timers count whole milliseconds, which is about as long as a commit may take.
-        while Instant::now() < until {
+        let begin = Instant::now();
+        // Timers count whole milliseconds, which is about as long as a write may take.
+        while target.written_bytes() < enough && begin.elapsed() < WRITE_TIMEOUT {
             tokio::task::yield_now().await;
         }
+        target.kill();
         Ok(())
     }
 

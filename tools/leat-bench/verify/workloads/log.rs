@@ -1,19 +1,21 @@
 //! A stream that keeps everything: pipelined publishes, messages with ids that are sent until they are answered, and
 //! atomic batches, among them large ones in whose commit the server is killed.
 
-use std::time::{Duration, Instant};
-
 use leat::verify::{OpId, Publish};
 
 use super::{Crew, consumers, message, publish_several, read};
 use crate::failure::Outcome;
 use crate::verify::client::Client;
+use crate::verify::process::Segments;
 use crate::verify::stream::Storage;
 use crate::verify::target::Ambush;
 
-/// A large batch fills several of the smallest segments, with messages of one of these sizes.
-const LARGE_BATCH_BYTES: usize = 3_000_000;
-const LARGE_BATCH_MESSAGE_BYTES: [usize; 3] = [40_000, 300_000, 500_000];
+/// A large batch fills several small segments, or several commits to a large one.
+const BATCH_BYTES_SMALL_SEGMENTS: usize = 3_000_000;
+const BATCH_BYTES_LARGE_SEGMENTS: usize = 12_000_000;
+
+/// The sizes of the messages of large batches. Leat stores the last one in parts.
+const BATCH_MESSAGE_BYTES: [usize; 3] = [40_000, 150_000, 400_000];
 
 pub(super) fn start(crew: &mut Crew<'_>) {
     crew.add(2, 20, publish_several);
@@ -21,8 +23,7 @@ pub(super) fn start(crew: &mut Crew<'_>) {
     crew.add(1, 10, async move |client| publish_once(client, &mut unanswered).await);
     if crew.stream.storage != Storage::Async {
         crew.add(1, 20, small_batch);
-        let mut commit_time = None;
-        crew.add(1, 10, async move |client| large_batch(client, &mut commit_time).await);
+        crew.add(1, 10, large_batch);
     }
     crew.add(2, 10, read);
     consumers::add_consumer(crew);
@@ -52,25 +53,20 @@ async fn small_batch(client: &mut Client) -> Outcome<()> {
     client.answer(&sent).await.map(drop)
 }
 
-/// Kills the server at some point of a commit. The first large batch only measures how long that takes.
-async fn large_batch(client: &mut Client, commit_time: &mut Option<Duration>) -> Outcome<()> {
+/// Kills the server in the middle of a commit.
+async fn large_batch(client: &mut Client) -> Outcome<()> {
     if !client.stream.target.take_ambush(Ambush::Batch) {
         return Ok(());
     }
-    let size = client.rng.choice(LARGE_BATCH_MESSAGE_BYTES).expect("there are sizes");
-    let part = Publish { padding_bytes: size.min(client.max_payload() / 2), ..message(&mut client.rng) };
-    let parts = vec![part; LARGE_BATCH_BYTES / size];
-    let time = match *commit_time {
-        Some(time) => time,
-        None => {
-            let sent = client.send_batch(&parts).await?;
-            let begin = Instant::now();
-            client.answer(&sent).await?;
-            *commit_time.insert(begin.elapsed())
-        }
+    let bytes = match Segments::of_round(client.stream.seed) {
+        Segments::Small => BATCH_BYTES_SMALL_SEGMENTS,
+        Segments::Large => BATCH_BYTES_LARGE_SEGMENTS,
     };
+    let size = client.rng.choice(BATCH_MESSAGE_BYTES).expect("there are sizes");
+    let part = Publish { padding_bytes: size.min(client.max_payload() / 2), ..message(&mut client.rng) };
+    let parts = vec![part; bytes / size];
     let sent = client.send_batch(&parts).await?;
-    client.write_and_wait(time).await?;
-    client.stream.target.kill();
+    client.stream.target.pause_others().await;
+    client.kill_while_writing(bytes).await?;
     client.answer(&sent).await.map(drop)
 }

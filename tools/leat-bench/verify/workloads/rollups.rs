@@ -1,7 +1,5 @@
 //! Rollups of subjects and of the whole stream. The large ones also leave the garbage that makes a log clean itself.
 
-use std::time::Duration;
-
 use leat::verify::{Filter, Publish, Rollup, Subject};
 
 use super::{Crew, SUBJECTS, message, publish_several, read};
@@ -53,8 +51,7 @@ async fn large_rollup(client: &mut Client) -> Outcome<()> {
     let padding_bytes = (LARGE_BYTES_MAX >> client.rng.u8(..2)) - client.rng.usize(..BOUNDARY_BYTES);
     let sent = client.send(rollup(padding_bytes.min(most)));
     if client.rng.u8(..4) == 0 {
-        client.write_and_wait(Duration::from_millis(10)).await?;
-        client.stream.target.kill();
+        client.kill_while_writing(padding_bytes).await?;
     }
     client.answer(&sent).await?;
     client.stream.target.kill();
