@@ -102,71 +102,79 @@ impl Store {
     /// The first message from `from` on whose subject `filter` matches. `from` moves on with what has been excluded: a
     /// later call is to have it.
     pub(crate) fn first_match(&mut self, of: Incarnation, filter: &[u8], from: &mut u64) -> Search {
-        for _ in 0..BLOCKS {
-            let Some(stream) = self.stream(of) else { return Search::Nothing };
-            let block = match stream.next_match(filter, *from) {
-                Lookup::None => return Search::Nothing,
-                Lookup::Found { seq, .. } => return Search::Found(seq),
-                Lookup::Read(block) => block,
-            };
-            match self.matches_in(of, &block, filter) {
-                Some((first, _)) => return first,
-                None => *from = block.upto + 1,
-            }
-        }
-        self.has_found = true;
-        Search::Later
+        self.find_match(of, filter, from, Direction::Forward)
     }
 
     /// The last message up to `upto` whose subject `filter` matches. `upto` moves back with what has been excluded.
     pub(crate) fn last_match(&mut self, of: Incarnation, filter: &[u8], upto: &mut u64) -> Search {
+        self.find_match(of, filter, upto, Direction::Backward)
+    }
+
+    fn find_match(&mut self, of: Incarnation, filter: &[u8], cursor: &mut u64, direction: Direction) -> Search {
         for _ in 0..BLOCKS {
             let Some(stream) = self.stream(of) else { return Search::Nothing };
-            let block = match stream.prev_match(filter, *upto) {
-                Lookup::None => return Search::Nothing,
-                Lookup::Found { seq, .. } => return Search::Found(seq),
-                Lookup::Read(block) => block,
+            let lookup = match direction {
+                Direction::Forward => stream.next_match(filter, *cursor),
+                Direction::Backward => stream.prev_match(filter, *cursor),
             };
-            match self.matches_in(of, &block, filter) {
-                Some((_, last)) => return last,
-                None => *upto = block.from - 1,
+            let found = match lookup {
+                Lookup::None => Some(Search::Nothing),
+                Lookup::Found { seq, .. } => Some(Search::Found(seq)),
+                Lookup::Read(block) => self.match_in(of, &block, filter, cursor, direction),
+            };
+            if let Some(found) = found {
+                return found;
             }
         }
         self.has_found = true;
         Search::Later
     }
 
-    /// How the looks for the first and for the last match in a block end; `None` if nothing in it matches.
-    fn matches_in(&mut self, of: Incarnation, block: &Block, filter: &[u8]) -> Option<(Search, Search)> {
-        let (mut found, mut near, mut at) = (None, None, block.from);
-        let mut note = |last| found = Some((found.map_or(last, |(first, _)| first), last));
-        while let Some(Lookup::Found { seq, .. }) = self.stream(of).map(|stream| stream.next(at))
-            && seq <= block.upto
+    /// `None` if nothing in the block matches. `cursor` moves with each run, since the cache may not keep a whole block
+    /// until the next call.
+    fn match_in(
+        &mut self,
+        of: Incarnation,
+        block: &Block,
+        filter: &[u8],
+        cursor: &mut u64,
+        direction: Direction,
+    ) -> Option<Search> {
+        let (is_forward, mut near) = (direction == Direction::Forward, None);
+        let (mut from, mut upto) = (block.from, block.upto);
+        while let Some(stream) = self.stream(of)
+            && let Lookup::Found { seq, .. } = if is_forward { stream.next(from) } else { stream.prev(upto) }
+            && (from..=upto).contains(&seq)
         {
-            match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
+            *cursor = seq;
+            let run = match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
+                Fetched::Run(run) => run,
                 Fetched::Wait(position) => {
-                    let outcome = self.failed_read(position).map_or(Search::Later, Search::Failed);
-                    return Some((outcome, outcome));
+                    return Some(self.failed_read(position).map_or(Search::Later, Search::Failed));
                 }
-                Fetched::Lost(upto) => {
-                    note(Search::Failed(ReadError::Damaged(seq)));
-                    at = upto.unwrap_or(seq).max(seq) + 1;
-                }
-                Fetched::Run(run) => {
-                    let stream = self.stream(of)?;
-                    for index in run.index_of(seq).. {
-                        let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= block.upto) else {
-                            break;
-                        };
-                        if stream.is_live(message.seq) && matches(filter, message.subject) {
-                            note(Search::Found(message.seq));
-                        }
-                    }
-                    at = run.last_seq.max(seq) + 1;
-                    near = Some(run);
-                }
+                Fetched::Lost(_) => return Some(Search::Failed(ReadError::Damaged(seq))),
+            };
+            let stream = self.stream(of)?;
+            let messages = (run.index_of(from)..run.index_of(upto + 1)).filter_map(|index| run.get(index));
+            let mut found =
+                messages.filter(|(message, _)| stream.is_live(message.seq) && matches(filter, message.subject));
+            if let Some((message, _)) = if is_forward { found.next() } else { found.next_back() } {
+                return Some(Search::Found(message.seq));
+            }
+            if is_forward {
+                from = run.last_seq.max(seq) + 1;
+                near = Some(run);
+            } else {
+                upto = run.first_seq.min(seq) - 1;
             }
         }
-        found
+        *cursor = if is_forward { block.upto + 1 } else { block.from - 1 };
+        None
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Direction {
+    Forward,
+    Backward,
 }
