@@ -90,7 +90,8 @@ fn transforms_of_a_copy_do_not_multiply() {
     let mut api = JsApi::new(server.requester());
     api.create_stream("A", &json!({"subjects": ["a.*"]}));
     api.store(&format!("a.{}", "x".repeat(4000)), 1);
-    let source = |count| json!({"name": "A", "subject_transforms": [{"src": "a.*", "dest": vec!["$1"; count].join(".")}]});
+    let source =
+        |count| json!({"name": "A", "subject_transforms": [{"src": "a.*", "dest": vec!["$1"; count].join(".")}]});
     let refused = api.ask("$JS.API.STREAM.CREATE.B", &json!({"name": "B", "sources": [source(65)]}).to_string());
     let why = "transform destination has too many mapping functions, maximum allowed is 64";
     assert_eq!(refused["error"]["description"], why);

@@ -6,9 +6,8 @@ use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin, Target};
 use crate::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot};
 use crate::sim::seeds::{are_fixed, seeds};
-use crate::store::Messages;
-use crate::store::{ConsumerKey, Got, Notice, Outlet, ReadError};
-use crate::stream::{self, Inbound, Purge};
+use crate::store::{ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
+use crate::stream::{self, Inbound, Purge, Rollup};
 
 fn run(seed: u64, faults: Faults) {
     let mut world = World::new(seed, faults, Shape::Plain);
@@ -357,6 +356,90 @@ fn a_replay_passes_by_what_cannot_be_read() {
         // It is told at once to whoever wants one of them, too.
         assert_eq!(world.get(of, missing[0]), None, "{what}");
     }
+}
+
+/// A look by subject ends although the cache cannot keep the messages of one block together.
+#[test]
+fn searches_get_on_with_a_small_cache() {
+    let mut world = World::new(3, Faults::default(), Shape::Bare);
+    world.options.cache_bytes = 100_000;
+    let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
+    for (subject, bytes) in [("a", 1), ("b", 1), ("b", 900_000), ("a", 1), ("b", 1), ("b", 900_000), ("a", 1)] {
+        let message = Inbound { subject: subject.as_bytes(), payload: &vec![7; bytes], ..Default::default() };
+        world.store.publish(&Clock::at(world.now), of, &message).unwrap();
+        world.settle();
+    }
+    for (is_forward, mut cursor, expected) in [(true, 2, 4), (false, 3, 1), (true, 1, 1), (false, 6, 4)] {
+        world.restart(true);
+        let found = (0..200).find_map(|_| {
+            world.step();
+            let search = if is_forward { Store::first_match } else { Store::last_match };
+            Some(search(&mut world.store, of, b"a", &mut cursor)).filter(|found| *found != Search::Later)
+        });
+        assert_eq!(found, Some(Search::Found(expected)));
+    }
+}
+
+/// A held message is read although it was purged and its segment cleaned meanwhile. The segment goes with the hold.
+#[test]
+fn a_hold_outlasts_removal_and_cleaning() {
+    let mut world = World::new(4, Faults::default(), Shape::Bare);
+    world.options.cache_bytes = 100_000;
+    let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
+    for seq in 1..=60 {
+        let message = Inbound { subject: b"s", payload: &[seq; 60_000], ..Default::default() };
+        world.store.publish(&Clock::at(world.now), of, &message).unwrap();
+        world.settle();
+    }
+    world.restart(true);
+    let mut hold = world.store.hold(of, None).unwrap();
+    world.store.purge(&Clock::at(world.now), of, &Purge::default()).unwrap().unwrap();
+    assert!(!world.clean_all(), "the held segments stay");
+    let mut read = Vec::new();
+    loop {
+        match world.store.next_held(&mut hold, |message| read.push(message.payload[0])).unwrap() {
+            Got::Message => {}
+            Got::Later => world.step(),
+            end => break assert_eq!(end, Got::Nothing),
+        }
+    }
+    assert_eq!(read, (1..=60).collect::<Vec<_>>());
+    drop(hold);
+    assert!(world.clean_all());
+}
+
+/// An entry that takes several batches is there whole or not at all: a large message, a rollup of more messages than one
+/// record can name, and a value of the face.
+#[test]
+fn large_entries_count_whole() {
+    const OLD: u64 = 40_000;
+    let mut outcomes = std::collections::BTreeSet::new();
+    for is_torn in [true, false] {
+        let mut world = World::new(5, Faults::default(), Shape::Bare);
+        let now = Clock::at(world.now);
+        let (of, set) = (world.store.create_stream(&now, stream::Config::default(), b"").0, world.store.create_set());
+        for subject in [b"a", b"b"].into_iter().cycle().take(2 * OLD as usize) {
+            world.store.publish(&now, of, &Inbound { subject, ..Default::default() }).unwrap();
+        }
+        world.settle();
+        let mut values = Values::of(set);
+        values.put(b"key", Some(b"value"));
+        let rollup =
+            Inbound { subject: b"a", payload: &vec![1; 700_000], rollup: Rollup::Subject, ..Default::default() };
+        while world.store.append(&Clock::at(world.now), of, Messages::One(&rollup), Some(&values)).is_err() {
+            world.step();
+        }
+        if is_torn {
+            world.turn();
+            world.disk.tear();
+        } else {
+            world.settle();
+        }
+        world.restart(false);
+        let stream = world.store.stream(of).unwrap();
+        outcomes.insert((stream.last_seq(), stream.messages(), world.store.values(set).count()));
+    }
+    assert_eq!(outcomes, [(2 * OLD, 2 * OLD, 0), (2 * OLD + 1, OLD + 1, 1)].into());
 }
 
 /// A message in parts is needed in both of its segments from its first part on, although its stream hears of it when
