@@ -105,6 +105,16 @@ impl Store {
     pub(crate) fn values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.key_values.sets.get(&of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
     }
+
+    /// Those of them whose keys begin with `prefix`, which is left out.
+    pub(crate) fn values_under<const N: usize>(
+        &self,
+        of: Incarnation,
+        prefix: [u8; N],
+    ) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let values = self.key_values.sets.get(&of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
+        values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
+    }
 }
 
 /// The sets of a store.
