@@ -56,14 +56,12 @@ impl Home {
         for number in numbers.collect::<Vec<_>>() {
             self.forget_consumer(context, ConsumerKey { stream: of, number });
         }
-        let Some(entry) = self.streams.remove(&of) else { return };
+        let Some(mut entry) = self.streams.remove(&of) else { return };
+        entry.charge.set(context.server, 0);
         let Some(account) = entry.account else { return };
         self.ignore(context, account, of, &entry.config.subjects, &[]);
         if let Some(names) = self.names.get_mut(&account) {
             names.remove(entry.config.name.as_bytes());
-        }
-        if let Some(account) = context.server.accounts.get(account) {
-            account.usage.add_stored(entry.config.reservation().1, -entry.charged);
         }
     }
 }

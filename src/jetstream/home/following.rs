@@ -21,13 +21,12 @@ use serde_json::{Value, json};
 use super::answers::Answers;
 use super::backup::ACKS;
 use super::positions::Position;
-use super::publish::counters::Counter;
-use super::publish::republish::Stored;
+use super::publish::append::{Origin, Rejection};
 use super::publish::{Objection, Publish, Undecided, refusal_of, rollup_of};
-use super::{Context, Home, StreamEntry, Timer};
+use super::{Context, Home, Timer};
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
-use crate::clock::{Tick, Time};
+use crate::clock::Tick;
 use crate::jetstream::api::config::consumer_rules::COPIER;
 use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
@@ -38,8 +37,8 @@ use crate::jetstream::api::subjects::{AckNumbers, AckSubject, FLOW_CONTROL};
 use crate::log::{Incarnation, Message, Pending};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
-use crate::store::{Got, ReadError};
-use crate::stream::{Inbound, Lookup, Numbering, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Stamp};
+use crate::store::{Got, Messages, ReadError};
+use crate::stream::{Inbound, Lookup, Numbering, RefusalReason, Rollup, SUBJECT_BYTES_MAX, Stamp};
 
 /// Longest silence of an origin.
 const PATIENCE_NS: i64 = 10_000_000_000;
@@ -112,7 +111,7 @@ pub(super) struct Follower {
     after: Pending,
     /// A question about the flow that is answered when there is room.
     asked: Option<Vec<u8>>,
-    /// Where it was when that was noted last.
+    /// Where it was when it began.
     noted: Position,
 }
 
@@ -182,20 +181,6 @@ impl Follower {
             asked: None,
             noted: Position::default(),
         }
-    }
-
-    /// Whether answers come there.
-    pub(super) fn is_at(&self, inbox: &[u8]) -> bool {
-        self.inbox == inbox
-    }
-
-    /// Where it is, if that has not been noted yet.
-    pub(super) fn moved_to(&mut self, stored: u64) -> Option<(&[u8], &Position)> {
-        if self.noted.last == self.last && self.noted.life == self.life {
-            return None;
-        }
-        self.noted = Position { last: self.last, life: self.life.clone(), stored };
-        Some((&self.inbox, &self.noted))
     }
 
     /// What it listens to.
@@ -336,7 +321,7 @@ impl Home {
         let config = entry.config.clone();
         let mut followers = config.origins().map(|origin| Follower::new(&config, origin, last)).collect::<Vec<_>>();
         for follower in &mut followers {
-            follower.noted = self.position(context.store, of, &follower.inbox).unwrap_or_default();
+            follower.noted = self.positions.get(context.store, of, &follower.inbox).unwrap_or_default();
         }
         let Some(entry) = self.streams.get_mut(&of) else { return };
         for follower in followers {
@@ -347,12 +332,11 @@ impl Home {
             self.timers.insert((context.now.tick(), Timer::Follow(of, entry.followers.len())));
             entry.followers.push(follower);
         }
-        self.forget_positions(context, of);
+        self.positions.retain(context, of, |source| entry.followers.iter().any(|follower| follower.inbox == source));
     }
 
     /// Ceases to copy. Consumers that would keep messages for it go.
     pub(super) fn unfollow(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        self.note_positions(context);
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
         for mut follower in std::mem::take(&mut entry.followers) {
@@ -480,10 +464,12 @@ impl Home {
                 follower.fail(context, account, Some(error));
             }
         } else if follower.stage == Stage::Asking {
-            if let Some(state) = told.state.filter(|_| is_mirror) {
-                skip(context, of, state);
-            }
             follower.join(context, account, &told, is_mirror);
+            // A mirror does not give numbers that its origin had and has no message for any more.
+            let gone = told.state.filter(|_| is_mirror).map(|state| state.first_seq.saturating_sub(1));
+            if let Some(seq) = gone.filter(|seq| *seq <= SEQ_MAX) {
+                self.skip_to(context, of, Stamp { seq, time: context.now.time() });
+            }
         } else if told.name.as_deref() != Some(&follower.consumer) {
             return;
         } else if follower.stage == Stage::Joining && follower.acknowledges != Acknowledges::Nothing {
@@ -495,7 +481,7 @@ impl Home {
             (follower.stage, follower.heard) = (Stage::Copying, Some(now));
             follower.due = now + PATIENCE_NS;
         }
-        self.timers.insert((entry.followers[place].due, Timer::Follow(of, place)));
+        self.timers.insert((self.streams[&of].followers[place].due, Timer::Follow(of, place)));
     }
 
     /// Takes a message that has waited for something to be read.
@@ -544,24 +530,21 @@ impl Home {
         }
         let copied = if numbers.seq <= follower.last {
             // It came before, and the acknowledgement was lost.
-            Ok((context.store.pending_of(of, follower.stored), None))
+            Ok(context.store.pending_of(of, follower.stored))
         } else {
-            entry.store_copy(context, of, place, mail, numbers)
+            self.store_copy(context, of, place, mail, numbers)
         };
-        let follower = &mut entry.followers[place];
+        let follower = &mut self.streams.get_mut(&of).expect("no copy deletes its stream").followers[place];
         if !matches!(copied, Err(Objection::Later)) {
             follower.delivered = numbers.delivery;
         }
         match copied {
             Err(Objection::Later) => return Err(Undecided),
             Err(Objection::Answered) => {}
-            Ok((after, copy)) => {
+            Ok(after) => {
                 follower.last = follower.last.max(numbers.seq);
                 follower.stored = context.store.draft(of).map_or(0, |draft| draft.last_seq());
                 (follower.failures, follower.error) = (0, None);
-                if entry.config.mirror.is_none() && self.moved.last() != Some(&(of, place)) {
-                    self.moved.push((of, place));
-                }
                 match follower.acknowledges {
                     Acknowledges::Nothing => {}
                     Acknowledges::Each => {
@@ -569,12 +552,6 @@ impl Home {
                     }
                     Acknowledges::ByFlow => follower.after = follower.after.max(after),
                 }
-                if let Some(Copied { subject, headers, payload, seq, time, before, counter }) = copy {
-                    let stored = Stored { subject: &subject, headers: &headers, payload: &payload, seq, time, before };
-                    self.republish(context, of, after, &stored);
-                    self.note_counter(context, of, &subject, seq, counter);
-                }
-                self.note_growth(of);
             }
             Err(Objection::Refused(reason, _)) => {
                 let is_never = [errors::MESSAGE_TOO_LARGE, errors::COUNTER_BROKEN].contains(&reason);
@@ -599,38 +576,27 @@ fn delivery_of<'a>(mail: &ServiceMessage<'a>) -> Option<(AckSubject<'a>, AckNumb
     Some((ack, AckNumbers::parse(mail.reply, &ack)?))
 }
 
-/// A copy that is stored, where somebody wants to know more of it.
-struct Copied {
-    subject: Vec<u8>,
-    headers: Vec<u8>,
-    payload: Vec<u8>,
-    seq: u64,
-    time: Time,
-    /// The message of its subject before it.
-    before: u64,
-    counter: Option<Counter>,
-}
-
-impl StreamEntry {
+impl Home {
     /// Stores a message of an origin; gives what its acknowledgement waits for.
     fn store_copy(
-        &self,
+        &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
         place: usize,
         mail: &ServiceMessage<'_>,
         numbers: &AckNumbers,
-    ) -> Result<(Pending, Option<Copied>), Objection> {
+    ) -> Result<Pending, Objection> {
         if numbers.seq > SEQ_MAX {
             return Err(ApiError::store("its sequence number is too large").into());
         }
-        let (config, follower) = (&*self.config, &self.followers[place]);
+        let entry = &self.streams[&of];
+        let (config, follower) = (&*entry.config, &entry.followers[place]);
         let is_mirror = config.mirror.is_some();
         let renamed = follower.mappings.map(mail.subject, &mut |below| fastrand::u32(..below));
         let subject = renamed.as_deref().unwrap_or(mail.subject);
         // A second transform would multiply the length again. The stream refuses the subject as it is.
         let is_too_long = subject.len() > SUBJECT_BYTES_MAX;
-        let mapped = if is_mirror || is_too_long { None } else { self.mapped(subject) };
+        let mapped = if is_mirror || is_too_long { None } else { entry.mapped(subject) };
         let subject = mapped.as_deref().unwrap_or(subject);
         let origin = (!is_mirror).then(|| {
             let (name, (filter, dest)) = (follower.origin.full_name(), follower.origin.way());
@@ -642,7 +608,7 @@ impl StreamEntry {
         let (mut block, mut payload) = (headers::copied(mail.headers, origin), mail.payload.to_vec());
         let mut counter = None;
         if config.allow_msg_counter {
-            let mut value = self.counters.current(context, of, subject)?;
+            let mut value = entry.counters.current(context, of, subject)?;
             let before = String::from_utf8_lossy(mail.subject);
             let added = value.add_from(&follower.origin.name, &before, mail.payload);
             let increment = added.ok_or(errors::COUNTER_BROKEN)?.to_string();
@@ -650,7 +616,7 @@ impl StreamEntry {
             (block, payload) = value.written(&headers::copied(&changed, origin));
             counter = Some(value);
         }
-        if let Some(longer) = self.with_longer_ttl(&block, &PublishHeaders::parse(&block)).filter(|_| !is_mirror) {
+        if let Some(longer) = entry.with_longer_ttl(&block, &PublishHeaders::parse(&block)).filter(|_| !is_mirror) {
             block = longer;
         }
         let said = PublishHeaders::parse(&block);
@@ -658,48 +624,32 @@ impl StreamEntry {
         let rollup = if may_replace { rollup_of(&said) } else { Rollup::Nothing };
         let ttl = said.ttl().ok().flatten().filter(|_| config.allow_msg_ttl);
         let expires = ttl.map(|ttl| ttl.after(numbers.time));
-        let before = match self.republisher {
-            Some(_) => context.store.last_on(of, subject).ok_or(Objection::Later)?,
-            None => 0,
-        };
         let message = Inbound { subject, headers: &block, payload: &payload, expires, rollup, ..Inbound::default() };
         let outcome = if is_mirror {
             let numbering = Numbering::Copied(Stamp { seq: numbers.seq, time: numbers.time });
-            context.store.publish(context.now, of, &Inbound { numbering, ..message })
+            self.append(context, of, Messages::One(&Inbound { numbering, ..message }), Origin::Mirror)
         } else {
             let unwanted = config.retention == RetentionPolicy::Interest && !context.store.has_interest(of, subject);
-            let id = said.id.map(super::publish::hash);
-            context.store.publish(context.now, of, &Inbound { unwanted, id, ..message })
+            let message = Inbound { unwanted, id: said.id.map(super::publish::hash), ..message };
+            let (name, last) = (&follower.inbox.clone(), context.draft(of).last_seq());
+            let position = Position { last: numbers.seq, life: follower.life.clone(), stored: last + 1 };
+            let outcome =
+                self.append(context, of, Messages::One(&message), Origin::Source { name, position: &position });
+            if outcome.as_ref().is_ok_and(|admitted| admitted.duplicate) {
+                self.positions.advance(context, of, name, &Position { stored: last, ..position });
+            }
+            outcome
         };
-        let admitted = match outcome {
-            Ok(admitted) => admitted,
-            Err(Refused { why: RefusalReason::Unsettled, .. }) => return Err(Objection::Later),
-            Err(Refused { why: RefusalReason::LastSeq { .. }, after }) if is_mirror => return Ok((after, None)),
-            Err(refused) => return Err(refusal_of(refused.why).into()),
-        };
-        let is_told = (self.republisher.is_some() || counter.is_some()) && !admitted.duplicate;
-        let (seq, time, after) = (admitted.seq, admitted.time, admitted.after);
-        let copy = is_told.then(|| Copied {
-            subject: subject.to_vec(),
-            headers: block.clone(),
-            payload: payload.clone(),
-            seq,
-            time,
-            before,
-            counter,
-        });
-        Ok((after, copy))
-    }
-}
-
-/// A mirror does not give numbers that its origin had and has no message for any more.
-fn skip(context: &mut Context<'_>, of: Incarnation, origin: ToldState) {
-    let seq = origin.first_seq.saturating_sub(1);
-    if seq <= SEQ_MAX && context.store.draft(of).is_some_and(|draft| draft.last_seq() < seq) {
-        let numbering = Numbering::Restored(Stamp { seq, time: context.now.time() });
-        let skipped =
-            context.store.publish(context.now, of, &Inbound { unwanted: true, numbering, ..Inbound::default() });
-        skipped.expect("a later number is always taken");
+        match outcome {
+            Ok(admitted) => {
+                self.note_counter(context, of, subject, admitted.seq, counter.filter(|_| !admitted.duplicate));
+                Ok(admitted.after)
+            }
+            Err(Rejection::Later) => Err(Objection::Later),
+            Err(Rejection::Quota(error)) => Err(error.into()),
+            Err(Rejection::Refused { why: RefusalReason::LastSeq { .. }, after, .. }) if is_mirror => Ok(after),
+            Err(Rejection::Refused { why, .. }) => Err(refusal_of(why).into()),
+        }
     }
 }
 

@@ -12,8 +12,10 @@ mod channels;
 mod consumers;
 mod following;
 mod messages;
+mod notes;
 mod positions;
 mod publish;
+mod quota;
 mod recover;
 mod restore;
 mod snapshot;
@@ -35,12 +37,15 @@ pub(crate) use self::consumers::delivery::Outlet;
 pub(super) use self::consumers::pull::{Asked, status};
 use self::following::Follower;
 use self::messages::Get;
+use self::notes::Notes;
+use self::positions::Positions;
 use self::publish::WaitingPublish;
 use self::publish::atomic::Batches;
 use self::publish::counters::Counters;
 use self::publish::fast::FastBatches;
 use self::publish::republish::Republisher;
 use self::publish::schedules::Schedules;
+use self::quota::Charge;
 use self::restore::Restore;
 use super::Server;
 use super::api::config::stream::StreamConfig;
@@ -51,7 +56,7 @@ use crate::clock::{Clock, Tick, Time};
 use crate::log::{Durable, Incarnation, LogId, Pending};
 use crate::shard::service::{Outbox, Purpose, ServiceMessage, Surroundings};
 use crate::store::{Barrier, ConsumerKey, Store};
-use crate::stream::Marked;
+use crate::stream::{Draft, Marked};
 
 /// What a home needs to carry out a request.
 pub(super) struct Context<'a> {
@@ -68,6 +73,12 @@ impl Context<'_> {
     #[inline]
     fn is_flushed(&self, pending: Pending) -> bool {
         pending.is_none() || self.proof.is_some_and(|proof| proof.covers(pending))
+    }
+
+    /// What a stream of the home will be when all that is decided is committed.
+    #[inline]
+    fn draft(&self, of: Incarnation) -> &Draft {
+        self.store.draft(of).expect("the store has each stream of the home")
     }
 }
 
@@ -100,8 +111,7 @@ pub(super) struct StreamEntry {
     waiting_bytes: usize,
     /// The id of the last message, if it had one and came since the start.
     last_id: Option<Vec<u8>>,
-    /// Its bytes, as far as the account has been charged for them.
-    charged: i64,
+    charge: Charge,
     /// Copies of other streams.
     followers: Vec<Follower>,
     /// What becomes of the subjects of messages; `None` if they stay.
@@ -173,7 +183,11 @@ enum Timer {
     Backup(u32),
     /// Whoever sends one may have been.
     Restore(Incarnation),
+    /// The disk may have room again for a stream that is being restored.
+    Room(Incarnation),
 }
+
+type Timers = BTreeSet<(Tick, Timer)>;
 
 /// One log's streams.
 #[derive(Debug)]
@@ -198,12 +212,10 @@ pub(crate) struct Home {
     undecided: Vec<Incarnation>,
     /// Streams that have changed in size.
     grown: Vec<Incarnation>,
-    timers: BTreeSet<(Tick, Timer)>,
-    /// Where the store notes schedules, if there were any.
-    schedule_set: Option<Incarnation>,
-    /// Where it notes how far sources were copied, if there were any, and those that have gone on.
-    position_set: Option<Incarnation>,
-    moved: Vec<(Incarnation, usize)>,
+    timers: Timers,
+    /// When schedules are due, for the next start.
+    schedule_notes: Notes,
+    positions: Positions,
     /// Consumers of whose pull requests it is to be known whether somebody still waits.
     crowded: Vec<ConsumerKey>,
     /// Streams that are sent to clients.
@@ -278,6 +290,7 @@ impl Home {
                 Timer::Listener(_) => {}
                 Timer::Backup(number) => self.check_backup(context, number),
                 Timer::Restore(of) => self.check_restore(context, of),
+                Timer::Room(of) => self.go_on_restoring(context, of),
             }
         }
         self.drop_deserted_pulls(context, around);
@@ -290,7 +303,6 @@ impl Home {
         for of in std::mem::take(&mut self.undecided) {
             self.decide(context, of);
         }
-        self.note_positions(context);
         self.answers.release(context);
         self.charge(context);
         self.timers.first().map(|(due, _)| *due)
@@ -324,27 +336,6 @@ impl Home {
             Task::Snapshot(asker, of, request, barrier) => self.begin_backup(context, asker, of, request, barrier),
             Task::Backup(number) => self.go_on_with_backup(context, number),
             Task::Restore(of) => self.go_on_restoring(context, of),
-        }
-    }
-
-    /// Charges accounts for what their streams have grown by.
-    fn charge(&mut self, context: &mut Context<'_>) {
-        for of in self.grown.drain(..) {
-            let (Some(entry), Some(stream)) = (self.streams.get_mut(&of), context.store.draft(of)) else { continue };
-            let bytes = i64::try_from(stream.bytes()).unwrap_or(i64::MAX);
-            let grown = bytes - std::mem::replace(&mut entry.charged, bytes);
-            let account = entry.account.or_else(|| self.restores.get(&of).map(|restore| restore.asker.account));
-            let account = account.and_then(|account| context.server.accounts.get(account));
-            if let Some(account) = account {
-                account.usage.add_stored(stream.config().is_memory(), grown);
-            }
-        }
-    }
-
-    /// A stream may have changed in size.
-    fn note_growth(&mut self, of: Incarnation) {
-        if self.grown.last() != Some(&of) && !self.grown.contains(&of) {
-            self.grown.push(of);
         }
     }
 

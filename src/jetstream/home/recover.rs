@@ -1,8 +1,10 @@
 //! The streams of a log as they were when the store was closed, or cut off; and accounts that come and go.
 
 use super::consumers::delivery::Silence;
-use super::publish::schedules;
-use super::{Context, Home, StreamEntry, positions};
+use super::notes::Notes;
+use super::positions::Positions;
+use super::publish::schedules::{self, Schedules};
+use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::auth::access_table::DEFAULT_ACCOUNT;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
@@ -24,11 +26,11 @@ impl Home {
         let (unfinished, known) = known.partition::<Vec<_>, _>(|(_, known)| known.is_restoring);
         // The record that is lost may be the one that has completed the restore.
         let is_certain = |of: &Incarnation| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
-        let schedule_set = schedules::set_of(store);
+        let schedule_notes = Notes::open(store, schedules::IDENTITY);
         let streams = known.into_iter().map(|(of, known)| {
             let KnownStream { account, created, config, .. } = known;
             let mut entry = StreamEntry::new(None, account.into(), config, created, domain);
-            entry.schedules = schedules::known(store, schedule_set, of);
+            entry.schedules = Schedules::from_notes(schedule_notes.of_stream(store, of));
             (of, entry)
         });
         let channels = channels.map(|channel| {
@@ -52,9 +54,8 @@ impl Home {
             undecided: Vec::new(),
             grown: Vec::new(),
             timers: Default::default(),
-            schedule_set,
-            position_set: positions::set_of(store),
-            moved: Vec::new(),
+            schedule_notes,
+            positions: Positions::open(store),
             crowded: Vec::new(),
             backups: Default::default(),
             unheard: Vec::new(),
@@ -104,13 +105,14 @@ impl Home {
 
     /// Serves a stream that the store has, and its consumers.
     pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo) {
-        let Some(entry) = self.streams.get_mut(&of) else { return };
+        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.account = Some(number);
+        entry.charge.assign_to(number);
+        entry.schedules.await_next(context.now, &mut self.timers, of);
         let config = entry.config.clone();
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
         self.listen(context, number, of, &config.subjects, &[]);
         self.follow(context, of);
-        self.await_schedules(context, of);
         self.note_growth(of);
         for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {
             let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);

@@ -10,7 +10,8 @@ use indexmap::IndexMap;
 use serde::Deserialize;
 use serde::Serialize;
 
-use super::publish::Publish;
+use super::publish::append::{Origin, Rejection};
+use super::publish::hash;
 use super::{Asker, COPIES, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::clock::{Tick, Time};
@@ -20,13 +21,15 @@ use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, STA
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::StreamRecord;
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::{ServiceMessage, Source, Subscription};
-use crate::stream::{Inbound, Numbering, RefusalReason, Refused, SUBJECT_BYTES_MAX, Stamp};
+use crate::store::Messages;
+use crate::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
 use crate::subject::is_blank;
 
 /// Entries that are looked at in one turn, and their bytes.
@@ -45,6 +48,9 @@ const CONSUMER_BYTES_MAX: usize = 256 << 20;
 const CONSUMER_BYTES_MIN: usize = 1 << 10;
 /// How long the next chunk may take.
 const PATIENCE_NS: i64 = 5_000_000_000;
+/// How long the disk may refuse messages, while cleaning may make room, and how often they are tried meanwhile.
+const FULL_TIMEOUT_NS: i64 = 2_000_000_000;
+const FULL_RETRY_NS: i64 = 5_000_000;
 
 /// A stream that comes in.
 #[derive(Debug)]
@@ -68,6 +74,8 @@ pub(super) struct Restore {
     last: (u64, Time),
     bytes: u64,
     heard_at: Tick,
+    /// Since when the disk refuses the next message.
+    full_since: Option<Tick>,
     begun: Time,
 }
 
@@ -98,10 +106,12 @@ struct KnownState {
     created: WireTime,
 }
 
-/// Why it does not go on.
+/// Why a restore has stopped.
 enum Halt {
     /// Something has to be read or written first.
     Later,
+    /// The disk has no room at present.
+    Full,
     Failed(String),
 }
 
@@ -134,7 +144,8 @@ impl Home {
         context.out.subscribe(&subscription);
         advisories::restore_begun(context, asker.account, &config.name);
         self.answer(context, pending, &asker, &Begun { deliver_subject: &inbox });
-        let entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
+        let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
+        entry.charge.assign_to(asker.account);
         self.streams.insert(of, entry);
         let heard_at = context.now.tick();
         let restore = Restore {
@@ -150,6 +161,7 @@ impl Home {
             last: (0, created),
             bytes: 0,
             heard_at,
+            full_since: None,
             begun: created,
         };
         self.restores.insert(of, Box::new(restore));
@@ -195,7 +207,20 @@ impl Home {
                     context.store.wake_stream(of);
                     return self.tasks.push(Task::Restore(of));
                 }
+                Err(Halt::Full) => {
+                    let now = context.now.tick();
+                    if now - *restore.full_since.get_or_insert(now) < FULL_TIMEOUT_NS {
+                        self.restores.insert(of, restore);
+                        self.timers.insert((now + FULL_RETRY_NS, Timer::Room(of)));
+                        return;
+                    }
+                    restore.fail(errors::INSUFFICIENT_RESOURCES.description.into_owned());
+                }
             }
+        }
+        if restore.failure.is_some() && context.draft(of).messages() > 0 {
+            // Others need the room before the client has come to the end.
+            self.clear(context, of);
         }
         for reply in restore.waiting.drain(..) {
             self.answers.push(context, Pending::NONE, restore.asker.account, &reply, b"");
@@ -218,7 +243,8 @@ impl Home {
             let Some(entry) = restore.archive.peek()? else { return Ok(()) };
             bytes += entry.name.len() + entry.headers.len() + entry.payload.len();
             if entry.seq > 0 {
-                self.take_message(context, of, account, &entry)?;
+                self.take_message(context, of, &entry)?;
+                restore.full_since = None;
             } else if entry.name == STATE {
                 let state: KnownState = serde_json::from_slice(entry.payload).map_err(|_| "its state is damaged")?;
                 if state.last_seq > SEQ_MAX {
@@ -256,7 +282,6 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
-        account: AccountNo,
         message: &ArchiveEntry<'_>,
     ) -> Result<(), Halt> {
         let ArchiveEntry { name: subject, time, seq, headers, payload } = *message;
@@ -272,17 +297,21 @@ impl Home {
         if let Some((_, flaw)) = flaws.iter().find(|(is_there, _)| *is_there) {
             return Err(Halt::Failed(format!("message {seq} {flaw}")));
         }
-        if let Some((entry, stream)) = self.streams.get(&of).zip(context.store.draft(of)) {
-            let uncharged = stream.bytes().saturating_sub(entry.charged.unsigned_abs());
-            entry.check_storage(context, account, uncharged as usize, subject.len() + body_bytes)?;
+        let said = PublishHeaders::parse(headers);
+        let ttl = said.ttl().ok().flatten().filter(|_| self.streams[&of].config.allow_msg_ttl);
+        let (expires, id) = (ttl.map(|ttl| ttl.after(time)), said.id.map(hash));
+        let numbering = Numbering::Restored(Stamp { seq, time });
+        let message = Inbound { subject, headers, payload, expires, id, numbering, ..Inbound::default() };
+        match self.append(context, of, Messages::One(&message), Origin::Archive) {
+            Ok(_) => Ok(()),
+            Err(Rejection::Later) => Err(Halt::Later),
+            Err(Rejection::Quota(error)) => Err(error.into()),
+            Err(Rejection::Refused { why: RefusalReason::Full, .. }) => Err(Halt::Full),
+            Err(Rejection::Refused { why: RefusalReason::LastSeq { .. }, .. }) => {
+                Err("messages are not in order".into())
+            }
+            Err(Rejection::Refused { .. }) => Err("a message cannot be stored".into()),
         }
-        self.note_growth(of);
-        let publish = Publish::stored(account, subject, headers, payload);
-        self.store_restored(context, of, &publish, (seq, time)).map_err(|Refused { why, .. }| match why {
-            RefusalReason::Full | RefusalReason::Unsettled => Halt::Later,
-            RefusalReason::LastSeq { .. } => "messages are not in order".into(),
-            _ => "a message cannot be stored".into(),
-        })
     }
 
     /// The stream is served from now on.
@@ -293,17 +322,8 @@ impl Home {
         }
         let (account, (last_seq, time)) = (restore.asker.account, restore.last);
         let consumers = std::mem::take(&mut restore.consumers);
-        if context.store.draft(of).is_some_and(|draft| draft.last_seq() < last_seq) {
-            // Numbers of messages that are gone are not given again.
-            let numbering = Numbering::Restored(Stamp { seq: last_seq, time });
-            if context
-                .store
-                .publish(context.now, of, &Inbound { unwanted: true, numbering, ..Inbound::default() })
-                .is_err()
-            {
-                return self.give_up_restore(context, of, Some("its last number cannot be stored"));
-            }
-        }
+        // Numbers of messages that are gone are not given again.
+        self.skip_to(context, of, Stamp { seq: last_seq, time });
         let mut pending = Pending::NONE;
         for (name, json) in consumers {
             match self.restore_consumer(context, of, account, &name, &json) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use super::publish::republish::Republisher;
+use super::quota::Charge;
 use super::{Asker, Context, Home, StreamEntry, Task};
 use crate::auth::AccountNo;
 use crate::clock::Time;
@@ -62,6 +63,7 @@ impl StreamEntry {
         let mut entry = Box::new(Self {
             account,
             account_name,
+            charge: Charge::new(account, &config),
             config: Arc::new(config),
             created,
             is_channel: false,
@@ -71,7 +73,6 @@ impl StreamEntry {
             waiting: Default::default(),
             waiting_bytes: 0,
             last_id: None,
-            charged: 0,
             followers: Vec::new(),
             mappings: None,
             republisher: None,
@@ -205,9 +206,7 @@ impl Home {
         self.note_growth(of);
         if has_lost_interest {
             // Nobody wants what there is. Nobody waits for the end of that either.
-            let nobody = Asker { reply: Box::default(), ..asker.clone() };
-            let below = context.store.draft(of).map_or(0, |draft| draft.last_seq()) + 1;
-            self.purge(context, nobody, of, Box::new(PurgeWish { filter: Vec::new(), below, keep: 0 }));
+            self.clear(context, of);
         }
         self.stream_info_after(context, asker, of, pending);
     }
@@ -238,9 +237,14 @@ impl Home {
             self.remove_consumer(context, crate::store::ConsumerKey { stream: of, number });
         }
         self.unfollow(context, of);
-        self.forget_schedules(context, of);
-        self.forget_positions(context, of);
-        let entry = self.streams.remove(&of).expect("the caller has found the stream");
+        let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
+        entry.charge.set(context.server, 0);
+        entry.schedules.set_timer(&mut self.timers, of, None);
+        let deleted = context.store.delete_stream(context.now, of, &mut super::consumers::delivery::Silence);
+        let pending = deleted.expect("the store has each stream of the home");
+        // After the stream, so that no crash leaves it without them.
+        self.schedule_notes.retain(context, of, |_| false);
+        self.positions.retain(context, of, |_| false);
         if let Some(account) = entry.account {
             self.ignore(context, account, of, &entry.config.subjects, &[]);
             if let Some(names) = self.names.get_mut(&account) {
@@ -248,12 +252,7 @@ impl Home {
             }
             advisories::stream(context, account, &entry.config.name, "DELETED", "delete");
         }
-        let accounts = &context.server.accounts;
-        let number = entry.account.or_else(|| accounts.number_of(&entry.account_name));
-        if let Some(account) = number.and_then(|number| accounts.get(number)) {
-            account.usage.add_stored(entry.config.reservation().1, -entry.charged);
-        }
-        context.store.delete_stream(context.now, of, &mut super::consumers::delivery::Silence).unwrap_or(Pending::NONE)
+        pending
     }
 
     /// Answers a request that has changed a stream, when `pending` is flushed.
@@ -431,12 +430,11 @@ impl Home {
         self.purge(context, asker, of, Box::new(wish));
     }
 
-    /// Removes all messages of a subject, without a word to anybody.
-    pub(super) fn purge_subject(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8]) {
-        let Some(account) = self.streams.get(&of).and_then(|entry| entry.account) else { return };
-        let nobody = Asker { account, reply: Box::default(), answer_type: std::borrow::Cow::Borrowed("") };
-        let below = context.store.draft(of).map_or(0, |draft| draft.last_seq()) + 1;
-        self.purge(context, nobody, of, Box::new(PurgeWish { filter: subject.to_vec(), below, keep: 0 }));
+    /// Removes all messages that a stream has, without a word to anybody.
+    pub(super) fn clear(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let purged = context.store.purge(context.now, of, &Purge::default());
+        assert!(matches!(purged, Ok(Some(_))), "a purge without a filter needs no read");
+        self.note_growth(of);
     }
 
     pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, wish: Box<PurgeWish>) {

@@ -1,34 +1,27 @@
 //! Atomic batches: messages that are stored together or not at all.
 //!
-//! They are kept here until the last one comes, and then given to the engine as one.
+//! They are kept here until the last one comes, and then stored as one (`complete.rs`).
 
 use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::counters::Counters;
-use super::republish::Stored;
-use super::{Altered, Objection, Publish, Undecided, WaitingPublish};
+use super::{Objection, Publish, Undecided, WaitingPublish};
 use crate::clock::Tick;
 use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::OpenBatch;
 use crate::jetstream::advisories;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish};
-use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
+use crate::jetstream::api::headers::{self, PublishHeaders};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
 use crate::log::{Incarnation, Pending};
-use crate::store::Messages;
-use crate::stream::{Admitted, BatchRefused, Inbound, RefusalReason, Rollup};
-use crate::subject::{has_wildcard, selects};
+use crate::stream::Admitted;
 
 /// Longest id.
 const ID_BYTES_MAX: usize = 64;
 /// Bytes of the messages of all open batches of one stream.
 const BYTES_MAX: usize = 128 << 20;
-/// Rollups with wildcards in one batch. Each may match every stored message, and all matches are collected first.
-const WILDCARD_ROLLUPS_MAX: usize = 16;
 const REQUIRED_LEVEL: &str = "Nats-Required-Api-Level";
 
 /// Whether a message asks for a level of the API that this server does not have.
@@ -186,96 +179,6 @@ impl Home {
         }
     }
 
-    /// Stores the messages of a complete batch.
-    fn store_batch(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        messages: &[WaitingPublish],
-    ) -> Result<Admitted, Objection> {
-        let Some(entry) = self.streams.get_mut(&of) else { return Err(Objection::Answered) };
-        let mut counted = Counters::default();
-        let mut altered = Vec::with_capacity(messages.len());
-        for message in messages {
-            let publish = message.publish();
-            let said = PublishHeaders::parse(publish.headers);
-            if let Some(error) = entry.early_error(&publish, &said) {
-                return Err(error.into());
-            }
-            let changed = entry.alter(context, of, &publish, &said, &counted)?;
-            if let Some(counter) = changed.as_ref().and_then(|changed: &Altered| changed.counter.clone()) {
-                counted.remember(publish.subject, 0, counter, 0);
-            }
-            altered.push(changed);
-        }
-        let parts =
-            || messages.iter().zip(&altered).map(|(message, altered)| Altered::apply(message.publish(), altered));
-        let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
-        let mut inbound: Vec<Inbound<'_>> = Vec::with_capacity(messages.len());
-        let mut objections = Vec::with_capacity(messages.len());
-        let mut steps = COMPARISONS_MAX;
-        for publish in parts() {
-            let said = PublishHeaders::parse(publish.headers);
-            check_place(&inbound, &said, &publish, last, &mut steps)?;
-            let (mut message, objection) = entry.inbound(context, of, &publish, &said)?;
-            if !inbound.is_empty() {
-                // Looked at above.
-                message.checks.last_seq = None;
-            }
-            inbound.push(message);
-            objections.push(objection);
-        }
-        if let Some(last) = parts().next_back() {
-            let bytes = parts().map(|publish| publish.bytes()).sum::<usize>();
-            entry.check_storage(context, last.account, bytes - last.bytes(), last.bytes())?;
-        }
-        let before =
-            entry.republisher.is_some().then(|| StreamEntry::before_each(context, of, &inbound)).transpose()?;
-        let has_schedules = entry.config.allow_msg_schedules;
-        let mut planned = Pending::NONE;
-        for publish in parts().filter(|_| has_schedules && objections.iter().all(Option::is_none)) {
-            planned = planned.max(self.plan(context, of, &publish));
-        }
-        let mut admitted = match context.store.append(context.now, of, Messages::Batch(&inbound), None) {
-            Ok(admitted) => admitted,
-            Err(BatchRefused { refused, .. }) if refused.why == RefusalReason::Unsettled => {
-                return Err(Objection::Later);
-            }
-            Err(BatchRefused { index, refused }) => {
-                let own = objections[index].take().filter(|_| refused.why == RefusalReason::BadSubject);
-                let error = match refused.why {
-                    RefusalReason::DuplicateInBatch { .. } => errors::DUPLICATE_IN_BATCH,
-                    why => own.unwrap_or_else(|| self.refusal(context, of, why)),
-                };
-                return Err(Objection::Refused(error, refused.after));
-            }
-        };
-        let first = admitted.seq + 1 - messages.len() as u64;
-        let id = inbound.last().and_then(|message| headers::value(message.headers, "Nats-Msg-Id"));
-        if let Some(entry) = self.streams.get_mut(&of) {
-            entry.note_last_id(id);
-        }
-        admitted.after = admitted.after.max(planned);
-        for ((seq, message), before) in (first..).zip(&inbound).zip(before.into_iter().flatten()) {
-            let Inbound { subject, headers, payload, unwanted, .. } = *message;
-            if !unwanted {
-                let stored = Stored { subject, headers, payload, seq, time: admitted.time, before };
-                self.republish(context, of, admitted.after, &stored);
-            }
-        }
-        for publish in parts().filter(|_| has_schedules) {
-            let said = PublishHeaders::parse(publish.headers);
-            if said.schedule.is_none() {
-                self.unplan(context, of, publish.subject, &said);
-            }
-        }
-        let counters = altered.into_iter().map(|altered| altered.and_then(|altered| altered.counter));
-        for ((seq, message), counter) in (first..).zip(messages).zip(counters) {
-            self.note_counter(context, of, message.publish().subject, seq, counter);
-        }
-        Ok(admitted)
-    }
-
     /// Gives up batches whose next message has not come.
     pub(in crate::jetstream::home) fn abandon_batches(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
@@ -338,61 +241,5 @@ impl StreamEntry {
         batch.active_at = context.now.tick();
         self.batches.insert(part.id, batch);
         Ok(None)
-    }
-
-    /// For each message of a batch the one before it on its subject.
-    fn before_each<'a>(
-        context: &mut Context<'_>,
-        of: Incarnation,
-        batch: &'a [Inbound<'a>],
-    ) -> Result<Vec<u64>, Objection> {
-        let first = context.store.draft(of).map_or(0, |draft| draft.last_seq()) + 1;
-        let mut latest = HashMap::<&[u8], u64, RandomState>::default();
-        let before = |(seq, message): (u64, &'a Inbound<'a>)| {
-            let known = latest.insert(message.subject, seq);
-            known.or_else(|| context.store.last_on(of, message.subject)).ok_or(Objection::Later)
-        };
-        (first..).zip(batch).map(before).collect()
-    }
-}
-
-/// Rules for a message that depend on those before it in the batch. `last` is the stream's last number.
-fn check_place(
-    before: &[Inbound<'_>],
-    said: &PublishHeaders<'_>,
-    publish: &Publish<'_>,
-    last: u64,
-    steps: &mut usize,
-) -> Result<(), Objection> {
-    if said.expected_last_id.is_some() {
-        return Err(ApiError::unsupported_in_batch("Nats-Expected-Last-Msg-Id").into());
-    }
-    let so_far = last + before.len() as u64;
-    match said.expected_last_seq.filter(|_| !before.is_empty()) {
-        Some(expected) if expected == so_far => return Err(errors::WRONG_LAST_SEQUENCE.into()),
-        Some(_) => return Err(ApiError::wrong_last_sequence(so_far).into()),
-        None => {}
-    }
-    let writes = |filter: &[u8]| before.iter().any(|message| selects(filter, message.subject));
-    let expected = said.expected_last_subject_seq.map(|_| said.expected_subject.unwrap_or(publish.subject));
-    if expected.is_some_and(has_wildcard) {
-        before.iter().try_for_each(|message| spend_comparison(steps, message.subject.len()))?;
-    }
-    if expected.is_some_and(writes) {
-        return Err(errors::WRONG_LAST_SEQUENCE.into());
-    }
-    let is_wide = |message: &&Inbound<'_>| message.rollup == Rollup::Subject && has_wildcard(message.subject);
-    match said.rollup() {
-        Ok(Some(RollupWish::Subject))
-            if has_wildcard(publish.subject) && before.iter().filter(is_wide).count() >= WILDCARD_ROLLUPS_MAX =>
-        {
-            let text = format!("too many rollups with wildcards in a batch, maximum allowed is {WILDCARD_ROLLUPS_MAX}");
-            Err(ApiError::rollup(text).into())
-        }
-        Ok(Some(RollupWish::Subject)) if writes(publish.subject) => {
-            Err(ApiError::rollup("batch rollup sub invalid").into())
-        }
-        Ok(Some(RollupWish::All)) if !before.is_empty() => Err(ApiError::rollup("batch rollup all invalid").into()),
-        _ => Ok(()),
     }
 }

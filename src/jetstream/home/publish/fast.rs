@@ -215,7 +215,6 @@ impl Home {
         let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
         let answer = format!("{head}{},\"batch\":{id},\"count\":{}}}", batch.stored, batch.last);
         self.answers.push(context, after.max(latest), publish.account, publish.reply, answer.as_bytes());
-        self.note_growth(of);
     }
 }
 

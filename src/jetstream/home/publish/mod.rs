@@ -1,24 +1,26 @@
 //! Publishes to streams.
 
+pub(super) mod append;
 pub(super) mod atomic;
+mod complete;
 pub(super) mod counters;
 pub(super) mod fast;
 pub(super) mod republish;
-mod restored;
 pub(super) mod schedules;
 
 use num_bigint::BigInt;
 
+use self::append::{Origin, Rejection};
 use self::counters::{Counter, Counters};
-use self::republish::Stored;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
-use crate::jetstream::api::config::stream::{RetentionPolicy, StorageType};
+use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::{ServiceMessage, Source};
-use crate::stream::{Admitted, Checks, Inbound, RefusalReason, Refused, Rollup, SubjectSeq};
+use crate::store::Messages;
+use crate::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
 
 /// How long a publisher is not read when the log has as much to write as it takes, milliseconds.
 const STALL_MS: u8 = 5;
@@ -83,13 +85,6 @@ impl Altered {
     fn apply<'a>(publish: Publish<'a>, altered: &'a Option<Self>) -> Publish<'a> {
         let Some(Self { headers, payload, .. }) = altered else { return publish };
         Publish { headers, payload, ..publish }
-    }
-}
-
-impl Publish<'_> {
-    /// What is stored of it.
-    fn bytes(&self) -> usize {
-        self.subject.len() + self.headers.len() + self.payload.len()
     }
 }
 
@@ -258,40 +253,17 @@ impl Home {
             said = PublishHeaders::parse(publish.headers);
         }
         let (message, objection) = entry.inbound(context, of, &publish, &said)?;
-        entry.check_storage(context, publish.account, 0, publish.bytes())?;
-        let before = match entry.republisher {
-            Some(_) => Some(context.store.last_on(of, publish.subject).ok_or(Objection::Later)?),
-            None => None,
-        };
-        let has_schedules = entry.config.allow_msg_schedules;
-        let mut planned = Pending::NONE;
-        if has_schedules && said.schedule.is_some() && objection.is_none() {
-            planned = self.plan(context, of, &publish);
-        }
-        let mut admitted = match context.store.publish(context.now, of, &message) {
+        let admitted = match self.append(context, of, Messages::One(&message), Origin::Client) {
+            Ok(admitted) if admitted.duplicate => return Ok((admitted, None)),
             Ok(admitted) => admitted,
-            Err(Refused { why: RefusalReason::Unsettled, .. }) => return Err(Objection::Later),
-            Err(Refused { why, after }) => {
+            Err(Rejection::Later) => return Err(Objection::Later),
+            Err(Rejection::Quota(error)) => return Err(error.into()),
+            Err(Rejection::Refused { why, after, .. }) => {
                 let objection = objection.filter(|_| why == RefusalReason::BadSubject);
                 let error = objection.unwrap_or_else(|| self.refusal(context, of, why));
                 return Err(Objection::Refused(error, after));
             }
         };
-        admitted.after = admitted.after.max(planned);
-        if admitted.duplicate {
-            return Ok((admitted, None));
-        }
-        if let Some(entry) = self.streams.get_mut(&of) {
-            entry.note_last_id(said.id);
-        }
-        if let Some(before) = before.filter(|_| !message.unwanted) {
-            let Publish { subject, headers, payload, .. } = publish;
-            let stored = Stored { subject, headers, payload, seq: admitted.seq, time: admitted.time, before };
-            self.republish(context, of, admitted.after, &stored);
-        }
-        if has_schedules && said.schedule.is_none() {
-            self.unplan(context, of, publish.subject, &said);
-        }
         let counter = altered.as_ref().and_then(|altered| altered.counter.clone());
         let value = counter.as_ref().map(|counter| counter.value.clone());
         self.note_counter(context, of, publish.subject, admitted.seq, counter);
@@ -309,11 +281,10 @@ impl Home {
         after: Pending,
         more: &[u8],
     ) {
-        self.note_growth(of);
-        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.config.no_ack) else { return };
         if publish.reply.is_empty() {
             return;
         }
+        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.config.no_ack) else { return };
         let answer = &mut self.scratch;
         answer.clear();
         answer.extend_from_slice(&entry.ack_head);
@@ -528,13 +499,10 @@ impl StreamEntry {
             message.rollup = rollup_of(said);
             message.expires = ttl.map(|ttl| ttl.after(context.now.time()));
             message.id = said.id.map(hash);
-            message.checks = Checks {
-                last_subject_seq: said
-                    .expected_last_subject_seq
-                    .map(|seq| SubjectSeq { filter: said.expected_subject.unwrap_or(publish.subject), seq }),
-                last_seq: said.expected_last_seq,
-                last_id: said.expected_last_id.map(hash),
-            };
+            message.checks = checks_of(said, subject);
+            if config.allow_msg_schedules && said.schedule.is_none() {
+                message.ends = said.scheduler.unwrap_or_default();
+            }
             objection = self.objection(context, of, publish, said);
             if objection.is_some() {
                 // Publishers hear first what the engine says of sequences and ids. It refuses this message after that.
@@ -552,29 +520,16 @@ impl StreamEntry {
         }
         Ok((message, objection))
     }
+}
 
-    /// Whether server and account have room for a message of so many bytes, behind others that take `ahead`. The server
-    /// takes the one that exceeds its limit, and none after that.
-    #[inline]
-    pub(super) fn check_storage(
-        &self,
-        context: &Context<'_>,
-        account: AccountNo,
-        ahead: usize,
-        bytes: usize,
-    ) -> Result<(), ApiError> {
-        let Some(account) = context.server.accounts.get(account) else { return Ok(()) };
-        let (options, ahead, bytes) = (&context.server.options, ahead as i64, (ahead + bytes) as i64);
-        let is_memory = self.config.storage == StorageType::Memory;
-        let of_server = if is_memory { options.max_memory } else { options.max_storage };
-        if of_server.is_some_and(|max| account.usage.stored_by_all(is_memory) + ahead > max) {
-            return Err(errors::INSUFFICIENT_RESOURCES);
-        }
-        let of_account = account.limits.map(|limits| if is_memory { limits.max_memory } else { limits.max_storage });
-        match of_account {
-            Some(max) if max >= 0 && account.usage.stored(is_memory) + bytes > max => Err(errors::RESOURCES_EXCEEDED),
-            _ => Ok(()),
-        }
+/// What a message on `subject` expects of the stream.
+#[inline]
+fn checks_of<'a>(said: &PublishHeaders<'a>, subject: &'a [u8]) -> Checks<'a> {
+    let filter = said.expected_subject.unwrap_or(subject);
+    Checks {
+        last_subject_seq: said.expected_last_subject_seq.map(|seq| SubjectSeq { filter, seq }),
+        last_seq: said.expected_last_seq,
+        last_id: said.expected_last_id.map(hash),
     }
 }
 

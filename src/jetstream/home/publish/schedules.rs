@@ -1,45 +1,118 @@
 //! Schedules: messages that say when others are to be published to the same stream.
 //!
-//! A schedule is the last message of its subject. When it is due next is also noted in a set of the store, so that
-//! nothing has to be looked for at a start. The note comes before the message: one without the other says nothing, and
-//! goes when its time has come.
+//! A schedule is the last message of its subject. When it is due next is also among the stream's notes, so that nothing
+//! has to be looked for at a start. The note is part of the entry that stores, fires or ends the schedule. If a limit
+//! or a request removes the message, the note goes when its time has come.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
-use super::republish::Stored;
+use foldhash::fast::RandomState;
+
+use super::append::{Origin, Rejection};
 use super::{Objection, Publish, Undecided};
-use crate::clock::Time;
+use crate::clock::{Clock, Tick, Time};
+use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, BEGIN, PublishHeaders};
 use crate::jetstream::api::schedules::{Pattern, Schedule};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
-use crate::log::{Incarnation, Pending, Urgency};
-use crate::store::{Got, ReadError, Store};
-use crate::stream::{Inbound, RefusalReason, Refused, Rollup};
+use crate::jetstream::home::{Context, Home, StreamEntry, Timer, Timers};
+use crate::log::Incarnation;
+use crate::store::{Got, Messages, ReadError};
+use crate::stream::{Inbound, RefusalReason, Rollup};
 use crate::subject::{has_wildcard, is_valid_literal, is_valid_subscription};
 
-/// The key by which the set is found.
-const IDENTITY: &[u8] = b"jetstream schedules";
-/// When something has to be read first, it is tried again after so long.
+/// The key by which the notes are found.
+pub(in crate::jetstream::home) const IDENTITY: &[u8] = b"jetstream schedules";
+/// Schedules of one stream that fire in one turn.
+const SLICE: usize = 1024;
+/// Time until the next try when something has to be read or written first, and when there is no room.
 const RETRY_NS: i64 = 1_000_000;
+const ROOM_RETRY_NS: i64 = 250_000_000;
 
-/// The schedules of a stream: when each is due, by subject.
-pub(in crate::jetstream::home) type Schedules = BTreeMap<Box<[u8]>, Time>;
-
-/// The set with the schedules of all streams of a store, if there is one.
-pub(in crate::jetstream::home) fn set_of(store: &Store) -> Option<Incarnation> {
-    store.sets().find(|set| store.values(*set).any(|(key, _)| key == IDENTITY))
+/// The schedules of a stream, and when each is due.
+#[derive(Debug, Default)]
+pub(in crate::jetstream::home) struct Schedules {
+    by_subject: HashMap<Arc<[u8]>, Time, RandomState>,
+    by_time: BTreeSet<(Time, Arc<[u8]>)>,
+    /// The stream's only [`Timer::Schedules`].
+    timer: Option<Tick>,
 }
 
-/// What such a set says of a stream.
-pub(in crate::jetstream::home) fn known(store: &Store, set: Option<Incarnation>, of: Incarnation) -> Schedules {
-    let values = set.into_iter().flat_map(|set| store.values(set));
-    let of_stream = values.filter_map(|(key, value)| {
-        let subject = key.strip_prefix(&of.get().to_be_bytes())?;
-        Some((subject.into(), Time::from_le_bytes(value.try_into().ok()?)))
-    });
-    of_stream.collect()
+/// Why a schedule that is due has not fired.
+enum Delay {
+    Undecided,
+    NoRoom,
+}
+
+impl From<Undecided> for Delay {
+    fn from(_: Undecided) -> Self {
+        Self::Undecided
+    }
+}
+
+impl Schedules {
+    pub(in crate::jetstream::home) fn from_notes<'a>(notes: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Self {
+        let mut schedules = Self::default();
+        for (subject, due) in notes {
+            schedules.set(subject, due.try_into().ok().map(Time::from_le_bytes));
+        }
+        schedules
+    }
+
+    fn has(&self, subject: &[u8]) -> bool {
+        self.by_subject.contains_key(subject)
+    }
+
+    /// What storing these messages would change, in order: a subject, and when its schedule is due if it has one.
+    pub(super) fn changes_by<'a>(&self, now: Time, messages: &[Inbound<'a>]) -> Vec<(&'a [u8], Option<Time>)> {
+        let mut changes = Vec::new();
+        for message in messages {
+            let schedule = Schedule::read(message.headers).ok().flatten().filter(|_| !message.unwanted);
+            let due = schedule.map(|schedule| match schedule.pattern {
+                Pattern::Once(time) => time,
+                pattern => pattern.next(now).unwrap_or(Time::MAX),
+            });
+            for (subject, due) in [(message.subject, due), (message.ends, None)] {
+                // An earlier message of the batch may be a schedule on the same subject.
+                if !subject.is_empty() && (due.is_some() || self.has(subject) || !changes.is_empty()) {
+                    changes.push((subject, due));
+                }
+            }
+        }
+        changes
+    }
+
+    /// Sets when the schedule of a subject is due, or that it has none.
+    pub(super) fn set(&mut self, subject: &[u8], due: Option<Time>) {
+        if let Some((subject, before)) = self.by_subject.remove_entry(subject) {
+            self.by_time.remove(&(before, subject));
+        }
+        if let Some(due) = due {
+            let subject = Arc::<[u8]>::from(subject);
+            self.by_time.insert((due, Arc::clone(&subject)));
+            self.by_subject.insert(subject, due);
+        }
+    }
+
+    /// The subject of the schedule that has been due for the longest time.
+    fn first_due(&self, now: Time) -> Option<Arc<[u8]>> {
+        self.by_time.first().filter(|(due, _)| *due <= now).map(|(_, subject)| Arc::clone(subject))
+    }
+
+    /// Sets the timer for the next one.
+    pub(in crate::jetstream::home) fn await_next(&mut self, now: &Clock, timers: &mut Timers, of: Incarnation) {
+        let next = self.by_time.first().map(|(due, _)| *due).filter(|due| *due < Time::MAX);
+        self.set_timer(timers, of, next.map(|next| now.appointment(next).max(now.tick())));
+    }
+
+    pub(in crate::jetstream::home) fn set_timer(&mut self, timers: &mut Timers, of: Incarnation, at: Option<Tick>) {
+        if let Some(before) = std::mem::replace(&mut self.timer, at) {
+            timers.remove(&(before, Timer::Schedules(of)));
+        }
+        timers.extend(at.map(|at| (at, Timer::Schedules(of))));
+    }
 }
 
 impl StreamEntry {
@@ -76,7 +149,7 @@ impl StreamEntry {
         }
         // It ends another schedule.
         let mut is_schedule =
-            |subject: &[u8]| self.schedules.contains_key(subject) || context.store.last_on(of, subject) == Some(0);
+            |subject: &[u8]| self.schedules.has(subject) || context.store.last_on(of, subject) == Some(0);
         let scheduler = said.scheduler.filter(|subject| is_valid_subscription(subject) && !has_wildcard(subject));
         let is_good = scheduler.is_some_and(|subject| subject != publish.subject && is_schedule(subject));
         (said.schedule_next != Some(b"purge") || !is_good).then_some(errors::BAD_SCHEDULER)
@@ -84,136 +157,61 @@ impl StreamEntry {
 }
 
 impl Home {
-    /// Notes when the schedule of a subject is due, or that there is none any more.
-    fn note_schedule(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        subject: &[u8],
-        due: Option<Time>,
-    ) -> Pending {
-        let Some(entry) = self.streams.get_mut(&of) else { return Pending::NONE };
-        let before = match due {
-            Some(due) => entry.schedules.insert(subject.into(), due),
-            None => entry.schedules.remove(subject),
-        };
-        if before == due || context.store.stream(of).is_none_or(|stream| stream.config().is_memory()) {
-            return Pending::NONE;
-        }
-        let (now, store) = (context.now, &mut *context.store);
-        let set = *self.schedule_set.get_or_insert_with(|| {
-            let set = store.create_set();
-            let _ = store.put(now, set, IDENTITY, b"", Urgency::RideAlong);
-            set
-        });
-        let key = [&of.get().to_be_bytes(), subject].concat();
-        let noted = match due {
-            Some(due) => store.put(now, set, &key, &due.to_le_bytes(), Urgency::RideAlong),
-            None => store.unset(now, set, &key, Urgency::RideAlong),
-        };
-        noted.unwrap_or(Pending::NONE)
-    }
-
-    /// Before a message is stored: takes note of the schedule that it is.
-    pub(super) fn plan(&mut self, context: &mut Context<'_>, of: Incarnation, publish: &Publish<'_>) -> Pending {
-        let Ok(Some(schedule)) = Schedule::read(publish.headers) else { return Pending::NONE };
-        let now = context.now.time();
-        let due = match schedule.pattern {
-            Pattern::Once(time) => time,
-            pattern => pattern.next(now).unwrap_or(Time::MAX),
-        };
-        let noted = self.note_schedule(context, of, publish.subject, Some(due));
-        self.await_schedules(context, of);
-        noted
-    }
-
-    /// After a message has been stored that was stored elsewhere before.
-    pub(super) fn plan_again(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        publish: &Publish<'_>,
-        said: &PublishHeaders<'_>,
-    ) {
-        if said.schedule.is_some() {
-            self.plan(context, of, publish);
-        } else {
-            self.note_schedule(context, of, publish.subject, None);
-        }
-    }
-
-    /// After a message has been stored that is no schedule: there is none on its subject any more, nor on the one whose
-    /// end it says.
-    pub(super) fn unplan(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        subject: &[u8],
-        said: &PublishHeaders<'_>,
-    ) {
-        self.note_schedule(context, of, subject, None);
-        if let Some(scheduler) = said.scheduler {
-            self.note_schedule(context, of, scheduler, None);
-            self.purge_subject(context, of, scheduler);
-        }
-    }
-
-    /// All schedules of a stream that is deleted are forgotten.
-    pub(in crate::jetstream::home) fn forget_schedules(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let subjects = self.streams.get(&of).map(|entry| entry.schedules.keys().cloned().collect::<Vec<_>>());
-        for subject in subjects.into_iter().flatten() {
-            self.note_schedule(context, of, &subject, None);
-        }
-    }
-
-    /// Sets the timer for the next one.
-    pub(in crate::jetstream::home) fn await_schedules(&mut self, context: &Context<'_>, of: Incarnation) {
-        let next = self.streams.get(&of).and_then(|entry| entry.schedules.values().min().copied());
-        if let Some(next) = next.filter(|next| *next < Time::MAX) {
-            self.timers.insert((context.now.appointment(next).max(context.now.tick()), Timer::Schedules(of)));
-        }
-    }
-
     /// Publishes what is due.
     pub(in crate::jetstream::home) fn run_schedules(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let now = context.now.time();
-        let Some(entry) = self.streams.get(&of).filter(|entry| entry.account.is_some() && !entry.config.sealed) else {
+        let entry = &self.streams[&of];
+        if entry.account.is_none() || entry.config.sealed {
             return;
-        };
-        let due = entry.schedules.iter().filter(|(_, due)| **due <= now).map(|(subject, due)| (*due, subject.clone()));
-        let mut due = due.collect::<Vec<_>>();
-        due.sort_unstable();
-        for (_, subject) in due {
-            if self.run_schedule(context, of, &subject).is_err() {
-                self.timers.insert((context.now.tick() + RETRY_NS, Timer::Schedules(of)));
-                return;
-            }
         }
-        self.await_schedules(context, of);
+        let mut retry_ns = Some(RETRY_NS);
+        for _ in 0..SLICE {
+            let Some(subject) = self.streams[&of].schedules.first_due(context.now.time()) else {
+                retry_ns = None;
+                break;
+            };
+            match self.fire(context, of, &subject) {
+                Ok(()) => continue,
+                Err(Delay::Undecided) => {}
+                Err(Delay::NoRoom) => retry_ns = Some(ROOM_RETRY_NS),
+            }
+            break;
+        }
+        let schedules = &mut self.streams.get_mut(&of).expect("no schedule deletes its stream").schedules;
+        match retry_ns {
+            Some(ns) => schedules.set_timer(&mut self.timers, of, Some(context.now.tick() + ns)),
+            None => schedules.await_next(context.now, &mut self.timers, of),
+        }
     }
 
-    fn run_schedule(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> Result<(), Undecided> {
+    /// Moves or ends a schedule that has published nothing.
+    fn pass_over(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8], next: Option<Time>) {
+        self.streams.get_mut(&of).expect("the stream has the schedule").schedules.set(subject, next);
+        self.schedule_notes.write(context, of, subject, next.map(Time::to_le_bytes).as_ref().map(|due| &due[..]));
+    }
+
+    fn fire(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> Result<(), Delay> {
+        if !context.store.has_room() {
+            return Err(Delay::Undecided);
+        }
         let now = context.now.time();
-        let Some(last) = last_message(context, of, subject)? else {
-            self.note_schedule(context, of, subject, None);
-            return Ok(());
-        };
+        let last = last_message(context, of, subject)?;
         // Restored schedules have not been checked, and the target becomes part of protocol lines.
-        let schedule = Schedule::read(&last.headers).ok().flatten();
-        let Some(schedule) = schedule.filter(|schedule| is_valid_literal(schedule.target)) else {
-            self.note_schedule(context, of, subject, None);
+        let schedule = last.as_ref().and_then(|last| Schedule::read(&last.headers).ok().flatten());
+        let Some((last, schedule)) = last.as_ref().zip(schedule.filter(|schedule| is_valid_literal(schedule.target)))
+        else {
+            self.pass_over(context, of, subject, None);
             return Ok(());
         };
         let content = match schedule.source {
             Some(source) => last_message(context, of, source)?,
             None => None,
         };
-        let content = content.as_ref().unwrap_or(&last);
+        let content = content.as_ref().unwrap_or(last);
         let next = schedule.pattern.next(now).filter(|_| !matches!(schedule.pattern, Pattern::Once(_)));
         let headers = headers_of(&content.headers, subject, &schedule, next);
-        let Some(entry) = self.streams.get(&of) else { return Ok(()) };
+        let entry = &self.streams[&of];
         let expires = schedule.lifetime().filter(|_| entry.config.allow_msg_ttl).map(|ttl| ttl.after(now));
-        let is_interest = entry.config.retention == crate::jetstream::api::config::stream::RetentionPolicy::Interest;
+        let is_interest = entry.config.retention == RetentionPolicy::Interest;
         let mapped = entry.mapped(schedule.target);
         let target = mapped.as_deref().unwrap_or(schedule.target);
         let message = Inbound {
@@ -223,25 +221,24 @@ impl Home {
             expires,
             rollup: if schedule.rolls_up { Rollup::Subject } else { Rollup::Nothing },
             unwanted: is_interest && !context.store.has_interest(of, target),
+            ends: if next.is_none() { subject } else { b"" },
             ..Inbound::default()
         };
-        let before = context.store.last_on(of, target).ok_or(Undecided)?;
-        match context.store.publish(context.now, of, &message) {
-            Err(Refused { why: RefusalReason::Unsettled | RefusalReason::Full, .. }) => return Err(Undecided),
-            Ok(stored) if !message.unwanted => {
-                let (seq, time, payload) = (stored.seq, stored.time, message.payload);
-                let told = Stored { subject: target, headers: &headers, payload, seq, time, before };
-                self.republish(context, of, stored.after, &told);
+        match self.append(context, of, Messages::One(&message), Origin::Schedule { subject, next }) {
+            Ok(_) => {}
+            Err(Rejection::Later) => return Err(Delay::Undecided),
+            Err(Rejection::Quota(_) | Rejection::Refused { why: RefusalReason::Full, .. }) => {
+                return Err(Delay::NoRoom);
             }
-            // What the stream's limits refuse does not come.
-            Ok(_) | Err(_) => {}
+            // What the stream's own limits refuse does not come.
+            Err(Rejection::Refused { .. }) => {
+                if next.is_none() {
+                    context.store.remove(context.now, of, last.seq).expect("it is the last message of its subject");
+                    self.note_growth(of);
+                }
+                self.pass_over(context, of, subject, next);
+            }
         }
-        if next.is_none() {
-            // Behind what it has brought about: after a crash between the two that comes twice, and not never.
-            let _ = context.store.remove(context.now, of, last.seq);
-        }
-        self.note_schedule(context, of, subject, next);
-        self.note_growth(of);
         Ok(())
     }
 }

@@ -1,0 +1,145 @@
+//! The one way into a stream.
+//!
+//! Publishes, batches, schedules that fire, copies and restores differ in how they make their messages. All of them end
+//! in [`Home::append`], which checks the limits and stores the messages in one entry with the notes that they change.
+//! Nothing else happens unless that entry is made.
+
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
+use smallvec::SmallVec;
+
+use super::republish::Stored;
+use crate::clock::Time;
+use crate::jetstream::api::errors::ApiError;
+use crate::jetstream::api::headers;
+use crate::jetstream::home::positions::Position;
+use crate::jetstream::home::{Context, Home};
+use crate::log::{Incarnation, Pending};
+use crate::store::Messages;
+use crate::stream::{Admitted, BatchRefused, Inbound, Numbering, RefusalReason, Refused, Stamp};
+
+/// Where messages come from.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::jetstream::home) enum Origin<'a> {
+    Client,
+    /// The schedule on this subject, which is due again at `next`.
+    Schedule {
+        subject: &'a [u8],
+        next: Option<Time>,
+    },
+    Mirror,
+    /// The source of this name, which is at `position` with the message.
+    Source {
+        name: &'a [u8],
+        position: &'a Position,
+    },
+    Archive,
+    /// Nowhere: numbers are used up, which takes no room.
+    Gap,
+}
+
+/// Why messages were not stored. Nothing has changed.
+#[derive(Debug)]
+pub(in crate::jetstream::home) enum Rejection {
+    /// Something has to be read first.
+    Later,
+    /// The account or the server has no room.
+    Quota(ApiError),
+    /// The stream or the disk refuses the message at `index`. That holds if `after` is committed.
+    Refused { index: usize, why: RefusalReason, after: Pending },
+}
+
+impl Home {
+    /// Stores messages with all that they cause, or changes nothing. A duplicate changes nothing either.
+    #[inline]
+    pub(in crate::jetstream::home) fn append(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        messages: Messages<'_>,
+        origin: Origin<'_>,
+    ) -> Result<Admitted, Rejection> {
+        let all = match messages {
+            Messages::One(one) => std::slice::from_ref(one),
+            Messages::Batch(all) => all,
+        };
+        let mut entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        if let Some(quota) = entry.charge.quota(context.server).filter(|_| !matches!(origin, Origin::Gap)) {
+            self.check_quota(context, of, &quota, all).map_err(Rejection::Quota)?;
+            entry = self.streams.get_mut(&of).expect("checking deletes nothing");
+        }
+        let republishes = entry.republisher.is_some() && !matches!(origin, Origin::Archive | Origin::Gap);
+        let predecessors = if republishes { predecessors(context, of, all)? } else { SmallVec::new() };
+        let (mut planned, mut values) = (Vec::new(), None);
+        match origin {
+            Origin::Source { name, position } => values = self.positions.for_entry(context, of, name, position),
+            Origin::Mirror | Origin::Gap => {}
+            Origin::Client | Origin::Archive if !entry.config.allow_msg_schedules => {}
+            Origin::Client | Origin::Archive | Origin::Schedule { .. } => {
+                planned = entry.schedules.changes_by(context.now.time(), all);
+                if let Origin::Schedule { subject, next } = origin {
+                    planned.push((subject, next));
+                }
+                if !planned.is_empty() {
+                    let notes = planned.iter().map(|(subject, due)| (*subject, due.map(Time::to_le_bytes)));
+                    values = self.schedule_notes.for_entry(context, of, notes);
+                }
+            }
+        }
+
+        let admitted = match context.store.append(context.now, of, messages, values.as_ref()) {
+            Ok(admitted) if admitted.duplicate => return Ok(admitted),
+            Ok(admitted) => admitted,
+            Err(BatchRefused { refused: Refused { why: RefusalReason::Unsettled, .. }, .. }) => {
+                return Err(Rejection::Later);
+            }
+            Err(BatchRefused { index, refused: Refused { why, after } }) => {
+                return Err(Rejection::Refused { index, why, after });
+            }
+        };
+
+        if entry.charge.outdate() {
+            self.grown.push(of);
+        }
+        let with_id = all.last().filter(|last| last.id.is_some());
+        entry.note_last_id(with_id.and_then(|last| headers::value(last.headers, "Nats-Msg-Id")));
+        if !planned.is_empty() {
+            planned.into_iter().for_each(|(subject, due)| entry.schedules.set(subject, due));
+            entry.schedules.await_next(context.now, &mut self.timers, of);
+        }
+        let first = admitted.seq + 1 - all.len() as u64;
+        for ((before, message), seq) in predecessors.into_iter().zip(all).zip(first..) {
+            let Inbound { subject, headers, payload, unwanted, .. } = *message;
+            if !unwanted {
+                let stored = Stored { subject, headers, payload, seq, time: admitted.time, before };
+                self.republish(context, of, admitted.after, &stored);
+            }
+        }
+        Ok(admitted)
+    }
+
+    /// Uses up the numbers up to `last`, if the stream has not given them yet.
+    pub(in crate::jetstream::home) fn skip_to(&mut self, context: &mut Context<'_>, of: Incarnation, last: Stamp) {
+        if context.draft(of).last_seq() < last.seq {
+            let gap = Inbound { unwanted: true, numbering: Numbering::Restored(last), ..Inbound::default() };
+            self.append(context, of, Messages::One(&gap), Origin::Gap).expect("a later number is always taken");
+        }
+    }
+}
+
+/// For each message the one before it on its subject; 0 if there is none.
+fn predecessors(
+    context: &mut Context<'_>,
+    of: Incarnation,
+    messages: &[Inbound<'_>],
+) -> Result<SmallVec<[u64; 1]>, Rejection> {
+    let first = context.draft(of).last_seq() + 1;
+    let mut latest = HashMap::<&[u8], u64, RandomState>::default();
+    let mut found = SmallVec::new();
+    for (seq, message) in (first..).zip(messages) {
+        let in_batch = if messages.len() > 1 { latest.insert(message.subject, seq) } else { None };
+        found.push(in_batch.or_else(|| context.store.last_on(of, message.subject)).ok_or(Rejection::Later)?);
+    }
+    Ok(found)
+}

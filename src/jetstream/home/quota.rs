@@ -1,0 +1,115 @@
+//! What streams take of the storage of their accounts and of the server.
+//!
+//! All shards share those counters, so a stream is charged once per turn and not for each message.
+
+use super::{Context, Home};
+use crate::auth::AccountNo;
+use crate::jetstream::Server;
+use crate::jetstream::accounts::Usage;
+use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::log::Incarnation;
+use crate::stream::Inbound;
+
+/// What an account has been charged for one stream.
+#[derive(Debug)]
+pub(super) struct Charge {
+    /// `None` until the stream is served or restored. It stays when the account loses its right to streams.
+    account: Option<AccountNo>,
+    is_memory: bool,
+    bytes: i64,
+    /// The stream may have another size by now.
+    is_stale: bool,
+}
+
+/// The limits that apply to a stream, of which there is at least one.
+pub(super) struct Quota<'a> {
+    usage: &'a Usage,
+    is_memory: bool,
+    server_bytes_max: Option<i64>,
+    account_bytes_max: Option<i64>,
+}
+
+impl Charge {
+    pub(super) fn new(account: Option<AccountNo>, config: &StreamConfig) -> Self {
+        Self { account, is_memory: config.storage == StorageType::Memory, bytes: 0, is_stale: false }
+    }
+
+    pub(super) fn assign_to(&mut self, account: AccountNo) {
+        self.account = Some(account);
+    }
+
+    /// The stream may have changed in size. Returns whether that is new.
+    #[inline]
+    pub(super) fn outdate(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_stale, true)
+    }
+
+    /// Charges for so many bytes in all.
+    pub(super) fn set(&mut self, server: &Server, bytes: u64) {
+        self.is_stale = false;
+        if let Some(account) = self.account.and_then(|account| server.accounts.get(account)) {
+            account.usage.add_stored(self.is_memory, self.missing(bytes));
+            self.bytes += self.missing(bytes);
+        }
+    }
+
+    fn missing(&self, bytes: u64) -> i64 {
+        i64::try_from(bytes).unwrap_or(i64::MAX) - self.bytes
+    }
+
+    #[inline]
+    pub(super) fn quota<'a>(&self, server: &'a Server) -> Option<Quota<'a>> {
+        let (account, is_memory) = (server.accounts.get(self.account?)?, self.is_memory);
+        let server_bytes_max = if is_memory { server.options.max_memory } else { server.options.max_storage };
+        let of_account = account.limits.map(|limits| if is_memory { limits.max_memory } else { limits.max_storage });
+        let account_bytes_max = of_account.filter(|max| *max >= 0);
+        server_bytes_max.or(account_bytes_max)?;
+        Some(Quota { usage: &account.usage, is_memory, server_bytes_max, account_bytes_max })
+    }
+}
+
+impl Home {
+    /// Whether server and account have room for messages. The server takes the one that exceeds its limit, and none
+    /// after that.
+    pub(super) fn check_quota(
+        &mut self,
+        context: &Context<'_>,
+        of: Incarnation,
+        quota: &Quota<'_>,
+        messages: &[Inbound<'_>],
+    ) -> Result<(), ApiError> {
+        if self.grown.iter().any(|other| *other != of) {
+            self.charge(context);
+        }
+        let bytes =
+            |message: &Inbound<'_>| (message.subject.len() + message.headers.len() + message.payload.len()) as i64;
+        let all = self.streams[&of].charge.missing(context.draft(of).bytes()) + messages.iter().map(bytes).sum::<i64>();
+        let before_last = all - messages.last().map_or(0, bytes);
+        let Quota { usage, is_memory, server_bytes_max, account_bytes_max } = *quota;
+        if server_bytes_max.is_some_and(|max| usage.stored_by_all(is_memory) + before_last > max) {
+            return Err(errors::INSUFFICIENT_RESOURCES);
+        }
+        if account_bytes_max.is_some_and(|max| usage.stored(is_memory) + all > max) {
+            return Err(errors::RESOURCES_EXCEEDED);
+        }
+        Ok(())
+    }
+
+    /// A stream may have changed in size.
+    pub(super) fn note_growth(&mut self, of: Incarnation) {
+        if self.streams.get_mut(&of).is_some_and(|entry| entry.charge.outdate()) {
+            self.grown.push(of);
+        }
+    }
+
+    /// Charges accounts for what their streams have grown by.
+    pub(super) fn charge(&mut self, context: &Context<'_>) {
+        for of in self.grown.drain(..) {
+            // It may have been deleted since.
+            if let Some((entry, draft)) = self.streams.get_mut(&of).zip(context.store.draft(of)) {
+                entry.charge.set(context.server, draft.bytes());
+            }
+        }
+    }
+}
