@@ -98,6 +98,11 @@ impl<T> Waiting<T> {
         self.queue.drain(..).map(|(_, value)| value)
     }
 
+    /// What the oldest one waits for.
+    pub(crate) fn first(&self) -> Option<Pending> {
+        self.queue.front().map(|(pending, _)| *pending)
+    }
+
     /// How many wait.
     #[must_use]
     pub fn len(&self) -> usize {

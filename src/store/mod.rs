@@ -32,6 +32,7 @@
 //! **Bounds.** [`Store::has_room`] says whether to go on publishing; the cache has a size ([`Options::cache_bytes`]);
 //! reads for one consumer are one at a time.
 
+mod answers;
 mod changing;
 mod checkpoint;
 mod cleaning;
@@ -49,6 +50,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
+pub(crate) use answers::WaitingAnswers;
 pub use changing::Messages;
 #[cfg(test)]
 pub(crate) use delivery::consumers_served;

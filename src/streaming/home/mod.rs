@@ -40,7 +40,7 @@ use crate::consumer::MemberId;
 use crate::jetstream::ChannelChange;
 use crate::log::{Durable, Incarnation, LogId, Pending, Waiting};
 use crate::shard::service::{Joined, Outbox};
-use crate::store::{ConsumerKey, Store};
+use crate::store::{ConsumerKey, Store, WaitingAnswers};
 use crate::stream;
 use crate::subject;
 
@@ -178,44 +178,6 @@ enum PendingAnswer {
     Subscribed { reply: Box<[u8]>, number: u64 },
 }
 
-/// Acknowledgements of publishes that wait for a flush: reply subjects and guids one behind the other.
-#[derive(Debug, Default)]
-struct PubAcks {
-    waiting: Waiting<(u32, u32)>,
-    text: Vec<u8>,
-    /// Bytes of `text` that are done with.
-    used: usize,
-}
-
-impl PubAcks {
-    fn push(&mut self, pending: Pending, reply: &[u8], guid: &[u8]) {
-        self.text.extend_from_slice(reply);
-        self.text.extend_from_slice(guid);
-        self.waiting.push(pending, (reply.len() as u32, guid.len() as u32));
-    }
-
-    fn release(&mut self, proof: &Durable, mut each: impl FnMut(&[u8], &[u8])) {
-        for (reply, guid) in self.waiting.release(proof) {
-            let (text, used) = (&self.text[self.used..], &mut self.used);
-            let (reply, rest) = text.split_at(reply as usize);
-            *used += reply.len() + guid as usize;
-            each(reply, &rest[..guid as usize]);
-        }
-        if self.waiting.is_empty() {
-            // Else publishers would get the acknowledgements of others.
-            assert_eq!(self.used, self.text.len(), "each acknowledgement that waits has its text");
-            self.text.clear();
-            self.text.shrink_to(TEXT_KEPT);
-            self.used = 0;
-        } else if self.used > self.text.len() / 2 {
-            self.text.drain(..std::mem::take(&mut self.used));
-        }
-    }
-}
-
-/// Bytes that an empty list of acknowledgements keeps.
-const TEXT_KEPT: usize = 256 << 10;
-
 /// One log's part of the service.
 #[derive(Debug)]
 pub(super) struct Home {
@@ -242,7 +204,8 @@ pub(super) struct Home {
     /// Numbers of the members of a client.
     of_client: HashMap<Box<str>, Vec<u64>, RandomState>,
     answers: Waiting<PendingAnswer>,
-    acks: PubAcks,
+    /// Acknowledgements of publishes: a reply subject of that length, then the guid.
+    acks: WaitingAnswers<u32>,
     /// Subscriptions whose first message is being looked for.
     searches: Vec<StartSearch>,
     /// Oldest first.
@@ -324,7 +287,10 @@ impl Home {
         self.release_answers(context);
         if let Some(proof) = &context.proof {
             let out = &mut *context.out;
-            self.acks.release(proof, |reply, guid| publish::acknowledge(out, reply, guid, b""));
+            self.acks.release(proof, |reply_bytes, text| {
+                let (reply, guid) = text.split_at(reply_bytes as usize);
+                publish::acknowledge(out, reply, guid, b"");
+            });
         }
         self.idle.first().map(|(at, _)| *at)
     }
@@ -367,9 +333,7 @@ impl Home {
     pub(super) fn rest(&mut self) {
         shrink(&mut self.members);
         shrink(&mut self.recipients);
-        if self.acks.waiting.is_empty() {
-            self.acks = PubAcks::default();
-        }
+        self.acks.rest();
     }
 
     /// Keeps a value for the next start.
@@ -610,26 +574,5 @@ mod tests {
         assert_eq!(stored_subject("a b%\t\u{7f}é"), "a%20b%25%09%7Fé");
         assert_ne!(stored_subject("a b"), stored_subject("a%20b"));
         assert!(crate::subject::is_valid_literal(stored_subject("a b\0").as_bytes()));
-    }
-
-    #[test]
-    fn acknowledgements_come_in_order_and_keep_their_texts_apart() {
-        let mut acks = PubAcks::default();
-        for number in 0..100_u64 {
-            acks.push(
-                Pending::nth(number / 10 + 1),
-                format!("r{number}").as_bytes(),
-                format!("guid{number}").as_bytes(),
-            );
-        }
-        let mut next = 0;
-        for proven in [0, 3, 3, 7, 10] {
-            acks.release(&Durable::of_nth(proven), |reply, guid| {
-                assert_eq!((reply, guid), (format!("r{next}").as_bytes(), format!("guid{next}").as_bytes()));
-                next += 1;
-            });
-            assert_eq!(next, proven * 10);
-        }
-        assert!(acks.text.is_empty());
     }
 }

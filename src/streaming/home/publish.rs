@@ -69,10 +69,10 @@ impl Home {
             self.look_whether_full(context.store, index, stream);
         }
         match published {
-            Ok(admitted) if reply.is_empty() || admitted.after.is_none() && self.acks.waiting.is_empty() => {
+            Ok(admitted) if reply.is_empty() || admitted.after.is_none() => {
                 acknowledge(context.out, reply, guid, b"");
             }
-            Ok(admitted) => self.acks.push(admitted.after, reply, guid),
+            Ok(admitted) => self.acks.push(stream, admitted.after, reply.len() as u32, [reply, guid]),
             Err(refused) => {
                 let text = match refused.why {
                     RefusalReason::Full => errors::NO_SPACE,

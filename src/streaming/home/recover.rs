@@ -7,7 +7,7 @@ use prost::Message as _;
 use slab::Slab;
 
 use super::subscribe::terms;
-use super::{Group, Home, HomeContext, Member, PubAcks, Quiet, Recipient, stream_config};
+use super::{Group, Home, HomeContext, Member, Quiet, Recipient, stream_config};
 use crate::clock::{Clock, Time};
 use crate::compact::Interner;
 use crate::jetstream::KnownConsumer;
@@ -100,7 +100,7 @@ impl Home {
             recipients: HashMap::default(),
             of_client: HashMap::default(),
             answers: Waiting::default(),
-            acks: PubAcks::default(),
+            acks: Default::default(),
             searches: Vec::new(),
             newcomers: Vec::new(),
             idle: std::collections::BTreeSet::new(),
