@@ -12,6 +12,7 @@ use super::api::answers;
 use super::directory::{DIRECTORY, Directory, Office};
 use super::home::post;
 use super::relay::{Passed, RelayMessage};
+use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::log::Pending;
 use crate::persistence::SharedLog;
@@ -35,6 +36,8 @@ struct PurgeRequest {
     system_account: AccountNo,
     reply: Box<[u8]>,
     shards_left: u16,
+    /// `None` for an account that the configuration does not have.
+    change: Option<Change>,
 }
 
 impl AccountPurges {
@@ -47,15 +50,18 @@ impl AccountPurges {
         }
         let account = &*String::from_utf8_lossy(crate::subject::tokens(request.subject).last().unwrap_or_default());
         let streams = directory.forget_account(office.server, account);
-        let has_account = office.server.accounts.number_of(account).is_some();
+        let change = office.server.accounts.number_of(account).map(|account| office.uncommitted.begin(account));
+        let has_account = change.is_some();
         tracing::info!(
             "Purge request for account {} (streams: {streams}, hasAccount: {has_account})",
             account.escape_debug()
         );
         self.last_number += 1;
         let (number, shards_left) = (self.last_number, office.places.shards());
-        self.requests
-            .insert(number, PurgeRequest { system_account: request.account, reply: request.reply.into(), shards_left });
+        self.requests.insert(
+            number,
+            PurgeRequest { system_account: request.account, reply: request.reply.into(), shards_left, change },
+        );
         office
             .out
             .relay(None, Source::of_service(DIRECTORY), |bytes| RelayMessage::Purge { number, account }.encode(bytes));
@@ -79,12 +85,15 @@ impl AccountPurges {
     }
 
     /// Takes a shard's report.
-    pub(super) fn shard_done(&mut self, number: u64, out: &mut Outbox) {
+    pub(super) fn shard_done(&mut self, office: &mut Office<'_>, number: u64) {
         let request = self.requests.get_mut(&number).expect("each shard reports once");
         request.shards_left -= 1;
         if request.shards_left == 0 {
             let answer = answers::success("account_purge_response", &json!({ "initiated": true }));
-            post(out, request.system_account, &request.reply, 0, &answer);
+            post(office.out, request.system_account, &request.reply, 0, &answer);
+            if let Some(change) = request.change {
+                office.uncommitted.committed(office.out, change);
+            }
             self.requests.remove(&number);
         }
     }

@@ -32,8 +32,35 @@ impl<'a> Issuer<'a> {
     }
 }
 
+/// An advisory that is ready to be published. One that tells of a change waits for the commit of that.
+#[derive(Debug)]
+#[must_use]
+pub(super) struct Advisory {
+    account: AccountNo,
+    subject: String,
+    pub(super) payload: Vec<u8>,
+}
+
+impl Advisory {
+    pub(super) fn letter(&self) -> Letter<'_> {
+        Letter { payload_bytes: self.payload.len(), ..Letter::publication(self.account, self.subject.as_bytes()) }
+    }
+
+    fn post(&self, out: &mut Outbox) {
+        out.post(&self.letter(), |bytes| bytes.extend_from_slice(&self.payload));
+    }
+}
+
+/// What has happened to a stream.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum StreamEvent {
+    Created,
+    Updated,
+    Deleted,
+}
+
 #[derive(Serialize)]
-struct Advisory<'a, T> {
+struct Body<'a, T> {
     r#type: String,
     id: String,
     timestamp: WireTime,
@@ -161,26 +188,24 @@ pub(crate) fn new_id() -> String {
     std::iter::repeat_with(fastrand::alphanumeric).take(ID_CHARS).collect()
 }
 
-fn post(
+fn advisory(
     issuer: Issuer<'_>,
-    out: &mut Outbox,
     account: AccountNo,
     (subject, kind): (&str, &str),
     stream: &str,
     more: impl Serialize,
-) {
-    post_as(issuer, out, account, (&format!("ADVISORY.{subject}"), &format!("advisory.v1.{kind}")), stream, more);
+) -> Advisory {
+    event(issuer, account, (&format!("ADVISORY.{subject}"), &format!("advisory.v1.{kind}")), stream, more)
 }
 
-fn post_as(
+fn event(
     issuer: Issuer<'_>,
-    out: &mut Outbox,
     account: AccountNo,
     (subject, kind): (&str, &str),
     stream: &str,
     more: impl Serialize,
-) {
-    let advisory = Advisory {
+) -> Advisory {
+    let body = Body {
         r#type: format!("io.nats.jetstream.{kind}"),
         id: new_id(),
         timestamp: WireTime(Some(issuer.now.time())),
@@ -188,10 +213,8 @@ fn post_as(
         more,
         domain: issuer.domain,
     };
-    let payload = serde_json::to_vec(&advisory).expect("plain strings and numbers always serialise");
-    let subject = format!("$JS.EVENT.{subject}");
-    let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject.as_bytes()) };
-    out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
+    let payload = serde_json::to_vec(&body).expect("plain strings and numbers always serialise");
+    Advisory { account, subject: format!("$JS.EVENT.{subject}"), payload }
 }
 
 /// What an audit says beside the request: the description of the client comes between the two parts.
@@ -236,72 +259,83 @@ pub(super) fn audit(
 }
 
 /// A stream has come, changed or gone.
-pub(super) fn stream(context: &mut Context<'_>, account: AccountNo, stream: &str, event: &str, action: &str) {
+pub(super) fn stream(context: &Context<'_>, account: AccountNo, stream: &str, event: StreamEvent) -> Advisory {
+    let (event, action) = match event {
+        StreamEvent::Created => ("CREATED", "create"),
+        StreamEvent::Updated => ("UPDATED", "modify"),
+        StreamEvent::Deleted => ("DELETED", "delete"),
+    };
     let subject = format!("STREAM.{event}.{stream}");
-    post(Issuer::of(context), context.out, account, (&subject, "stream_action"), stream, StreamAction { action });
+    advisory(Issuer::of(context), account, (&subject, "stream_action"), stream, StreamAction { action })
 }
 
 /// A stream is being sent to a client.
 pub(super) fn snapshot_begun(context: &mut Context<'_>, account: AccountNo, stream: &str, state: &StreamState) {
     let more = SnapshotBegun { state, client: client(context.server, account) };
     let subject = format!("STREAM.SNAPSHOT_CREATE.{stream}");
-    post(Issuer::of(context), context.out, account, (&subject, "snapshot_create"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "snapshot_create"), stream, more).post(context.out);
 }
 
 /// A stream has been sent.
 pub(super) fn snapshot_ended(context: &mut Context<'_>, account: AccountNo, stream: &str, start: Time) {
     let more = Transferred::new(context, account, start, None);
     let subject = format!("STREAM.SNAPSHOT_COMPLETE.{stream}");
-    post(Issuer::of(context), context.out, account, (&subject, "snapshot_complete"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "snapshot_complete"), stream, more).post(context.out);
 }
 
 /// A stream is coming in.
-pub(super) fn restore_begun(context: &mut Context<'_>, account: AccountNo, stream: &str) {
+pub(super) fn restore_begun(context: &Context<'_>, account: AccountNo, stream: &str) -> Advisory {
     let more = RestoreBegun { client: client(context.server, account) };
     let subject = format!("STREAM.RESTORE_CREATE.{stream}");
-    post(Issuer::of(context), context.out, account, (&subject, "restore_create"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "restore_create"), stream, more)
 }
 
 /// A stream has come in.
-pub(super) fn restore_ended(context: &mut Context<'_>, account: AccountNo, stream: &str, start: Time, bytes: u64) {
+pub(super) fn restore_ended(
+    context: &Context<'_>,
+    account: AccountNo,
+    stream: &str,
+    start: Time,
+    bytes: u64,
+) -> Advisory {
     let more = Transferred::new(context, account, start, Some(bytes));
     let subject = format!("STREAM.RESTORE_COMPLETE.{stream}");
-    post(Issuer::of(context), context.out, account, (&subject, "restore_complete"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "restore_complete"), stream, more)
 }
 
 /// A batch will not be stored.
 pub(super) fn batch_abandoned(context: &mut Context<'_>, account: AccountNo, stream: &str, id: &[u8], reason: &str) {
     let subject = format!("STREAM.BATCH_ABANDONED.{stream}");
     let more = BatchAbandoned { batch: &String::from_utf8_lossy(id), reason };
-    post(Issuer::of(context), context.out, account, (&subject, "stream_batch_abandoned"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "stream_batch_abandoned"), stream, more).post(context.out);
 }
 
 /// A consumer has come or gone.
 pub(super) fn consumer(
-    context: &mut Context<'_>,
+    context: &Context<'_>,
     account: AccountNo,
     stream: &str,
     consumer: &str,
     event: &str,
     action: &str,
-) {
+) -> Advisory {
     let subject = format!("CONSUMER.{event}.{stream}.{consumer}");
     let more = ConsumerAction { consumer, action };
-    post(Issuer::of(context), context.out, account, (&subject, "consumer_action"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "consumer_action"), stream, more)
 }
 
 /// A consumer begins to rest, or goes on.
 pub(super) fn pause(
-    context: &mut Context<'_>,
+    context: &Context<'_>,
     account: AccountNo,
     stream: &str,
     consumer: &str,
     paused: bool,
     pause_until: WireTime,
-) {
+) -> Advisory {
     let subject = format!("CONSUMER.PAUSE.{stream}.{consumer}");
     let more = Pause { consumer, paused, pause_until };
-    post(Issuer::of(context), context.out, account, (&subject, "consumer_pause"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "consumer_pause"), stream, more)
 }
 
 /// A message has been delivered as often as it may be.
@@ -315,7 +349,8 @@ pub(super) fn max_deliveries(
     deliveries: u32,
 ) {
     let subject = format!("CONSUMER.MAX_DELIVERIES.{stream}.{consumer}");
-    post(issuer, out, account, (&subject, "max_deliver"), stream, MaxDeliveries { consumer, stream_seq, deliveries });
+    advisory(issuer, account, (&subject, "max_deliver"), stream, MaxDeliveries { consumer, stream_seq, deliveries })
+        .post(out);
 }
 
 /// A client wants a message to come again.
@@ -329,7 +364,7 @@ pub(super) fn refused(
 ) {
     let subject = format!("CONSUMER.MSG_NAKED.{stream}.{consumer}");
     let more = Refused { consumer, consumer_seq, stream_seq, deliveries };
-    post(Issuer::of(context), context.out, account, (&subject, "nak"), stream, more);
+    advisory(Issuer::of(context), account, (&subject, "nak"), stream, more).post(context.out);
 }
 
 /// One of the acknowledgements that are measured: how long it took.
@@ -344,7 +379,7 @@ pub(super) fn acknowledged(
 ) {
     let subject = format!("METRIC.CONSUMER.ACK.{stream}.{consumer}");
     let more = Acknowledged { consumer, consumer_seq, stream_seq, ack_time, deliveries };
-    post_as(Issuer::of(context), context.out, account, (&subject, "metric.v1.consumer_ack"), stream, more);
+    event(Issuer::of(context), account, (&subject, "metric.v1.consumer_ack"), stream, more).post(context.out);
 }
 
 /// A message does not come again although nobody has dealt with it. `whose` are account, stream and consumer.
@@ -360,7 +395,7 @@ pub(super) fn terminated(
     let subject = format!("CONSUMER.MSG_TERMINATED.{stream}.{consumer}");
     let reason = &*String::from_utf8_lossy(reason);
     let more = Terminated { consumer, consumer_seq, stream_seq, deliveries, reason };
-    post(issuer, out, account, (&subject, "terminated"), stream, more);
+    advisory(issuer, account, (&subject, "terminated"), stream, more).post(out);
 }
 
 /// A priority group.
@@ -378,7 +413,7 @@ pub(super) fn pinned(issuer: Issuer<'_>, out: &mut Outbox, of: &GroupOf<'_>, pin
     let GroupOf { account, account_name, stream, consumer, group } = *of;
     let subject = format!("CONSUMER.PINNED.{stream}.{consumer}");
     let more = Pinned { account: account_name, consumer, group, pinned_id };
-    post(issuer, out, account, (&subject, "consumer_group_pinned"), stream, more);
+    advisory(issuer, account, (&subject, "consumer_group_pinned"), stream, more).post(out);
 }
 
 /// That is over.
@@ -386,5 +421,5 @@ pub(super) fn unpinned(issuer: Issuer<'_>, out: &mut Outbox, of: &GroupOf<'_>, r
     let GroupOf { account, account_name, stream, consumer, group } = *of;
     let subject = format!("CONSUMER.UNPINNED.{stream}.{consumer}");
     let more = Unpinned { account: account_name, consumer, group, reason };
-    post(issuer, out, account, (&subject, "consumer_group_unpinned"), stream, more);
+    advisory(issuer, account, (&subject, "consumer_group_unpinned"), stream, more).post(out);
 }

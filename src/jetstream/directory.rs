@@ -2,8 +2,8 @@
 //!
 //! Names, subjects that must not overlap, and what accounts may reserve concern all streams of an account, wherever they
 //! are at home. So requests that create, change, delete or list streams come here. What is allowed is a [`Command`] to
-//! the stream's home, which carries it out and answers. Nothing is asked back: what the directory knows is what it has
-//! decided, and the homes follow in the same order.
+//! the stream's home, which carries it out and answers. What the directory knows is what it has decided, and the homes
+//! follow in the same order. They report each commit, which the directory's own answers wait for ([`Uncommitted`]).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -24,6 +24,7 @@ use super::home::{Asker, post};
 use super::options::{StorageLimits, TIER};
 use super::records::KnownStream;
 use super::relay::RelayMessage;
+use super::uncommitted::{Uncommitted, tells_of_streams};
 use super::{API_LEVEL, Options, Server};
 use crate::auth::AccountNo;
 use crate::auth::access_table::DEFAULT_ACCOUNT;
@@ -177,27 +178,35 @@ pub(super) struct Directory {
 pub(super) struct Office<'a> {
     pub(super) server: &'a Server,
     pub(super) places: &'a Places,
+    pub(super) uncommitted: &'a mut Uncommitted,
     pub(super) out: &'a mut Outbox,
 }
 
 impl Office<'_> {
     fn command(&mut self, command: Command) {
         let (account, name) = command.stream();
+        let changes = !matches!(command, Command::Show { .. } | Command::Describe { .. });
+        let change = changes.then(|| self.uncommitted.begin(account));
         let account = self.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
         let (shard, _) = self.places.of(&place_key(&self.server.options, account, name.as_bytes()));
         let source = Source::of_service(DIRECTORY);
-        self.out.relay(Some(shard), source, |bytes| RelayMessage::Command(Box::new(command)).encode(bytes));
+        self.out.relay(Some(shard), source, |bytes| RelayMessage::Command(change, Box::new(command)).encode(bytes));
     }
 
     fn post(&mut self, asker: &Asker, payload: &[u8]) {
-        post(self.out, asker.account, &asker.reply, 0, payload);
+        self.uncommitted.answer(self.out, asker, payload);
     }
 
     fn refuse(&mut self, asker: &Asker, error: &ApiError) {
         if let Some(account) = self.server.accounts.get(asker.account) {
             account.usage.refusals.fetch_add(1, Ordering::Relaxed);
         }
-        self.post(asker, &answers::failure(&asker.answer_type, error));
+        let answer = answers::failure(&asker.answer_type, error);
+        if tells_of_streams(error) {
+            self.post(asker, &answer);
+        } else {
+            post(self.out, asker.account, &asker.reply, 0, &answer);
+        }
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) mod relay;
 mod service;
 pub(crate) mod snapshot;
 mod start;
+mod uncommitted;
 
 use std::sync::Arc;
 

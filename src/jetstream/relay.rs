@@ -1,6 +1,7 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
 use super::directory::{ChannelNews, Command};
+use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::shard::service::ReturnPath;
 
@@ -17,6 +18,7 @@ const FOR_ORIGIN: u8 = KINDS + 7;
 const PURGE_REQUEST: u8 = KINDS + 8;
 const PURGE: u8 = KINDS + 9;
 const PURGED: u8 = KINDS + 10;
+const COMMITTED: u8 = KINDS + 11;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +43,10 @@ pub(super) enum RelayMessage<'a> {
     ForOrigin { mirror: &'a str, passed: Passed<'a> },
     /// To a stream's home: an acknowledgement, or an answer to flow control.
     Ack(Passed<'a>),
-    /// To a stream's home: what the directory has decided.
-    Command(Box<Command>),
+    /// To a stream's home: what the directory has decided, and the change that this is, if it is one.
+    Command(Option<Change>, Box<Command>),
+    /// To the directory: a home has committed a change.
+    Committed(Change),
     /// To the directory: a channel of NATS Streaming has come or gone.
     Channel(Box<ChannelNews>),
     /// To whoever audits a request: the answer.
@@ -69,9 +73,13 @@ impl<'a> RelayMessage<'a> {
                 out.extend_from_slice(mirror.as_bytes());
                 passed.encode(REQUEST, out);
             }
-            Self::Command(command) => {
+            Self::Committed(change) => {
+                out.push(COMMITTED);
+                serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
+            }
+            Self::Command(change, command) => {
                 out.push(COMMAND);
-                serde_json::to_writer(out, command).expect("plain strings and numbers always serialise");
+                serde_json::to_writer(out, &(change, command)).expect("plain strings and numbers always serialise");
             }
             Self::Channel(news) => {
                 out.push(CHANNEL);
@@ -109,7 +117,11 @@ impl<'a> RelayMessage<'a> {
                 let passed = Passed::decode(passed.strip_prefix(&[REQUEST])?)?;
                 Self::ForOrigin { mirror: std::str::from_utf8(mirror).ok()?, passed }
             }
-            COMMAND => Self::Command(serde_json::from_slice(rest).ok()?),
+            COMMAND => {
+                let (change, command) = serde_json::from_slice(rest).ok()?;
+                Self::Command(change, command)
+            }
+            COMMITTED => Self::Committed(serde_json::from_slice(rest).ok()?),
             CHANNEL => Self::Channel(serde_json::from_slice(rest).ok()?),
             ANSWERED => {
                 let (number, answer) = rest.split_first_chunk()?;

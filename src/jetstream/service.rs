@@ -1,6 +1,5 @@
 //! JetStream on one shard: takes what has arrived apart, and gives it to whoever it is for.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -14,11 +13,12 @@ use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, refuse, status};
 use super::relay::{Passed, RelayMessage};
 use super::snapshot::{JetStreamSnapshot, JetStreamWant};
 use super::start::KnownChannel;
+use super::uncommitted::{Change, Uncommitted};
 use super::{API_LEVEL, ChannelChange, Server};
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
 use crate::consumer::Consumer;
-use crate::log::{Incarnation, LogId};
+use crate::log::{Incarnation, LogId, Pending};
 use crate::persistence::SharedLog;
 use crate::persistence::places::Places;
 use crate::shard;
@@ -56,6 +56,10 @@ pub(crate) struct JetStream {
     last_ack: Option<AckPlace>,
     audits: Audits,
     purges: AccountPurges,
+    /// On the directory's shard.
+    uncommitted: Uncommitted,
+    /// Changes that the directory is to hear of, each when a flush of the log at that place has come.
+    unreported: Vec<(Change, usize, Pending)>,
 }
 
 /// What acknowledgements of one consumer have in common.
@@ -73,6 +77,13 @@ struct AckPlace {
 macro_rules! context {
     ($self:ident, $now:expr, $log:expr, $out:expr) => {
         &mut Context { now: $now, store: &mut $log.store, proof: $log.proof, server: &$self.server, out: $out }
+    };
+}
+
+/// Borrows what the directory needs, and leaves that free.
+macro_rules! office {
+    ($self:ident, $out:expr) => {
+        &mut Office { server: &$self.server, places: &$self.places, uncommitted: &mut $self.uncommitted, out: $out }
     };
 }
 
@@ -104,6 +115,8 @@ impl JetStream {
             last_ack: None,
             audits: Audits::default(),
             purges: AccountPurges::default(),
+            uncommitted: Uncommitted::default(),
+            unreported: Vec::new(),
         }
     }
 
@@ -213,15 +226,16 @@ impl JetStream {
             Some(RelayMessage::ForOrigin { mirror, passed }) => {
                 self.answer_for_origin(now, logs, source, mirror, passed, out);
             }
-            Some(RelayMessage::Command(command)) => self.command(now, logs, *command, out),
+            Some(RelayMessage::Command(change, command)) => self.command(now, logs, change, *command, out),
+            Some(RelayMessage::Committed(change)) => self.uncommitted.committed(out, change),
             Some(RelayMessage::Channel(news)) => {
-                let office = &mut Office { server: &self.server, places: &self.places, out };
+                let office = office!(self, out);
                 if let Some(directory) = &mut self.directory {
                     directory.channel_changed(office, *news);
                 }
             }
             Some(RelayMessage::PurgeRequest(passed)) => {
-                let office = &mut Office { server: &self.server, places: &self.places, out };
+                let office = office!(self, out);
                 if let Some(directory) = &mut self.directory {
                     self.purges.begin(office, directory, passed);
                 }
@@ -231,12 +245,12 @@ impl JetStream {
                 let by_log = homes.map(|(home, log)| home.purge_account(context!(self, now, log, out), account));
                 self.purges.await_flush(number, by_log.collect());
             }
-            Some(RelayMessage::Purged { number }) => self.purges.shard_done(number, out),
+            Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
                 self.audits.answered(now, &self.server, number, answer, out);
             }
             Some(RelayMessage::Described { gather, index, info }) => {
-                let office = &mut Office { server: &self.server, places: &self.places, out };
+                let office = office!(self, out);
                 if let Some(directory) = &mut self.directory {
                     directory.described(office, gather, index, info);
                 }
@@ -282,7 +296,7 @@ impl JetStream {
         let (_, log) = self.place_of(account, mirror.as_bytes());
         let Some(call @ Call::DirectGet { subject: of, .. }) = Call::parse(subject) else { return };
         let Some(place) = self.home(log) else { return };
-        let asker = Asker { account, reply: reply.into(), answer_type: Cow::Borrowed(call.answer_type()) };
+        let asker = Asker::of(account, reply, &call);
         let mirror = self.homes[place].direct_stream(account, mirror, true);
         let context = context!(self, now, logs[place], out);
         match mirror {
@@ -306,11 +320,29 @@ impl JetStream {
         }
     }
 
-    fn command(&mut self, now: &Clock, logs: &mut [SharedLog], command: Command, out: &mut Outbox) {
+    fn command(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        change: Option<Change>,
+        command: Command,
+        out: &mut Outbox,
+    ) {
         let (account, name) = command.stream();
         let (_, log) = self.place_of(account, name.as_bytes());
-        if let Some(home) = self.home(log) {
-            self.homes[home].hear(context!(self, now, logs[home], out), command);
+        let place = self.home(log).expect("the directory sends commands to the shard of the log");
+        let pending = self.homes[place].hear(context!(self, now, logs[place], out), command);
+        self.unreported.extend(change.map(|change| (change, place, pending)));
+    }
+
+    /// Tells the directory which of its changes are committed.
+    fn report_commits(&mut self, logs: &[SharedLog], out: &mut Outbox) {
+        let is_committed = |(_, place, pending): &mut (Change, usize, Pending)| {
+            pending.is_none() || logs[*place].proof.is_some_and(|proof| proof.covers(*pending))
+        };
+        for (change, ..) in self.unreported.extract_if(.., is_committed) {
+            let report = RelayMessage::Committed(change);
+            out.relay(Some(DIRECTORY), Source::of_service(DIRECTORY), |bytes| report.encode(bytes));
         }
     }
 
@@ -383,7 +415,7 @@ impl JetStream {
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
-        let asker = Asker { account, reply: reply.into(), answer_type: Cow::Borrowed(call.answer_type()) };
+        let asker = Asker::of(account, reply, &call);
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
         let Some(log) = logs.get_mut(place) else { return };
         let level = headers::value(headers, "Nats-Required-Api-Level");
@@ -456,7 +488,7 @@ impl JetStream {
             | Call::DeleteStream(_)
             | Call::RestoreStream(_)
             | Call::OfCluster(_) => {
-                let office = &mut Office { server: &self.server, places: &self.places, out };
+                let office = office!(self, out);
                 if let Some(directory) = &mut self.directory {
                     directory.request(office, call, asker, payload);
                 }
@@ -488,6 +520,7 @@ impl JetStream {
     ) -> Option<Tick> {
         self.audits.look(around.interest);
         self.purges.report_flushed(logs, out);
+        self.report_commits(logs, out);
         let mut deadline = None;
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);

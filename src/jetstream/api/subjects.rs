@@ -165,6 +165,17 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// The stream that it names, if any.
+    pub(crate) fn stream(&self) -> Option<&'a str> {
+        match *self {
+            Self::CreateStream(name)
+            | Self::UpdateStream(name)
+            | Self::DeleteStream(name)
+            | Self::RestoreStream(name) => Some(name),
+            _ => self.at_home_of(),
+        }
+    }
+
     /// The type of its answer, as far as that is JSON.
     pub(crate) fn answer_type(&self) -> &'static str {
         match self {

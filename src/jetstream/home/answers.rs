@@ -1,36 +1,210 @@
-//! Answers that wait for a flush: acknowledgements of publishes, and all others.
+//! Answers and advisories that wait for a commit.
+//!
+//! Streams and consumers come, change and go in a home as soon as that is decided. What is said about a stream's name
+//! waits until those changes are committed, also where it only says that there is no such stream.
 
-use super::{Asker, Context, Home};
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
+
+use super::{Asker, Context};
 use crate::auth::AccountNo;
+use crate::jetstream::advisories::Advisory;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::audit;
-use crate::log::{Pending, Waiting};
+use crate::log::{Incarnation, Pending};
 use crate::shard::service::{Letter, Outbox, Purpose};
+use crate::store::WaitingAnswers;
 
-/// Bytes that an empty list keeps.
-const TEXT_KEPT: usize = 256 << 10;
-
-/// Answers in order: texts one behind the other.
+/// What a home has to say.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    waiting: Waiting<Lengths>,
-    /// Reply subject, headers and payload of each.
-    text: Vec<u8>,
-    /// Bytes of `text` that are done with.
-    used: usize,
+    /// The text of each is its subject, its headers and its payload.
+    waiting: WaitingAnswers<Head>,
+    /// By account and name of the stream, until they are committed.
+    changes: HashMap<(AccountNo, Box<str>), Changes, RandomState>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Lengths {
+struct Head {
     account: AccountNo,
     purpose: Purpose,
-    reply: u32,
-    headers: u32,
-    payload: u32,
+    subject_bytes: u32,
+    header_bytes: u32,
 }
 
-/// Sends an answer. `body` begins with the headers.
+/// What commits the creations, updates and deletions under one name.
+#[derive(Clone, Copy, Debug)]
+struct Changes {
+    /// The last stream that had the name.
+    of: Incarnation,
+    stream: Pending,
+    /// Never before `stream`.
+    consumers: Pending,
+}
+
+impl Answers {
+    /// A stream was created, updated or deleted. Returns what has to be committed before that is told.
+    pub(super) fn stream_changed(
+        &mut self,
+        account: AccountNo,
+        name: &str,
+        of: Incarnation,
+        pending: Pending,
+    ) -> Pending {
+        let changes = self.change(account, name, of, pending);
+        changes.stream = changes.stream.max(pending);
+        changes.stream
+    }
+
+    /// The same for a consumer of that stream.
+    pub(super) fn consumer_changed(
+        &mut self,
+        account: AccountNo,
+        stream: &str,
+        of: Incarnation,
+        pending: Pending,
+    ) -> Pending {
+        self.change(account, stream, of, pending).consumers
+    }
+
+    fn change(&mut self, account: AccountNo, name: &str, of: Incarnation, pending: Pending) -> &mut Changes {
+        let none = Changes { of, stream: Pending::NONE, consumers: Pending::NONE };
+        let changes = self.changes.entry((account, name.into())).or_insert(none);
+        (changes.of, changes.consumers) = (of, changes.consumers.max(pending));
+        changes
+    }
+
+    fn changes_of(&self, account: AccountNo, stream: &str) -> Option<Changes> {
+        if self.changes.is_empty() { None } else { self.changes.get(&(account, stream.into())).copied() }
+    }
+
+    /// What an answer waits for that tells whether there is a stream of that name, or what it is like.
+    pub(super) fn stream_pending(&self, account: AccountNo, name: &str) -> Pending {
+        self.changes_of(account, name).map_or(Pending::NONE, |changes| changes.stream)
+    }
+
+    /// What an answer waits for that tells which consumers the stream of a request has.
+    pub(super) fn consumers_pending(&self, asker: &Asker) -> Pending {
+        self.changes_of(asker.account, &asker.stream).map_or(Pending::NONE, |changes| changes.consumers)
+    }
+
+    /// Answers a request with these fields when `pending` is committed.
+    pub(super) fn answer(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        pending: Pending,
+        asker: &Asker,
+        body: &impl serde::Serialize,
+    ) {
+        let pending = pending.max(self.stream_pending(asker.account, &asker.stream));
+        self.push(context, of, pending, asker.account, &asker.reply, &answers::success(&asker.answer_type, body));
+    }
+
+    /// Answers a request with an error.
+    pub(super) fn refuse(&mut self, context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
+        let Some(Changes { of, stream, consumers }) = self.changes_of(asker.account, &asker.stream) else {
+            return refuse(context, asker, error);
+        };
+        let pending = if asker.answer_type.starts_with("consumer") { consumers } else { stream };
+        self.refuse_after(context, of, pending, asker, error);
+    }
+
+    /// Answers a request with an error that holds only if `pending` is committed.
+    pub(super) fn refuse_after(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        pending: Pending,
+        asker: &Asker,
+        error: &ApiError,
+    ) {
+        let pending = pending.max(self.stream_pending(asker.account, &asker.stream));
+        let answer = refusal(context, asker, error);
+        self.push(context, of, pending, asker.account, &asker.reply, &answer);
+    }
+
+    /// Publishes an advisory when `pending` is committed.
+    pub(super) fn announce(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        pending: Pending,
+        advisory: &Advisory,
+    ) {
+        self.push_message(context, of, pending, &advisory.letter(), b"", &advisory.payload);
+    }
+
+    /// Sends a reply, if one is wanted, when `pending` is committed.
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        pending: Pending,
+        account: AccountNo,
+        reply: &[u8],
+        payload: &[u8],
+    ) {
+        if !reply.is_empty() {
+            self.push_message(context, of, pending, &Letter::to(account, reply), b"", payload);
+        }
+    }
+
+    /// Publishes a message when `pending` is committed.
+    #[inline]
+    pub(super) fn push_message(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        pending: Pending,
+        letter: &Letter<'_>,
+        headers: &[u8],
+        payload: &[u8],
+    ) {
+        if !context.is_flushed(pending) {
+            let Letter { account, purpose, to, .. } = *letter;
+            let head = Head { account, purpose, subject_bytes: to.len() as u32, header_bytes: headers.len() as u32 };
+            return self.waiting.push(of, pending, head, [to, headers, payload]);
+        }
+        // What the last flush has set free goes first: clients count on the order.
+        self.release(context);
+        match headers {
+            [] => send(context.out, letter, payload),
+            _ => send(context.out, &Letter { header_bytes: headers.len(), ..*letter }, &[headers, payload].concat()),
+        }
+    }
+
+    #[inline]
+    fn release(&mut self, context: &mut Context<'_>) {
+        let Some(proof) = &context.proof else { return };
+        self.waiting.release(proof, |Head { account, purpose, subject_bytes, header_bytes }, text| {
+            let (to, body) = text.split_at(subject_bytes as usize);
+            send(
+                context.out,
+                &Letter { header_bytes: header_bytes as usize, purpose, ..Letter::to(account, to) },
+                body,
+            );
+        });
+    }
+
+    /// Sends what has waited for the commits that there have been.
+    pub(super) fn turn(&mut self, context: &mut Context<'_>) {
+        self.release(context);
+        if !self.changes.is_empty() {
+            self.changes.retain(|_, changes| !context.is_flushed(changes.consumers));
+        }
+    }
+
+    pub(super) fn rest(&mut self) {
+        self.waiting.rest();
+        self.changes.shrink_to_fit();
+    }
+}
+
+/// Sends an answer at once. `body` begins with the headers.
 pub(in crate::jetstream) fn post(out: &mut Outbox, account: AccountNo, reply: &[u8], header_bytes: usize, body: &[u8]) {
     send(out, &Letter { header_bytes, ..Letter::to(account, reply) }, body);
 }
@@ -45,107 +219,7 @@ fn send(out: &mut Outbox, letter: &Letter<'_>, body: &[u8]) {
     out.post(&letter, |bytes| bytes.extend_from_slice(body));
 }
 
-impl Answers {
-    /// Answers when `pending` is flushed; at once if nothing has to be waited for.
-    #[inline]
-    pub(super) fn push(
-        &mut self,
-        context: &mut Context<'_>,
-        pending: Pending,
-        account: AccountNo,
-        reply: &[u8],
-        payload: &[u8],
-    ) {
-        if reply.is_empty() {
-            return;
-        }
-        if context.is_flushed(pending) {
-            return post(context.out, account, reply, 0, payload);
-        }
-        self.wait(pending, account, Purpose::Reply, [reply, b"", payload]);
-    }
-
-    /// Publishes a message with headers when `pending` is flushed.
-    pub(super) fn push_message(
-        &mut self,
-        context: &mut Context<'_>,
-        pending: Pending,
-        letter: &Letter<'_>,
-        headers: &[u8],
-        payload: &[u8],
-    ) {
-        if context.is_flushed(pending) {
-            return send(context.out, &Letter { header_bytes: headers.len(), ..*letter }, &[headers, payload].concat());
-        }
-        self.wait(pending, letter.account, letter.purpose, [letter.to, headers, payload]);
-    }
-
-    #[inline]
-    fn wait(&mut self, pending: Pending, account: AccountNo, purpose: Purpose, parts: [&[u8]; 3]) {
-        parts.iter().for_each(|part| self.text.extend_from_slice(part));
-        let [reply, headers, payload] = parts.map(|part| part.len() as u32);
-        self.waiting.push(pending, Lengths { account, purpose, reply, headers, payload });
-    }
-
-    /// Sends what has waited for the flushes that there have been.
-    pub(super) fn release(&mut self, context: &mut Context<'_>) {
-        let Some(proof) = context.proof.filter(|_| !self.waiting.is_empty()) else { return };
-        for Lengths { account, purpose, reply, headers, payload } in self.waiting.release(&proof) {
-            let (reply, rest) = self.text[self.used..].split_at(reply as usize);
-            let body = &rest[..(headers + payload) as usize];
-            send(context.out, &Letter { header_bytes: headers as usize, purpose, ..Letter::to(account, reply) }, body);
-            self.used += reply.len() + body.len();
-        }
-        if self.waiting.is_empty() {
-            // Else publishers would get the acknowledgements of others.
-            assert_eq!(self.used, self.text.len(), "each answer that waits has its text");
-            self.text.clear();
-            self.text.shrink_to(TEXT_KEPT);
-            self.used = 0;
-        } else if self.used > self.text.len() / 2 {
-            self.text.drain(..std::mem::take(&mut self.used));
-        }
-    }
-
-    pub(super) fn rest(&mut self) {
-        if self.waiting.is_empty() {
-            *self = Self::default();
-        }
-    }
-}
-
-impl Home {
-    /// Answers a request with these members when `pending` is flushed.
-    pub(super) fn answer(
-        &mut self,
-        context: &mut Context<'_>,
-        pending: Pending,
-        asker: &Asker,
-        body: &impl serde::Serialize,
-    ) {
-        let answer = answers::success(&asker.answer_type, body);
-        self.answers.push(context, pending, asker.account, &asker.reply, &answer);
-    }
-
-    /// Answers a request with an error.
-    pub(super) fn refuse(&mut self, context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
-        refuse(context, asker, error);
-    }
-
-    /// Answers a request with an error that holds only if `pending` is committed.
-    pub(super) fn refuse_after(
-        &mut self,
-        context: &mut Context<'_>,
-        pending: Pending,
-        asker: &Asker,
-        error: &ApiError,
-    ) {
-        let answer = refusal(context, asker, error);
-        self.answers.push(context, pending, asker.account, &asker.reply, &answer);
-    }
-}
-
-/// Answers a request with an error.
+/// Answers a request at once with an error that depends on no stream.
 pub(in crate::jetstream) fn refuse(context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
     let answer = refusal(context, asker, error);
     if !asker.reply.is_empty() {

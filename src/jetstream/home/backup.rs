@@ -123,7 +123,7 @@ impl Home {
         });
         match found {
             Ok((of, request)) => self.begin_backup(context, asker, of, Box::new(request), Barrier::default()),
-            Err(error) => self.refuse(context, &asker, &error),
+            Err(error) => self.answers.refuse(context, &asker, &error),
         }
     }
 
@@ -137,14 +137,14 @@ impl Home {
         mut barrier: Barrier,
     ) {
         let Some(entry) = self.streams.get(&of) else {
-            return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
             return self.tasks.push(Task::Snapshot(asker, of, request, barrier));
         };
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
         let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.created);
-        self.answer(context, Pending::NONE, &asker, &Begun { config: &config, state: &state });
+        self.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, asker.account, &stream, &state);
         let mut archive = ArchiveWriter::new();
         let archived = ArchivedState { state: &state, created: WireTime(Some(created)) };

@@ -389,7 +389,7 @@ impl Home {
                     follower.join(context, account, &Told::default(), entry.config.mirror.is_some());
                 }
                 Stage::Copying if follower.asked.is_some() => {
-                    follower.due = answer_flow(&mut self.answers, context, account, follower);
+                    follower.due = answer_flow(&mut self.answers, context, of, account, follower);
                 }
                 Stage::Copying if follower.heard.is_some_and(|heard| heard + PATIENCE_NS > now) => {
                     follower.due = now + PATIENCE_NS;
@@ -448,7 +448,7 @@ impl Home {
             // The answer counts as a request, so it goes to no other API than flow control, directly or by an import.
             if mail.reply.starts_with(FLOW_CONTROL) || mail.reply.starts_with(ANSWER_PREFIX) {
                 follower.asked = Some(mail.reply.to_vec());
-                follower.due = answer_flow(&mut self.answers, context, account, follower);
+                follower.due = answer_flow(&mut self.answers, context, of, account, follower);
                 self.timers.insert((follower.due, Timer::Follow(of, place)));
             }
             return;
@@ -548,7 +548,14 @@ impl Home {
                 match follower.acknowledges {
                     Acknowledges::Nothing => {}
                     Acknowledges::Each => {
-                        self.answers.push_message(context, after, &Letter::request(account, mail.reply), b"", b"+ACK");
+                        self.answers.push_message(
+                            context,
+                            of,
+                            after,
+                            &Letter::request(account, mail.reply),
+                            b"",
+                            b"+ACK",
+                        );
                     }
                     Acknowledges::ByFlow => follower.after = follower.after.max(after),
                 }
@@ -703,7 +710,13 @@ fn ask(context: &mut Context<'_>, account: AccountNo, follower: &Follower, call:
 }
 
 /// Tells an origin to go on, unless the log has as much to write as it takes. Returns when to look again.
-fn answer_flow(answers: &mut Answers, context: &mut Context<'_>, account: AccountNo, follower: &mut Follower) -> Tick {
+fn answer_flow(
+    answers: &mut Answers,
+    context: &mut Context<'_>,
+    of: Incarnation,
+    account: AccountNo,
+    follower: &mut Follower,
+) -> Tick {
     let now = context.now.tick();
     if !context.store.has_room() {
         return now + ROOM_NS;
@@ -711,7 +724,7 @@ fn answer_flow(answers: &mut Answers, context: &mut Context<'_>, account: Accoun
     if let Some(subject) = follower.asked.take() {
         let Follower { delivered, last, after, .. } = *follower;
         let headers = format!("NATS/1.0\r\nNats-Last-Consumer: {delivered}\r\nNats-Last-Stream: {last}\r\n\r\n");
-        answers.push_message(context, after, &Letter::request(account, &subject), headers.as_bytes(), b"");
+        answers.push_message(context, of, after, &Letter::request(account, &subject), headers.as_bytes(), b"");
     }
     now + PATIENCE_NS
 }

@@ -96,7 +96,7 @@ impl Home {
                 }
             }
         };
-        self.refuse(context, &asker, &error);
+        self.answers.refuse(context, &asker, &error);
     }
 
     /// The stream of that name, if it gives messages out as they are: its own, or as a mirror those of its origin.
@@ -182,7 +182,7 @@ impl Home {
         match context.store.get(get.of, seq, take) {
             Ok(Got::Message) => {
                 if let Some(message) = json {
-                    self.answer(context, Pending::NONE, &get.asker, &MessageAnswer { message });
+                    self.answers.answer(context, get.of, Pending::NONE, &get.asker, &MessageAnswer { message });
                 }
             }
             Ok(Got::Later) => self.tasks.push(Task::Get(get)),
@@ -193,14 +193,14 @@ impl Home {
 
     fn read_failed(&mut self, context: &mut Context<'_>, get: &Get, error: ReadError) {
         match get.form {
-            Form::Json { .. } => self.refuse(context, &get.asker, &error.into()),
+            Form::Json { .. } => self.answers.refuse(context, &get.asker, &error.into()),
             Form::Direct { .. } => status(context.out, get.asker.account, &get.asker.reply, &status_of(error), ""),
         }
     }
 
     fn got_nothing(&mut self, context: &mut Context<'_>, get: &Get) {
         match get.form {
-            Form::Json { .. } => self.refuse(context, &get.asker, &errors::NO_MESSAGE),
+            Form::Json { .. } => self.answers.refuse(context, &get.asker, &errors::NO_MESSAGE),
             Form::Direct { .. } => {
                 status(context.out, get.asker.account, &get.asker.reply, "404 Message Not Found", "");
             }
@@ -216,7 +216,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.delete(context, asker, stream, body) {
-            self.refuse(context, asker, &error);
+            self.answers.refuse(context, asker, &error);
         }
     }
 
@@ -248,7 +248,7 @@ impl Home {
         erases: bool,
     ) {
         let (Some(entry), Some(draft)) = (self.streams.get(&of), context.store.draft(of)) else {
-            return self.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let kept = draft.first_seq()..=draft.last_seq();
         let removed = if erases {
@@ -259,7 +259,7 @@ impl Home {
         match removed {
             Ok(Some(pending)) => {
                 self.note_growth(of);
-                self.answer(context, pending, asker, &Done { success: true });
+                self.answers.answer(context, of, pending, asker, &Done { success: true });
             }
             Ok(None) => self.tasks.push(Task::Erase(asker.clone(), of, seq)),
             Err(refused) => {
@@ -271,7 +271,7 @@ impl Home {
                     _ if seq > *kept.end() => ApiError::delete("stream store EOF"),
                     _ => ApiError::delete("no message found"),
                 };
-                self.refuse_after(context, refused.after, asker, &error);
+                self.answers.refuse_after(context, of, refused.after, asker, &error);
             }
         }
     }

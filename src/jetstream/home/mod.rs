@@ -50,6 +50,7 @@ use self::restore::Restore;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::requests::SnapshotRequest;
+use super::api::subjects::Call;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::clock::{Clock, Tick, Time};
@@ -88,6 +89,15 @@ pub(super) struct Asker {
     pub(super) account: AccountNo,
     pub(super) reply: Box<[u8]>,
     pub(super) answer_type: Cow<'static, str>,
+    /// The stream that the request names; empty if it names none.
+    stream: Box<str>,
+}
+
+impl Asker {
+    pub(super) fn of(account: AccountNo, reply: &[u8], call: &Call<'_>) -> Self {
+        let stream = call.stream().unwrap_or_default().into();
+        Self { account, reply: reply.into(), answer_type: Cow::Borrowed(call.answer_type()), stream }
+    }
 }
 
 /// A stream.
@@ -303,7 +313,7 @@ impl Home {
         for of in std::mem::take(&mut self.undecided) {
             self.decide(context, of);
         }
-        self.answers.release(context);
+        self.answers.turn(context);
         self.charge(context);
         self.timers.first().map(|(due, _)| *due)
     }

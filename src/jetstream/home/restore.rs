@@ -15,7 +15,7 @@ use super::publish::hash;
 use super::{Asker, COPIES, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::clock::{Tick, Time};
-use crate::jetstream::advisories;
+use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, STATE};
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -142,8 +142,9 @@ impl Home {
             of_own_shard: false,
         };
         context.out.subscribe(&subscription);
-        advisories::restore_begun(context, asker.account, &config.name);
-        self.answer(context, pending, &asker, &Begun { deliver_subject: &inbox });
+        let pending = self.answers.stream_changed(asker.account, &config.name, of, pending);
+        self.answers.announce(context, of, pending, &advisories::restore_begun(context, asker.account, &config.name));
+        self.answers.answer(context, of, pending, &asker, &Begun { deliver_subject: &inbox });
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
         entry.charge.assign_to(asker.account);
         self.streams.insert(of, entry);
@@ -223,7 +224,7 @@ impl Home {
             self.clear(context, of);
         }
         for reply in restore.waiting.drain(..) {
-            self.answers.push(context, Pending::NONE, restore.asker.account, &reply, b"");
+            self.answers.push(context, of, Pending::NONE, restore.asker.account, &reply, b"");
         }
         let (is_all, failure) = (restore.end.is_some(), restore.failure.clone());
         self.restores.insert(of, restore);
@@ -338,11 +339,13 @@ impl Home {
         let first_seq = context.store.stream(of).map(|stream| stream.config().first_seq);
         let updated = context.store.update_stream(context.now, of, config.engine(first_seq), &record.encode());
         self.serve(context, of, account);
-        advisories::stream(context, account, &config.name, "CREATED", "create");
-        advisories::restore_ended(context, account, &config.name, restore.begun, restore.bytes);
+        let pending = pending.max(updated.expect("the store has each stream of the home"));
+        let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
+        let advisory = advisories::restore_ended(context, account, &config.name, restore.begun, restore.bytes);
+        self.answers.announce(context, of, pending, &advisory);
         let reply = restore.end.unwrap_or_default();
-        let asker = Asker { account, reply, answer_type: "stream_create_response".into() };
-        self.stream_info_after(context, asker, of, pending.max(updated.unwrap_or(pending)));
+        let asker = Asker { reply, answer_type: "stream_create_response".into(), ..restore.asker };
+        self.stream_info_after(context, asker, of, pending);
     }
 
     /// Gives up if nothing has come for too long.
@@ -364,7 +367,7 @@ impl Home {
         let why = restore.failure.get_or_insert_with(|| why.unwrap_or("it was cancelled").to_owned());
         let error = answers::failure("stream_create_response", &ApiError::restore(why));
         for reply in restore.waiting.drain(..).chain(restore.end.take()) {
-            self.answers.push(context, Pending::NONE, account, &reply, &error);
+            self.answers.push(context, of, Pending::NONE, account, &reply, &error);
         }
         if std::mem::replace(&mut restore.is_abandoned, true) {
             return;

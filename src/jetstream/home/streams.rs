@@ -8,7 +8,7 @@ use super::quota::Charge;
 use super::{Asker, Context, Home, StreamEntry, Task};
 use crate::auth::AccountNo;
 use crate::clock::Time;
-use crate::jetstream::advisories;
+use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
 use crate::jetstream::api::config::origins::StreamSourceInfo;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
@@ -102,8 +102,10 @@ fn shown(config: &StreamConfig) -> StreamConfig {
 }
 
 impl Home {
-    /// Carries out what the directory has decided.
-    pub(in crate::jetstream) fn hear(&mut self, context: &mut Context<'_>, command: Command) {
+    /// Carries out what the directory has decided. Returns what commits that.
+    pub(in crate::jetstream) fn hear(&mut self, context: &mut Context<'_>, command: Command) -> Pending {
+        let (account, name) = command.stream();
+        let name = name.to_owned();
         match command {
             Command::Create { asker, config } => self.create_stream(context, asker, config),
             Command::Update { asker, config } => self.update_stream(context, asker, config),
@@ -113,7 +115,7 @@ impl Home {
                     self.stream_info(context, asker, of, Box::new(InfoWish { did_create: true, ..Default::default() }))
                 }
                 // It is being restored.
-                None => self.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
+                None => self.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { asker, config } => self.begin_restore(context, asker, config),
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
@@ -123,6 +125,7 @@ impl Home {
                 None => crate::jetstream::directory::described(context.out, gather, index, b""),
             },
         }
+        self.answers.stream_pending(account, &name)
     }
 
     fn create_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
@@ -134,12 +137,27 @@ impl Home {
         let entry = StreamEntry::new(Some(asker.account), name, config, created, domain);
         self.names.entry(asker.account).or_default().insert(entry.config.name.as_bytes().into(), of);
         self.listen(context, asker.account, of, &entry.config.subjects, &[]);
-        advisories::stream(context, asker.account, &entry.config.name, "CREATED", "create");
+        let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Created);
         self.streams.insert(of, entry);
         self.follow(context, of);
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };
         self.answer_info(context, &asker, of, &wish, state).expect("nothing has to be read");
+    }
+
+    /// Publishes the advisory of a change that `pending` commits. Returns what answers about the stream wait for.
+    pub(super) fn announce(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        pending: Pending,
+        account: AccountNo,
+        name: &str,
+        event: StreamEvent,
+    ) -> Pending {
+        let pending = self.answers.stream_changed(account, name, of, pending);
+        self.answers.announce(context, of, pending, &advisories::stream(context, account, name, event));
+        pending
     }
 
     /// Begins to listen to the subjects of a stream, all but those of `already`.
@@ -175,7 +193,7 @@ impl Home {
 
     fn update_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
-            return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         let Some(mut entry) = self.streams.remove(&of) else { return };
         let first_seq = context.store.stream(of).map(|stream| stream.config().first_seq);
@@ -193,7 +211,7 @@ impl Home {
         let (before, now) = (&old.subjects[..], &entry.config.subjects[..]);
         self.listen(context, asker.account, of, now, before);
         self.ignore(context, asker.account, of, before, now);
-        advisories::stream(context, asker.account, &entry.config.name, "UPDATED", "modify");
+        let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Updated);
         let has_lost_interest = entry.config.retention == RetentionPolicy::Interest
             && old.retention != RetentionPolicy::Interest
             && entry.consumers.is_empty();
@@ -214,10 +232,12 @@ impl Home {
     fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {
         let Some(of) = self.find(asker.account, name.as_bytes()).or_else(|| self.find_unfinished(asker.account, name))
         else {
-            return self.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let pending = self.remove_stream(context, of);
-        self.answer(context, pending, asker, &Done { success: true });
+        // Nothing is announced of a stream that was being restored.
+        let pending = self.answers.stream_changed(asker.account, name, of, pending);
+        self.answers.answer(context, of, pending, asker, &Done { success: true });
     }
 
     /// Deletes the streams of an account, but for channels of NATS Streaming.
@@ -250,7 +270,7 @@ impl Home {
             if let Some(names) = self.names.get_mut(&account) {
                 names.remove(entry.config.name.as_bytes());
             }
-            advisories::stream(context, account, &entry.config.name, "DELETED", "delete");
+            self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Deleted);
         }
         pending
     }
@@ -275,9 +295,10 @@ impl Home {
         mut wish: Box<InfoWish>,
     ) {
         let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
-            return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         wish.config.get_or_insert_with(|| Arc::clone(&entry.config));
+        wish.after = wish.after.max(self.answers.consumers_pending(&asker));
         if state.and_then(|state| self.answer_info(context, &asker, of, &wish, state)).is_none() {
             self.tasks.push(Task::StreamInfo(asker, of, wish));
         }
@@ -328,8 +349,7 @@ impl Home {
             ts: WireTime(Some(context.now.time())),
             did_create: wish.did_create,
         };
-        let info = crate::jetstream::api::answers::success(answer_type, &info);
-        self.answers.push(context, wish.after, asker.account, &asker.reply, &info);
+        self.answers.answer(context, of, wish.after, asker, &info);
         Some(())
     }
 
@@ -388,11 +408,11 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request = match document::read(document::optional(body), &requests::STREAM_INFO, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.answers.refuse(context, &asker, &ApiError::json(text)),
         };
         match self.find(asker.account, name.as_bytes()) {
             Some(of) => self.stream_info(context, asker, of, Box::new(InfoWish { request, ..InfoWish::default() })),
-            None => self.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
+            None => self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
         }
     }
 
@@ -407,13 +427,13 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: PurgeRequest = match document::read(document::optional(body), &requests::PURGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.answers.refuse(context, &asker, &ApiError::json(text)),
         };
         if request.seq > 0 && request.keep > 0 {
-            return self.refuse(context, &asker, &errors::BAD_REQUEST);
+            return self.answers.refuse(context, &asker, &errors::BAD_REQUEST);
         }
         let Some(of) = self.find(asker.account, name.as_bytes()) else {
-            return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         let Some(entry) = self.streams.get(&of) else { return };
         let error = match &entry.config {
@@ -422,7 +442,7 @@ impl Home {
             _ => None,
         };
         if let Some(error) = error {
-            return self.refuse(context, &asker, &error);
+            return self.answers.refuse(context, &asker, &error);
         }
         let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
         let below = if request.seq > 0 { request.seq } else { last + 1 };
@@ -443,10 +463,10 @@ impl Home {
         match context.store.purge(context.now, of, &purge) {
             Ok(Some(Purged { count, after })) => {
                 self.note_growth(of);
-                self.answer(context, after, &asker, &PurgeAnswer { success: true, purged: count });
+                self.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged: count });
             }
             Ok(None) => self.tasks.push(Task::Purge(asker, of, wish)),
-            Err(_) => self.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
+            Err(_) => self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
         }
     }
 }

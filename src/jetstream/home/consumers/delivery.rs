@@ -1,10 +1,9 @@
 //! From the engines to clients: deliveries, and what becomes of requests and messages.
 
-use super::ConsumerEntry;
-use super::pull::{ended, status};
+use super::pull::ended;
 use super::push::{ask_for_flow, flow_control_subject};
 use crate::clock::Clock;
-use crate::consumer::{Delivery, Event, Target, TerminatedBy};
+use crate::consumer::{Delivery, Event, RequestId, Target, TerminatedBy};
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::headers;
@@ -186,20 +185,18 @@ fn with_size(message: &Message<'_>) -> Vec<u8> {
     [headers, size.as_bytes()].concat()
 }
 
-/// Tells those who have asked a consumer for messages that it has ended.
-pub(in crate::jetstream::home) struct Farewell<'a> {
-    pub(in crate::jetstream::home) entry: &'a mut ConsumerEntry,
-    pub(in crate::jetstream::home) out: &'a mut Outbox,
+/// Collects the pull requests that end with their consumer.
+#[derive(Default)]
+pub(in crate::jetstream::home) struct Farewell {
+    pub(in crate::jetstream::home) requests: Vec<RequestId>,
 }
 
-impl store::Outlet for Farewell<'_> {
+impl store::Outlet for Farewell {
     fn deliver(&mut self, _: ConsumerKey, _: Target, _: &Message<'_>, _: &Delivery) {}
 
     fn event(&mut self, _: ConsumerKey, event: Event) {
-        if let Event::RequestEnded { request, .. } = event
-            && let Some(inbox) = self.entry.requests.remove(&request.0)
-        {
-            status(self.out, self.entry.account, &inbox.reply, "409 Consumer Deleted", "");
+        if let Event::RequestEnded { request, .. } = event {
+            self.requests.push(request);
         }
     }
 

@@ -34,6 +34,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::log::{Incarnation, Pending};
+use crate::shard::service::Letter;
 use crate::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
 use crate::version;
 
@@ -194,7 +195,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.try_create(context, &asker, call, body) {
-            self.refuse(context, &asker, &error);
+            self.answers.refuse(context, &asker, &error);
         }
     }
 
@@ -272,7 +273,7 @@ impl Home {
         }
         let Creation { asker, config, action, .. } = *creation;
         if let Err(error) = self.update_consumer(context, &asker, key, config, action) {
-            self.refuse(context, &asker, &error);
+            self.answers.refuse(context, &asker, &error);
         }
     }
 
@@ -282,7 +283,7 @@ impl Home {
         match self.check_against_others(context.server, &creation) {
             Ok(None) => {}
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
-            Err(error) => return self.refuse(context, &creation.asker, &error),
+            Err(error) => return self.answers.refuse(context, &creation.asker, &error),
         }
         let stream = Arc::clone(&self.streams[&creation.of].config);
         let Some(origin) = origin(context, &mut creation) else {
@@ -294,17 +295,17 @@ impl Home {
         let made = context.store.create_consumer(context.now, of, config.engine(), origin, &record);
         let (key, pending) = match made {
             Ok(Some(made)) => made,
-            Ok(None) => return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
-            Err(invalid) => return self.refuse(context, &asker, &ApiError::consumer(invalid.to_string())),
+            Ok(None) => return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
+            Err(invalid) => return self.answers.refuse(context, &asker, &ApiError::consumer(invalid.to_string())),
         };
-        let is_memory = config.mem_storage;
         self.add_consumer(context, key, &name, config, created);
-        advisories::consumer(context, asker.account, &stream.name, &name, "CREATED", "create");
+        let pending = self.answers.consumer_changed(asker.account, &stream.name, of, pending);
+        let advisory = advisories::consumer(context, asker.account, &stream.name, &name, "CREATED", "create");
+        self.answers.announce(context, of, pending, &advisory);
         if remaining(self.consumers[&key].config.pause_until, created) > 0 {
             self.tell_pause(context, key);
         }
         // What is told of it waits until its messages are counted, and its record flushed.
-        let pending = if is_memory { Pending::NONE } else { pending };
         self.consumer_info_after(context, asker, key, pending);
     }
 
@@ -360,6 +361,8 @@ impl Home {
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
         let updated = context.store.update_consumer(context.now, key, config.engine(), &record);
         let pending = updated.map_err(|invalid| ApiError::consumer(invalid.to_string()))?;
+        let pending = pending.expect("the store has each consumer of the home");
+        self.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         if moves {
             self.unbind(context, key);
         }
@@ -377,7 +380,7 @@ impl Home {
         if remaining(self.consumers[&key].config.pause_until, context.now.time()) > 0 {
             self.tell_pause(context, key);
         }
-        self.consumer_info_after(context, asker.clone(), key, pending.unwrap_or(Pending::NONE));
+        self.consumer_info_after(context, asker.clone(), key, pending);
         Ok(())
     }
 
@@ -406,7 +409,7 @@ impl Home {
         mut barrier: Barrier,
     ) {
         let Some(entry) = self.consumers.get_mut(&key) else {
-            return self.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND);
+            return self.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND);
         };
         if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
             return self.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
@@ -421,8 +424,7 @@ impl Home {
         let entry = &self.consumers[&key];
         let config = shown(&entry.config);
         let Some(info) = info_of(context, key, entry, &config) else { return };
-        let answer = crate::jetstream::api::answers::success(&asker.answer_type, &info);
-        self.answers.push(context, pending, asker.account, &asker.reply, &answer);
+        self.answers.answer(context, key.stream, pending, &asker, &info);
     }
 
     /// Ends a consumer that a client wants to be gone.
@@ -435,16 +437,16 @@ impl Home {
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.refuse(context, asker, &errors::NOT_EMPTY);
+            return self.answers.refuse(context, asker, &errors::NOT_EMPTY);
         }
         let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let Some(key) = self.find_consumer(of, name.as_bytes()) else {
-            return self.refuse(context, asker, &errors::CONSUMER_NOT_FOUND);
+            return self.answers.refuse(context, asker, &errors::CONSUMER_NOT_FOUND);
         };
         let pending = self.remove_consumer(context, key);
-        self.answer(context, pending, asker, &Done { success: true });
+        self.answers.answer(context, key.stream, pending, asker, &Done { success: true });
     }
 
     /// Takes note that a consumer is served no longer, whether or not the store still has it.
@@ -468,10 +470,18 @@ impl Home {
 
     /// Ends a consumer.
     pub(super) fn remove_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
-        let Some(mut entry) = self.forget_consumer(context, key) else { return Pending::NONE };
-        advisories::consumer(context, entry.account, &entry.stream, &entry.name, "DELETED", "delete");
-        let farewell = &mut Farewell { entry: &mut entry, out: context.out };
-        context.store.delete_consumer(context.now, key, farewell).unwrap_or(Pending::NONE)
+        let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
+        let mut farewell = Farewell::default();
+        let deleted = context.store.delete_consumer(context.now, key, &mut farewell);
+        let pending = deleted.expect("the store has each consumer of the home");
+        let pending = self.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
+        let advisory = advisories::consumer(context, entry.account, &entry.stream, &entry.name, "DELETED", "delete");
+        self.answers.announce(context, key.stream, pending, &advisory);
+        for inbox in farewell.requests.iter().filter_map(|request| entry.requests.get(&request.0)) {
+            let (letter, status) = (Letter::to(entry.account, &inbox.reply), b"NATS/1.0 409 Consumer Deleted\r\n\r\n");
+            self.answers.push_message(context, key.stream, pending, &letter, status, b"");
+        }
+        pending
     }
 
     /// Ends a consumer that the engine has found inactive, unless a client has come since, or waits for the consumer's
@@ -502,10 +512,10 @@ impl Home {
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.refuse(context, &asker, &errors::NOT_EMPTY);
+            return self.answers.refuse(context, &asker, &errors::NOT_EMPTY);
         }
         let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         match self.find_consumer(of, name.as_bytes()) {
             Some(key) if self.consumers.get(&key).is_some_and(|entry| !entry.requests.is_empty()) => {
@@ -513,7 +523,7 @@ impl Home {
                 self.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
             }
             Some(key) => self.consumer_info(context, asker, key),
-            None => self.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
+            None => self.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
         }
     }
 
@@ -529,10 +539,10 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: PageRequest = match document::read(document::optional(body), &requests::CONSUMER_PAGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.answers.refuse(context, &asker, &ApiError::json(text)),
         };
         let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         if !only_names {
             return self.consumer_list(context, asker, of, request.offset);
@@ -540,7 +550,8 @@ impl Home {
         let names = self.visible_consumers(of).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
         let page = Page::new(names.len(), request.offset, NAMES_PER_PAGE);
         let consumers = names.iter().skip(page.offset).take(page.limit).map(ToString::to_string).collect();
-        self.answer(context, Pending::NONE, &asker, &ConsumerNames { page, consumers });
+        let pending = self.answers.consumers_pending(&asker);
+        self.answers.answer(context, of, pending, &asker, &ConsumerNames { page, consumers });
     }
 
     /// Consumers that clients see, by name.
@@ -565,8 +576,8 @@ impl Home {
         }
         let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.get(key)?)));
         let consumers = entries.filter_map(|(key, entry)| info_of(context, key, entry, &entry.config)).collect();
-        let answer = crate::jetstream::api::answers::success(&asker.answer_type, &ConsumerList { page, consumers });
-        self.answers.push(context, Pending::NONE, asker.account, &asker.reply, &answer);
+        let pending = self.answers.consumers_pending(&asker);
+        self.answers.answer(context, of, pending, &asker, &ConsumerList { page, consumers });
     }
 
     fn new_flow(&mut self) -> u64 {

@@ -31,7 +31,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.pause(context, asker, stream, name, body) {
-            self.refuse(context, asker, &error);
+            self.answers.refuse(context, asker, &error);
         }
     }
 
@@ -63,7 +63,7 @@ impl Home {
         }
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
-        self.answer(context, pending.unwrap_or(Pending::NONE), asker, &answer);
+        self.answers.answer(context, key.stream, pending.unwrap_or(Pending::NONE), asker, &answer);
         Ok(())
     }
 
@@ -72,7 +72,10 @@ impl Home {
         let Some(entry) = self.consumers.get(&key) else { return };
         let until = entry.config.pause_until;
         let is_paused = remaining(until, context.now.time()) > 0;
-        advisories::pause(context, entry.account, &entry.stream, &entry.name, is_paused, until);
+        let advisory = advisories::pause(context, entry.account, &entry.stream, &entry.name, is_paused, until);
+        let pending =
+            self.answers.consumer_changed(entry.account, &entry.stream, key.stream, context.store.consumer_made(key));
+        self.answers.announce(context, key.stream, pending, &advisory);
         self.await_end_of_pause(context, key);
     }
 

@@ -96,9 +96,9 @@ impl Home {
         match unpinned {
             Ok(key) => {
                 self.unpin(context, key, "admin");
-                self.answer(context, Pending::NONE, asker, &Nothing {});
+                self.answers.answer(context, key.stream, Pending::NONE, asker, &Nothing {});
             }
-            Err(error) => self.refuse(context, asker, &error),
+            Err(error) => self.answers.refuse(context, asker, &error),
         }
     }
 

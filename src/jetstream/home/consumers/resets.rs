@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::{info_of, shown};
-use crate::jetstream::api::answers::{ConsumerInfo, success};
+use crate::jetstream::api::answers::ConsumerInfo;
 use crate::jetstream::api::config::consumer::DeliverPolicy;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
@@ -46,7 +46,7 @@ impl Home {
             Ok(ResetRequest { seq }) => {
                 self.go_on_resetting(context, Box::new(Reset { asker, key, seq, done: None }));
             }
-            Err(text) => self.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => self.answers.refuse(context, &asker, &ApiError::json(text)),
         }
     }
 
@@ -69,7 +69,7 @@ impl Home {
                 DeliverPolicy::Last | DeliverPolicy::New | DeliverPolicy::LastPerSubject => Some("not allowed"),
             };
             if let Some(problem) = problem {
-                return self.refuse(context, &reset.asker, &ApiError::reset(problem));
+                return self.answers.refuse(context, &reset.asker, &ApiError::reset(problem));
             }
             if reset.seq == 0 {
                 let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
@@ -82,8 +82,8 @@ impl Home {
         }
         let config = shown(&entry.config);
         let Some(info) = info_of(context, key, entry, &config) else { return };
-        let answer = success(&reset.asker.answer_type, &ResetAnswer { info, reset_seq: reset.seq });
+        let answer = ResetAnswer { info, reset_seq: reset.seq };
         let pending = reset.done.unwrap_or(Pending::NONE);
-        self.answers.push(context, pending, reset.asker.account, &reset.asker.reply, &answer);
+        self.answers.answer(context, key.stream, pending, &reset.asker, &answer);
     }
 }

@@ -130,7 +130,7 @@ impl Home {
         let (id, messages, is_with_this) = match outcome {
             Ok(None) => {
                 if !entry.config.no_ack {
-                    self.answers.push(context, Pending::NONE, publish.account, publish.reply, b"");
+                    self.answers.push(context, of, Pending::NONE, publish.account, publish.reply, b"");
                 }
                 let due = context.now.tick() + context.server.options.batch.timeout;
                 self.timers.insert((due, Timer::Batches(of)));

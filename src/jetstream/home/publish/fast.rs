@@ -97,8 +97,6 @@ impl Home {
         of: Incarnation,
         publish: &Publish<'_>,
     ) -> Result<(), Undecided> {
-        // Answers that a flush has set free meanwhile go before those to this message: publishers count on the order.
-        self.answers.release(context);
         let Some(entry) = self.streams.get_mut(&of) else { return Ok(()) };
         let part = Part::read(publish.reply);
         let known = part.as_ref().and_then(|part| entry.fast_batches.get(part.id).cloned());
@@ -167,7 +165,7 @@ impl Home {
                 Err(Objection::Answered) => return Ok(()),
                 Err(Objection::Refused(error, waits)) if is_new && part.is_strict => {
                     // It has not begun.
-                    self.tell(context, publish, &said);
+                    self.tell(context, of, publish, &said);
                     self.refuse_publish(context, of, publish, waits, &error);
                     return Ok(());
                 }
@@ -180,7 +178,7 @@ impl Home {
                 }
             }
         }
-        self.tell(context, publish, &said);
+        self.tell(context, of, publish, &said);
         if is_over {
             self.end_fast(context, of, publish, part.id, &batch, after);
         } else if let Some(entry) = self.streams.get_mut(&of) {
@@ -191,9 +189,9 @@ impl Home {
         Ok(())
     }
 
-    fn tell(&mut self, context: &mut Context<'_>, publish: &Publish<'_>, said: &[(Pending, String)]) {
+    fn tell(&mut self, context: &mut Context<'_>, of: Incarnation, publish: &Publish<'_>, said: &[(Pending, String)]) {
         for (pending, text) in said {
-            self.answers.push(context, *pending, publish.account, publish.reply, text.as_bytes());
+            self.answers.push(context, of, *pending, publish.account, publish.reply, text.as_bytes());
         }
     }
 
@@ -214,7 +212,7 @@ impl Home {
         let head = String::from_utf8_lossy(&entry.ack_head);
         let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
         let answer = format!("{head}{},\"batch\":{id},\"count\":{}}}", batch.stored, batch.last);
-        self.answers.push(context, after.max(latest), publish.account, publish.reply, answer.as_bytes());
+        self.answers.push(context, of, after.max(latest), publish.account, publish.reply, answer.as_bytes());
     }
 }
 

@@ -290,7 +290,7 @@ impl Home {
         answer.extend_from_slice(&entry.ack_head);
         answer.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
         answer.extend_from_slice(more);
-        self.answers.push(context, after, publish.account, publish.reply, answer);
+        self.answers.push(context, of, after, publish.account, publish.reply, answer);
     }
 
     /// Remembers what a message has made of the counter of its subject.
@@ -321,7 +321,7 @@ impl Home {
         let error = serde_json::to_string(error).expect("plain strings and numbers always serialise");
         let name = serde_json::to_string(&entry.config.name).expect("a string always serialises");
         let answer = format!("{{\"error\":{error},\"stream\":{name},\"seq\":0}}");
-        self.answers.push(context, after, publish.account, publish.reply, answer.as_bytes());
+        self.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
     }
 
     /// What a publisher is told.
