@@ -107,7 +107,9 @@ impl Home {
         }
         match verdict {
             Verdict::Next(body) => self.next_after(context, account, source, ack, passed, body),
-            _ if reply.is_empty() || outcome == Reply::Ignored => {}
+            _ if reply.is_empty() => {}
+            // Such a message may still come, so that a confirmation would promise too much.
+            Verdict::Ack | Verdict::Term(_) if outcome == Reply::Ignored => {}
             _ => self.confirm(context, account, key, reply),
         }
     }
