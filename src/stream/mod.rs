@@ -261,7 +261,7 @@ impl Stream {
         Some(State {
             messages: self.messages,
             bytes: self.bytes,
-            first_seq: if self.last == 0 { 0 } else { self.first },
+            first_seq: if self.last == 0 { self.config.first_seq } else { self.first },
             first_time: self.first_time,
             last_seq: self.last,
             last_time: self.last_time,
