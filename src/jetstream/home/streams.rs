@@ -196,7 +196,7 @@ impl Home {
             return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         let Some(mut entry) = self.streams.remove(&of) else { return };
-        let first_seq = context.store.stream(of).map(|stream| stream.config().first_seq);
+        let first_seq = Some(context.draft(of).config().first_seq);
         let record = StreamRecord::new(&entry.account_name, entry.created, &config);
         let updated = context.store.update_stream(context.now, of, config.engine(first_seq), &record.encode());
         let pending = updated.unwrap_or(Pending::NONE);
@@ -445,9 +445,19 @@ impl Home {
             return self.answers.refuse(context, &asker, &error);
         }
         let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
+        if last == 0 && request.seq == 0 && request.keep == 0 && matches!(&*request.filter, "" | ">") {
+            self.begin_at_one(context, of);
+        }
         let below = if request.seq > 0 { request.seq } else { last + 1 };
         let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep };
         self.purge(context, asker, of, Box::new(wish));
+    }
+
+    /// A purge makes the next number the first one, also where no number was given yet and the first shows as 0.
+    fn begin_at_one(&self, context: &mut Context<'_>, of: Incarnation) {
+        let config = crate::stream::Config { first_seq: 1, ..context.draft(of).config().clone() };
+        let meta = context.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
+        context.store.update_stream(context.now, of, config, &meta).expect("the store has each stream of the home");
     }
 
     /// Removes all messages that a stream has, without a word to anybody.
