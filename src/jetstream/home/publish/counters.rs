@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::RandomState;
-use num_bigint::BigInt;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::Objection;
+use super::decimal::Decimal;
 use crate::jetstream::api::errors;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::Context;
@@ -15,8 +15,7 @@ use crate::store::Got;
 
 /// Values that are remembered. Others are read when they are needed.
 const KNOWN_MAX: usize = 16 << 10;
-/// Parsing takes quadratic time. Increments, which are headers, have half as many digits at most; payloads of sources
-/// may have any number.
+/// Increments, which are headers, have half as many digits at most; payloads of sources may have any number.
 const DIGITS_MAX: usize = 128 << 10;
 /// Says what other streams had counted when their values were last added.
 pub(in crate::jetstream::home) const SOURCES: &str = "Nats-Counter-Sources";
@@ -29,12 +28,12 @@ type Sources = BTreeMap<String, BTreeMap<String, String>>;
 pub(in crate::jetstream::home) struct Counter {
     /// The message that says so.
     seq: u64,
-    pub(in crate::jetstream::home) value: BigInt,
+    pub(in crate::jetstream::home) value: Decimal,
     sources: Sources,
 }
 
 /// The payload of a counter's messages.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Payload {
     val: String,
 }
@@ -45,15 +44,15 @@ pub(in crate::jetstream::home) struct Counters {
     known: HashMap<Box<[u8]>, Counter, RandomState>,
 }
 
-fn number(text: &[u8]) -> Option<BigInt> {
+fn number(text: &[u8]) -> Option<Decimal> {
     if text.len() > DIGITS_MAX {
         return None;
     }
-    BigInt::parse_bytes(text.strip_prefix(b"+").unwrap_or(text), 10)
+    Decimal::parse(text)
 }
 
 /// What the payload of a counter's message says.
-fn value_of(payload: &[u8]) -> Option<BigInt> {
+fn value_of(payload: &[u8]) -> Option<Decimal> {
     number(serde_json::from_slice::<Payload>(payload).ok()?.val.as_bytes())
 }
 
@@ -65,8 +64,7 @@ impl Counter {
 
     /// The headers and the payload of the message that brings the value about.
     pub(in crate::jetstream::home) fn written(&self, block: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        let payload = Payload { val: self.value.to_string() };
-        let payload = serde_json::to_vec(&payload).expect("a string always serialises");
+        let payload = format!(r#"{{"val":"{}"}}"#, self.value).into_bytes();
         if self.sources.is_empty() {
             return (block.to_vec(), payload);
         }
@@ -86,12 +84,13 @@ impl Counter {
         stream: &str,
         subject: &str,
         payload: &[u8],
-    ) -> Option<BigInt> {
+    ) -> Option<Decimal> {
         let value = value_of(payload)?;
         let known = self.sources.entry(stream.to_owned()).or_default().entry(subject.to_owned()).or_default();
-        let increment = &value - number(known.as_bytes()).unwrap_or_default();
+        let mut increment = -number(known.as_bytes()).unwrap_or_default();
         *known = value.to_string();
-        self.value += &increment;
+        increment += value;
+        self.value += increment.clone();
         Some(increment)
     }
 }
@@ -157,8 +156,8 @@ mod tests {
         let mut counter = Counter::default();
         counter.add(b"1");
         let add = |counter: &mut Counter, payload: &str| counter.add_from("C", "c.a", payload.as_bytes());
-        assert_eq!(add(&mut counter, r#"{"val":"4"}"#), Some(4.into()));
-        assert_eq!(add(&mut counter, r#"{"val":"3"}"#), Some((-1).into()));
+        assert_eq!(add(&mut counter, r#"{"val":"4"}"#), number(b"4"));
+        assert_eq!(add(&mut counter, r#"{"val":"3"}"#), number(b"-1"));
         assert_eq!(add(&mut counter, "hello"), None);
         let (headers, payload) = counter.written(b"NATS/1.0\r\n\r\n");
         assert_eq!(payload, br#"{"val":"4"}"#);

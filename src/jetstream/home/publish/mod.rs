@@ -4,14 +4,14 @@ pub(super) mod append;
 pub(super) mod atomic;
 mod complete;
 pub(super) mod counters;
+mod decimal;
 pub(super) mod fast;
 pub(super) mod republish;
 pub(super) mod schedules;
 
-use num_bigint::BigInt;
-
 use self::append::{Origin, Rejection};
 use self::counters::{Counter, Counters};
+use self::decimal::Decimal;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::jetstream::api::config::stream::RetentionPolicy;
@@ -223,7 +223,7 @@ impl Home {
         context: &mut Context<'_>,
         of: Incarnation,
         publish: &Publish<'_>,
-    ) -> Result<(Admitted, Option<BigInt>), Objection> {
+    ) -> Result<(Admitted, Option<Decimal>), Objection> {
         let Some(entry) = self.streams.get_mut(&of) else { return Err(Objection::Answered) };
         let mapped = entry.mapped(publish.subject);
         let cleaned;
