@@ -22,7 +22,7 @@ const CONFIG: &str = "
     no_auth_user: a
 ";
 
-fn entry(name: &str, seq: u64, time: i64, payload: &str) -> Vec<u8> {
+pub(crate) fn entry(name: &str, seq: u64, time: i64, payload: &str) -> Vec<u8> {
     entry_with_headers(name, seq, time, "", payload)
 }
 
@@ -41,7 +41,7 @@ fn consumer(name: &str, durable: &str) -> Vec<u8> {
 }
 
 /// Restores the stream `A` from uncompressed frames of S2, and returns the last answer.
-fn restore(api: &mut JsApi, config: &Value, entries: &[Vec<u8>]) -> Value {
+pub(crate) fn restore(api: &mut JsApi, config: &Value, entries: &[Vec<u8>]) -> Value {
     let begun = api.expect("STREAM.RESTORE.A", &json!({"config": config}));
     let subject = begun["deliver_subject"].as_str().expect("a subject");
     for data in [b"NATSARC1".to_vec(), entries.concat(), entry("", 0, 0, "")].concat().chunks(60_000) {

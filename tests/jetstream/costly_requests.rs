@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{PATIENCE, wait_until};
+use crate::worker::Worker;
 
 const CONFIG: &str = "jetstream { store_dir: jetstream }";
 
@@ -111,4 +112,20 @@ fn new_sources_share_the_search_for_their_last_messages() {
     let sources: Vec<_> = (0..10_000).map(|nth| json!({"name": format!("Z{nth}")})).collect();
     api.expect("STREAM.UPDATE.A", &json!({"name": "A", "subjects": ["A"], "sources": sources}));
     assert_eq!(api.ask("A", "")["seq"], 2001);
+}
+
+#[test]
+fn an_increment_costs_about_as_much_as_storing_its_result() {
+    let mut worker = Worker::start(1, "limits");
+    let digits = "1".repeat(65_000);
+    worker.api.create_stream("counter", &json!({"allow_msg_counter": true}));
+    worker.api.ask_with("counter", &[&format!("Nats-Incr: {digits}")], "");
+    let [plain, counted] =
+        [("s.a", "Other: 1", &*digits), ("counter", "Nats-Incr: 1", "")].map(|(subject, header, payload)| {
+            let before = worker.cpu_ticks();
+            (0..200).for_each(|_| worker.api.send_with(subject, "", &[header], payload));
+            worker.api.ask_with(subject, &[header], payload);
+            worker.cpu_ticks() - before
+        });
+    assert!(counted < 5 * plain + 20, "{counted} ticks against {plain}");
 }

@@ -42,6 +42,13 @@ impl Worker {
         }
     }
 
+    /// Processor time that the server has used, in ticks of the kernel's clock.
+    pub(crate) fn cpu_ticks(&self) -> u64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.server.pid())).expect("the server runs");
+        let (_, fields) = stat.rsplit_once(')').expect("its name ends");
+        fields.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum()
+    }
+
     /// Creates or updates a consumer.
     pub(crate) fn consumer(&mut self, name: &str, config: &Value) {
         assert_eq!(self.api.create_consumer("S", name, config)["error"], Value::Null, "{config}");

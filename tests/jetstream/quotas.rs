@@ -1,0 +1,103 @@
+//! Every way into a stream stops at the limits of account and disk, and what had to wait comes when there is room.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::archives::{entry, restore};
+use crate::support::config::Config;
+use crate::support::js_api::{JsApi, error_of};
+use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+
+shard_suite!(one_shard = 1, two_shards = 2 => {
+    copies_wait_for_room_and_skip_nothing, a_schedule_waits_for_room, pipelined_publishes_stop_at_the_limit
+});
+
+const CONFIG: &str = "
+    jetstream { store_dir: jetstream }
+    accounts { A { jetstream { max_mem: 100000 }, users: [{ user: a, password: x }] } }
+    no_auth_user: a
+";
+
+fn copies_wait_for_room_and_skip_nothing(shards: usize) {
+    let server = Config::new(CONFIG).server().shards(shards).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("O", &json!({}));
+    (0..15).for_each(|_| drop(api.ask("O", &"x".repeat(10_000))));
+    for (kind, origin, error) in
+        [("sources", json!([{"name": "O"}]), "/sources/0/error"), ("mirror", json!({"name": "O"}), "/mirror/error")]
+    {
+        api.expect("STREAM.CREATE.C", &json!({"name": "C", "storage": "memory", kind: origin}));
+        wait_until("the copy stops", PATIENCE, || api.expect("STREAM.INFO.C", &Value::Null).pointer(error).is_some());
+        assert_eq!(api.messages("C"), 9, "{kind}");
+        api.expect("STREAM.PURGE.C", &Value::Null);
+        wait_until("the copy goes on", PATIENCE, || api.messages("C") == 6);
+        assert_eq!(api.stream_state("C")["last_seq"], 15, "{kind}");
+        api.expect("STREAM.DELETE.C", &Value::Null);
+    }
+}
+
+fn a_schedule_waits_for_room(shards: usize) {
+    let server = Config::new(CONFIG).server().shards(shards).start();
+    let mut api = JsApi::new(server.requester());
+    let config =
+        json!({"subjects": ["s.*"], "storage": "memory", "allow_msg_schedules": true, "allow_rollup_hdrs": true});
+    api.create_stream("S", &config);
+    api.ask("s.ballast", &"x".repeat(40_000));
+    api.ask_with(
+        "s.plan",
+        &["Nats-Schedule: @at 2001-01-01T00:00:00Z", "Nats-Schedule-Target: s.fired"],
+        &"x".repeat(40_000),
+    );
+    // The answer comes from a later turn than the one in which the schedule was due.
+    api.stream_state("S");
+    assert_eq!(api.stream_state("S")["last_seq"], 2);
+    api.expect("STREAM.PURGE.S", &json!({"filter": "s.ballast"}));
+    wait_until("the schedule fires", PATIENCE, || api.stream_state("S")["last_seq"] == 3);
+    assert_eq!(api.messages("S"), 1);
+}
+
+fn pipelined_publishes_stop_at_the_limit(shards: usize) {
+    let server = Config::new(CONFIG).server().shards(shards).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({"storage": "memory"}));
+    api.0.send(format!("PUB A 1000\r\n{}\r\n", "x".repeat(1000)).repeat(200));
+    assert_eq!(error_of(&api.ask("A", &"x".repeat(1000))), 10002);
+    assert_eq!(api.messages("A"), 98);
+}
+
+/// A file system in memory, as long as this lives.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(at: PathBuf) -> Option<Self> {
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]).arg(&at).output();
+        mounted.is_ok_and(|output| output.status.success()).then(|| Self(at))
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+#[test]
+fn a_restore_that_fills_the_disk_fails_and_gives_its_space_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().to_owned()) else {
+        return eprintln!("skipped: mounting a tmpfs needs root");
+    };
+    let arguments = ["-js", "-sd", disk.0.to_str().unwrap(), "--segment_size", "1MiB"];
+    let server = Server::builder().shards(1).args(&arguments).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("B", &json!({}));
+    let payload = "x".repeat(100_000);
+    let entries: Vec<_> = (1..=550).map(|seq| entry("a", seq, 1, &payload)).collect();
+    let answer = restore(&mut api, &json!({"name": "A", "subjects": ["a"]}), &entries);
+    assert!(answer["error"]["description"].as_str().unwrap().contains("insufficient resources"), "{answer}");
+    for _ in 0..50 {
+        wait_until("there is room", PATIENCE, || error_of(&api.ask("B", &payload)) == 0);
+    }
+}

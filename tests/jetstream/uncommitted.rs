@@ -1,0 +1,79 @@
+//! Nothing tells of a creation or deletion that a crash could take back. A limit on the size of files holds the commit up.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::js_api::error_of;
+use crate::support::{Server, shard_suite};
+use crate::worker::Worker;
+
+shard_suite!(one_shard = 1, two_shards = 2 => { streams_are_told_of_when_committed, consumers_are_told_of_when_committed });
+
+fn limit_files(server: &Server, bytes: u64) {
+    let limit = libc::rlimit { rlim_cur: bytes, rlim_max: libc::RLIM_INFINITY };
+    // SAFETY: the limit is a value that outlives the call, and the old one is not asked for.
+    let outcome = unsafe {
+        libc::prlimit(server.pid().cast_signed(), libc::RLIMIT_FSIZE, &raw const limit, std::ptr::null_mut())
+    };
+    assert_eq!(outcome, 0, "{}", std::io::Error::last_os_error());
+}
+
+/// Makes a change and then further requests while the disk takes no writes. Their answers, of which `errors` are the
+/// numbers, and one advisory come only when it does again.
+fn assert_all_wait(worker: &mut Worker, change: (&str, Value), requests: &[(&str, Value)], errors: &[u64]) {
+    let frame = |(call, body): &(&str, Value)| {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        format!("PUB $JS.API.{call} held {}\r\n{body}\r\n", body.len())
+    };
+    let mut client = worker.server.requester();
+    client.subscribe("held", "answers");
+    client.subscribe("$JS.EVENT.ADVISORY.*.*.>", "advisories");
+    limit_files(&worker.server, 0);
+    client.send(frame(&change));
+    client.expect_silence(Duration::from_millis(200));
+    client.send(requests.iter().map(frame).collect::<String>());
+    client.expect_silence(Duration::from_millis(200));
+    assert_eq!(worker.api.messages("M"), 0, "another stream is not held up");
+    limit_files(&worker.server, libc::RLIM_INFINITY);
+    let answers = client.next_msgs(requests.len() + 2).into_iter().map(|answer| answer.text().parse().expect("JSON"));
+    let mut found: Vec<_> = answers.map(|answer| error_of(&answer)).filter(|error| *error > 0).collect();
+    found.sort_unstable();
+    assert_eq!(found, errors, "{change:?}");
+}
+
+fn start(shards: usize) -> Worker {
+    let mut worker = Worker::start(shards, "limits");
+    worker.api.create_stream("M", &json!({"storage": "memory"}));
+    worker
+}
+
+fn streams_are_told_of_when_committed(shards: usize) {
+    let worker = &mut start(shards);
+    let lists = [("STREAM.NAMES", Value::Null), ("STREAM.LIST", Value::Null), ("STREAM.INFO.A", Value::Null)];
+    let clashes = [
+        ("STREAM.CREATE.A", json!({"name": "A", "subjects": ["other"]})),
+        ("STREAM.CREATE.B", json!({"name": "B", "subjects": ["A"]})),
+        ("CONSUMER.NAMES.A", Value::Null),
+    ];
+    assert_all_wait(
+        worker,
+        ("STREAM.CREATE.A", json!({"name": "A"})),
+        &[&lists[..], &clashes].concat(),
+        &[10058, 10065],
+    );
+    let misses = [("STREAM.DELETE.A", Value::Null), ("STREAM.MSG.GET.A", json!({"seq": 1}))];
+    assert_all_wait(worker, ("STREAM.DELETE.A", Value::Null), &[&lists[..], &misses].concat(), &[10059; 3]);
+}
+
+fn consumers_are_told_of_when_committed(shards: usize) {
+    let worker = &mut start(shards);
+    let create = |max_deliver| {
+        let config = json!({"durable_name": "c", "ack_policy": "explicit", "max_deliver": max_deliver});
+        ("CONSUMER.CREATE.S.c", json!({"stream_name": "S", "action": "create", "config": config}))
+    };
+    let reads =
+        ["CONSUMER.NAMES.S", "CONSUMER.LIST.S", "CONSUMER.INFO.S.c", "STREAM.INFO.S"].map(|call| (call, Value::Null));
+    assert_all_wait(worker, create(1), &[&reads[..], &[create(2)]].concat(), &[10148]);
+    assert_all_wait(worker, ("CONSUMER.DELETE.S.c", Value::Null), &reads, &[10014]);
+}
