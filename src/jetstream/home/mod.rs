@@ -10,7 +10,6 @@ mod backup;
 mod batches;
 mod channels;
 mod consumers;
-mod following;
 mod messages;
 mod notes;
 mod positions;
@@ -19,6 +18,7 @@ mod quota;
 mod recover;
 mod restore;
 mod snapshot;
+mod sourcing;
 mod streams;
 
 use std::borrow::Cow;
@@ -35,7 +35,6 @@ pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 pub(super) use self::consumers::pull::{Asked, status};
-use self::following::Follower;
 use self::messages::Get;
 use self::notes::Notes;
 use self::positions::Positions;
@@ -47,6 +46,7 @@ use self::publish::republish::Republisher;
 use self::publish::schedules::Schedules;
 use self::quota::Charge;
 use self::restore::Restore;
+use self::sourcing::Sourcer;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::requests::SnapshotRequest;
@@ -123,7 +123,7 @@ pub(super) struct StreamEntry {
     last_id: Option<Vec<u8>>,
     charge: Charge,
     /// Copies of other streams.
-    followers: Vec<Follower>,
+    sourcers: Vec<Sourcer>,
     /// What becomes of the subjects of messages; `None` if they stay.
     mappings: Option<Box<Mappings>>,
     republisher: Option<Box<Republisher>>,
@@ -178,7 +178,7 @@ enum Timer {
     /// A consumer whose receiver had much waiting goes on.
     Resume(ConsumerKey),
     /// The copy of another stream, by its place, is looked after.
-    Follow(Incarnation, usize),
+    Sourcer(Incarnation, usize),
     /// A consumer that was paused until then goes on.
     EndOfPause(ConsumerKey, Time),
     /// The next message of a batch may have taken too long.
@@ -291,7 +291,7 @@ impl Home {
                     self.plan_pull_check(context.now.tick(), key);
                 }
                 Timer::Resume(key) => context.store.wake_consumer(key),
-                Timer::Follow(of, place) => self.look_after_follower(context, of, place),
+                Timer::Sourcer(of, place) => self.look_after_sourcer(context, of, place),
                 Timer::EndOfPause(key, until) => self.pause_ended(context, key, until),
                 Timer::Batches(of) => self.abandon_batches(context, of),
                 Timer::Schedules(of) => self.run_schedules(context, of),

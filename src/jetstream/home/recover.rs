@@ -84,7 +84,7 @@ impl Home {
             let config = entry.config.clone();
             if let Some(old) = entry.account {
                 self.ignore(context, old, of, &config.subjects, &[]);
-                self.unfollow(context, of);
+                self.stop_sourcing(context, of);
                 if let Some(names) = self.names.get_mut(&old) {
                     names.remove(config.name.as_bytes());
                 }
@@ -112,7 +112,7 @@ impl Home {
         let config = entry.config.clone();
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
         self.listen(context, number, of, &config.subjects, &[]);
-        self.follow(context, of);
+        self.start_sourcing(context, of);
         self.note_growth(of);
         for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {
             let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);

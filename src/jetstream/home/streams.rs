@@ -73,7 +73,7 @@ impl StreamEntry {
             waiting: Default::default(),
             waiting_bytes: 0,
             last_id: None,
-            followers: Vec::new(),
+            sourcers: Vec::new(),
             mappings: None,
             republisher: None,
             counters: Default::default(),
@@ -139,7 +139,7 @@ impl Home {
         self.listen(context, asker.account, of, &entry.config.subjects, &[]);
         let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Created);
         self.streams.insert(of, entry);
-        self.follow(context, of);
+        self.start_sourcing(context, of);
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };
         self.answer_info(context, &asker, of, &wish, state).expect("nothing has to be read");
@@ -218,8 +218,8 @@ impl Home {
         self.streams.insert(of, entry);
         let config = &self.streams[&of].config;
         if config.sealed != old.sealed || config.origins().ne(old.origins()) {
-            self.unfollow(context, of);
-            self.follow(context, of);
+            self.stop_sourcing(context, of);
+            self.start_sourcing(context, of);
         }
         self.note_growth(of);
         if has_lost_interest {
@@ -256,7 +256,7 @@ impl Home {
         for number in numbers.collect::<Vec<_>>() {
             self.remove_consumer(context, crate::store::ConsumerKey { stream: of, number });
         }
-        self.unfollow(context, of);
+        self.stop_sourcing(context, of);
         let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
         entry.schedules.set_timer(&mut self.timers, of, None);
@@ -360,7 +360,7 @@ impl Home {
         of: Incarnation,
         entry: &StreamEntry,
     ) -> (Option<StreamSourceInfo>, Vec<StreamSourceInfo>) {
-        let mut all = self.followed(context.now.tick(), of);
+        let mut all = self.sourced(context.now.tick(), of);
         if entry.config.mirror.is_some() { (all.pop(), Vec::new()) } else { (None, all) }
     }
 

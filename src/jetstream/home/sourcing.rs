@@ -79,7 +79,7 @@ enum Acknowledges {
 
 /// The copy of one stream.
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(super) struct Sourcer {
     origin: StreamSource,
     mappings: Mappings,
     /// Where answers come.
@@ -144,7 +144,7 @@ struct ToldError {
     description: String,
 }
 
-impl Follower {
+impl Sourcer {
     fn new(config: &StreamConfig, origin: &StreamSource, last: u64) -> Self {
         let kind = if config.mirror.is_some() { 'M' } else { 'S' };
         // The same after a restart, so that a consumer that is kept is found again.
@@ -313,95 +313,95 @@ impl Follower {
 
 impl Home {
     /// Begins to copy what the configuration of a stream names.
-    pub(super) fn follow(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn start_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         // What is sealed does not change any more.
         let Some(account) = entry.account.filter(|_| !entry.config.sealed) else { return };
         let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
         let config = entry.config.clone();
-        let mut followers = config.origins().map(|origin| Follower::new(&config, origin, last)).collect::<Vec<_>>();
-        for follower in &mut followers {
-            follower.noted = self.positions.get(context.store, of, &follower.inbox).unwrap_or_default();
+        let mut sourcers = config.origins().map(|origin| Sourcer::new(&config, origin, last)).collect::<Vec<_>>();
+        for sourcer in &mut sourcers {
+            sourcer.noted = self.positions.get(context.store, of, &sourcer.inbox).unwrap_or_default();
         }
         let Some(entry) = self.streams.get_mut(&of) else { return };
-        for follower in followers {
-            for subject in follower.subjects() {
+        for sourcer in sourcers {
+            for subject in sourcer.subjects() {
                 let (pattern, tag) = (subject.to_vec(), self.tag | super::COPIES | of.get());
                 context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
             }
-            self.timers.insert((context.now.tick(), Timer::Follow(of, entry.followers.len())));
-            entry.followers.push(follower);
+            self.timers.insert((context.now.tick(), Timer::Sourcer(of, entry.sourcers.len())));
+            entry.sourcers.push(sourcer);
         }
-        self.positions.retain(context, of, |source| entry.followers.iter().any(|follower| follower.inbox == source));
+        self.positions.retain(context, of, |source| entry.sourcers.iter().any(|sourcer| sourcer.inbox == source));
     }
 
     /// Ceases to copy. Consumers that would keep messages for it go.
-    pub(super) fn unfollow(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn stop_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
-        for mut follower in std::mem::take(&mut entry.followers) {
-            for subject in follower.subjects() {
+        for mut sourcer in std::mem::take(&mut entry.sourcers) {
+            for subject in sourcer.subjects() {
                 context.out.unsubscribe(account, self.tag | super::COPIES | of.get(), subject);
             }
-            follower.leave(context, account);
+            sourcer.leave(context, account);
         }
     }
 
     /// How far the copies are.
-    pub(super) fn followed(&self, now: Tick, of: Incarnation) -> Vec<StreamSourceInfo> {
+    pub(super) fn sourced(&self, now: Tick, of: Incarnation) -> Vec<StreamSourceInfo> {
         let Some(entry) = self.streams.get(&of) else { return Vec::new() };
-        let info = |follower: &Follower| StreamSourceInfo {
-            name: follower.origin.name.clone(),
-            external: follower.origin.external.clone(),
-            lag: follower.lag,
-            seq: (entry.config.mirror.is_none() && follower.last > 0).then_some(follower.last),
-            active: follower.heard.map_or(-1, |heard| now - heard),
-            error: follower.error.clone(),
-            filter_subject: follower.origin.filter_subject.clone(),
-            subject_transforms: follower.origin.subject_transforms.clone(),
+        let info = |sourcer: &Sourcer| StreamSourceInfo {
+            name: sourcer.origin.name.clone(),
+            external: sourcer.origin.external.clone(),
+            lag: sourcer.lag,
+            seq: (entry.config.mirror.is_none() && sourcer.last > 0).then_some(sourcer.last),
+            active: sourcer.heard.map_or(-1, |heard| now - heard),
+            error: sourcer.error.clone(),
+            filter_subject: sourcer.origin.filter_subject.clone(),
+            subject_transforms: sourcer.origin.subject_transforms.clone(),
         };
-        entry.followers.iter().map(info).collect()
+        entry.sourcers.iter().map(info).collect()
     }
 
     /// Goes on with what waits, or begins again if an origin has been silent for too long.
-    pub(super) fn look_after_follower(&mut self, context: &mut Context<'_>, of: Incarnation, place: usize) {
+    pub(super) fn look_after_sourcer(&mut self, context: &mut Context<'_>, of: Incarnation, place: usize) {
         let now = context.now.tick();
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
-        let sources = entry.followers.len();
-        let Some(follower) = entry.followers.get_mut(place) else { return };
-        let is_flushed = context.store.stream(of).is_none_or(|stream| stream.last_seq() >= follower.stored);
-        if follower.due <= now {
-            match follower.stage {
+        let sources = entry.sourcers.len();
+        let Some(sourcer) = entry.sourcers.get_mut(place) else { return };
+        let is_flushed = context.store.stream(of).is_none_or(|stream| stream.last_seq() >= sourcer.stored);
+        if sourcer.due <= now {
+            match sourcer.stage {
                 // The last copy would not be found yet, and could still get lost while its origin takes it for safe.
-                Stage::Searching(_) | Stage::Resting if !is_flushed => follower.due = now + RETRY_NS,
+                Stage::Searching(_) | Stage::Resting if !is_flushed => sourcer.due = now + RETRY_NS,
                 Stage::Searching(upto) => {
-                    follower.due = now;
-                    search(context, of, follower, upto, SEARCHED.div_ceil(sources));
+                    sourcer.due = now;
+                    search(context, of, sourcer, upto, SEARCHED.div_ceil(sources));
                 }
                 Stage::Resting => {
-                    follower.stage = Stage::Asking;
-                    let is_external = follower.origin.external.is_some();
-                    follower.due = now + if is_external { PATIENCE_ABROAD_NS } else { PATIENCE_NS };
-                    ask(context, account, follower, &format!("STREAM.INFO.{}", follower.origin.name), b"");
+                    sourcer.stage = Stage::Asking;
+                    let is_external = sourcer.origin.external.is_some();
+                    sourcer.due = now + if is_external { PATIENCE_ABROAD_NS } else { PATIENCE_NS };
+                    ask(context, account, sourcer, &format!("STREAM.INFO.{}", sourcer.origin.name), b"");
                 }
-                Stage::Asking if follower.origin.external.is_some() => {
-                    follower.join(context, account, &Told::default(), entry.config.mirror.is_some());
+                Stage::Asking if sourcer.origin.external.is_some() => {
+                    sourcer.join(context, account, &Told::default(), entry.config.mirror.is_some());
                 }
-                Stage::Copying if follower.asked.is_some() => {
-                    follower.due = answer_flow(&mut self.answers, context, of, account, follower);
+                Stage::Copying if sourcer.asked.is_some() => {
+                    sourcer.due = answer_flow(&mut self.answers, context, of, account, sourcer);
                 }
-                Stage::Copying if follower.heard.is_some_and(|heard| heard + PATIENCE_NS > now) => {
-                    follower.due = now + PATIENCE_NS;
+                Stage::Copying if sourcer.heard.is_some_and(|heard| heard + PATIENCE_NS > now) => {
+                    sourcer.due = now + PATIENCE_NS;
                 }
                 Stage::Asking | Stage::Joining | Stage::Resetting | Stage::Copying => {
-                    follower.fail(context, account, None);
+                    sourcer.fail(context, account, None);
                 }
             }
         }
         // What waits for a read or for room is looked at in a later turn.
-        let due = follower.due.max(now + 1);
-        self.timers.insert((due, Timer::Follow(of, place)));
+        let due = sourcer.due.max(now + 1);
+        self.timers.insert((due, Timer::Sourcer(of, place)));
     }
 
     /// Something has come for a stream that copies, a message, a status, or an answer; or for a snapshot.
@@ -433,55 +433,55 @@ impl Home {
             return;
         }
         let Some(place) =
-            entry.followers.iter().position(|follower| follower.subjects().any(|subject| subject == mail.subject))
+            entry.sourcers.iter().position(|sourcer| sourcer.subjects().any(|subject| subject == mail.subject))
         else {
             return;
         };
         let is_mirror = entry.config.mirror.is_some();
-        let follower = &mut entry.followers[place];
+        let sourcer = &mut entry.sourcers[place];
         if !mail.headers.is_empty() {
-            (follower.heard, follower.failures) = (Some(now), 0);
-            if follower.asked.is_none() && headers::value(mail.headers, "Nats-Consumer-Stalled").is_some() {
+            (sourcer.heard, sourcer.failures) = (Some(now), 0);
+            if sourcer.asked.is_none() && headers::value(mail.headers, "Nats-Consumer-Stalled").is_some() {
                 // Where accounts do not share the subjects of flow control, the answers do not arrive.
-                follower.error = Some(errors::STALLED);
+                sourcer.error = Some(errors::STALLED);
             }
             // The answer counts as a request, so it goes to no other API than flow control, directly or by an import.
             if mail.reply.starts_with(FLOW_CONTROL) || mail.reply.starts_with(ANSWER_PREFIX) {
-                follower.asked = Some(mail.reply.to_vec());
-                follower.due = answer_flow(&mut self.answers, context, of, account, follower);
-                self.timers.insert((follower.due, Timer::Follow(of, place)));
+                sourcer.asked = Some(mail.reply.to_vec());
+                sourcer.due = answer_flow(&mut self.answers, context, of, account, sourcer);
+                self.timers.insert((sourcer.due, Timer::Sourcer(of, place)));
             }
             return;
         }
         let Ok(told) = serde_json::from_slice::<Told>(mail.payload) else { return };
         if let Some(ToldError { code, err_code, description }) = told.error {
             let error = ApiError { code, err_code, description: description.into() };
-            if error == errors::WORKQUEUE_REQUIRES_ACK && follower.origin.external.is_some() {
+            if error == errors::WORKQUEUE_REQUIRES_ACK && sourcer.origin.external.is_some() {
                 // Another account need not say what its stream is like.
-                (follower.acknowledges, follower.has_joined) = (Acknowledges::ByFlow, false);
-                follower.join(context, account, &Told::default(), is_mirror);
+                (sourcer.acknowledges, sourcer.has_joined) = (Acknowledges::ByFlow, false);
+                sourcer.join(context, account, &Told::default(), is_mirror);
             } else {
-                follower.fail(context, account, Some(error));
+                sourcer.fail(context, account, Some(error));
             }
-        } else if follower.stage == Stage::Asking {
-            follower.join(context, account, &told, is_mirror);
+        } else if sourcer.stage == Stage::Asking {
+            sourcer.join(context, account, &told, is_mirror);
             // A mirror does not give numbers that its origin had and has no message for any more.
             let gone = told.state.filter(|_| is_mirror).map(|state| state.first_seq.saturating_sub(1));
             if let Some(seq) = gone.filter(|seq| *seq <= SEQ_MAX) {
                 self.skip_to(context, of, Stamp { seq, time: context.now.time() });
             }
-        } else if told.name.as_deref() != Some(&follower.consumer) {
+        } else if told.name.as_deref() != Some(&sourcer.consumer) {
             return;
-        } else if follower.stage == Stage::Joining && follower.acknowledges != Acknowledges::Nothing {
-            follower.reset(context, account);
-        } else if follower.origin.consumer.is_some() && !told.acknowledges_by_flow() {
+        } else if sourcer.stage == Stage::Joining && sourcer.acknowledges != Acknowledges::Nothing {
+            sourcer.reset(context, account);
+        } else if sourcer.origin.consumer.is_some() && !told.acknowledges_by_flow() {
             let error = if is_mirror { errors::MIRROR_NEEDS_FLOW_CONTROL } else { errors::SOURCE_NEEDS_FLOW_CONTROL };
-            follower.fail(context, account, Some(error));
-        } else if matches!(follower.stage, Stage::Joining | Stage::Resetting) {
-            (follower.stage, follower.heard) = (Stage::Copying, Some(now));
-            follower.due = now + PATIENCE_NS;
+            sourcer.fail(context, account, Some(error));
+        } else if matches!(sourcer.stage, Stage::Joining | Stage::Resetting) {
+            (sourcer.stage, sourcer.heard) = (Stage::Copying, Some(now));
+            sourcer.due = now + PATIENCE_NS;
         }
-        self.timers.insert((self.streams[&of].followers[place].due, Timer::Follow(of, place)));
+        self.timers.insert((self.streams[&of].sourcers[place].due, Timer::Sourcer(of, place)));
     }
 
     /// Takes a message that has waited for something to be read.
@@ -508,44 +508,44 @@ impl Home {
         let now = context.now.tick();
         let Some(entry) = self.streams.get_mut(&of) else { return Ok(()) };
         let Some(account) = entry.account else { return Ok(()) };
-        let is_its = |follower: &Follower| {
-            follower.consumer.as_bytes() == ack.consumer && follower.origin.name.as_bytes() == ack.stream
+        let is_its = |sourcer: &Sourcer| {
+            sourcer.consumer.as_bytes() == ack.consumer && sourcer.origin.name.as_bytes() == ack.stream
         };
-        let Some(place) = entry.followers.iter().position(is_its) else { return Ok(()) };
-        let follower = &mut entry.followers[place];
-        let joins = if follower.acknowledges == Acknowledges::Nothing { Stage::Joining } else { Stage::Resetting };
-        if follower.stage != joins && follower.stage != Stage::Copying {
+        let Some(place) = entry.sourcers.iter().position(is_its) else { return Ok(()) };
+        let sourcer = &mut entry.sourcers[place];
+        let joins = if sourcer.acknowledges == Acknowledges::Nothing { Stage::Joining } else { Stage::Resetting };
+        if sourcer.stage != joins && sourcer.stage != Stage::Copying {
             return Ok(());
         }
-        (follower.heard, follower.lag) = (Some(now), numbers.pending);
+        (sourcer.heard, sourcer.lag) = (Some(now), numbers.pending);
         // After a reset; what was under way before it may have been taken meanwhile.
-        let begins_anew = follower.acknowledges != Acknowledges::Nothing && numbers.delivery == 1;
-        if numbers.delivery != follower.delivered + 1 && !begins_anew {
-            if follower.stage == Stage::Copying {
-                follower.fail(context, account, None);
-                self.timers.insert((entry.followers[place].due, Timer::Follow(of, place)));
+        let begins_anew = sourcer.acknowledges != Acknowledges::Nothing && numbers.delivery == 1;
+        if numbers.delivery != sourcer.delivered + 1 && !begins_anew {
+            if sourcer.stage == Stage::Copying {
+                sourcer.fail(context, account, None);
+                self.timers.insert((entry.sourcers[place].due, Timer::Sourcer(of, place)));
             }
             // Otherwise it was sent before the reset.
             return Ok(());
         }
-        let copied = if numbers.seq <= follower.last {
+        let copied = if numbers.seq <= sourcer.last {
             // It came before, and the acknowledgement was lost.
-            Ok(context.store.pending_of(of, follower.stored))
+            Ok(context.store.pending_of(of, sourcer.stored))
         } else {
             self.store_copy(context, of, place, mail, numbers)
         };
-        let follower = &mut self.streams.get_mut(&of).expect("no copy deletes its stream").followers[place];
+        let sourcer = &mut self.streams.get_mut(&of).expect("no copy deletes its stream").sourcers[place];
         if !matches!(copied, Err(Objection::Later)) {
-            follower.delivered = numbers.delivery;
+            sourcer.delivered = numbers.delivery;
         }
         match copied {
             Err(Objection::Later) => return Err(Undecided),
             Err(Objection::Answered) => {}
             Ok(after) => {
-                follower.last = follower.last.max(numbers.seq);
-                follower.stored = context.store.draft(of).map_or(0, |draft| draft.last_seq());
-                (follower.failures, follower.error) = (0, None);
-                match follower.acknowledges {
+                sourcer.last = sourcer.last.max(numbers.seq);
+                sourcer.stored = context.store.draft(of).map_or(0, |draft| draft.last_seq());
+                (sourcer.failures, sourcer.error) = (0, None);
+                match sourcer.acknowledges {
                     Acknowledges::Nothing => {}
                     Acknowledges::Each => {
                         self.answers.push_message(
@@ -557,20 +557,20 @@ impl Home {
                             b"+ACK",
                         );
                     }
-                    Acknowledges::ByFlow => follower.after = follower.after.max(after),
+                    Acknowledges::ByFlow => sourcer.after = sourcer.after.max(after),
                 }
             }
             Err(Objection::Refused(reason, _)) => {
                 let is_never = [errors::MESSAGE_TOO_LARGE, errors::COUNTER_BROKEN].contains(&reason);
                 let what = format!("message {} cannot be stored: {}", numbers.seq, reason.description);
                 let error = ApiError::stream_config(what);
-                if is_never && follower.acknowledges == Acknowledges::Nothing {
+                if is_never && sourcer.acknowledges == Acknowledges::Nothing {
                     // It never will be, and the origin keeps it.
-                    (follower.last, follower.error) = (numbers.seq, Some(error));
+                    (sourcer.last, sourcer.error) = (numbers.seq, Some(error));
                     return Ok(());
                 }
-                follower.fail(context, account, Some(error));
-                self.timers.insert((follower.due, Timer::Follow(of, place)));
+                sourcer.fail(context, account, Some(error));
+                self.timers.insert((sourcer.due, Timer::Sourcer(of, place)));
             }
         }
         Ok(())
@@ -597,18 +597,18 @@ impl Home {
             return Err(ApiError::store("its sequence number is too large").into());
         }
         let entry = &self.streams[&of];
-        let (config, follower) = (&*entry.config, &entry.followers[place]);
+        let (config, sourcer) = (&*entry.config, &entry.sourcers[place]);
         let is_mirror = config.mirror.is_some();
-        let renamed = follower.mappings.map(mail.subject, &mut |below| fastrand::u32(..below));
+        let renamed = sourcer.mappings.map(mail.subject, &mut |below| fastrand::u32(..below));
         let subject = renamed.as_deref().unwrap_or(mail.subject);
         // A second transform would multiply the length again. The stream refuses the subject as it is.
         let is_too_long = subject.len() > SUBJECT_BYTES_MAX;
         let mapped = if is_mirror || is_too_long { None } else { entry.mapped(subject) };
         let subject = mapped.as_deref().unwrap_or(subject);
         let origin = (!is_mirror).then(|| {
-            let (name, (filter, dest)) = (follower.origin.full_name(), follower.origin.way());
+            let (name, (filter, dest)) = (sourcer.origin.full_name(), sourcer.origin.way());
             let before = String::from_utf8_lossy(mail.subject);
-            let words = format!("{name} {} {filter} {dest} {before} {}", numbers.seq, follower.life);
+            let words = format!("{name} {} {filter} {dest} {before} {}", numbers.seq, sourcer.life);
             format!("Nats-Stream-Source: {}\r\n", words.trim_end())
         });
         let origin = origin.as_deref().unwrap_or_default();
@@ -617,7 +617,7 @@ impl Home {
         if config.allow_msg_counter {
             let mut value = entry.counters.current(context, of, subject)?;
             let before = String::from_utf8_lossy(mail.subject);
-            let added = value.add_from(&follower.origin.name, &before, mail.payload);
+            let added = value.add_from(&sourcer.origin.name, &before, mail.payload);
             let increment = added.ok_or(errors::COUNTER_BROKEN)?.to_string();
             let changed = headers::with_field(mail.headers, "Nats-Incr", &increment);
             (block, payload) = value.written(&headers::copied(&changed, origin));
@@ -638,8 +638,8 @@ impl Home {
         } else {
             let unwanted = config.retention == RetentionPolicy::Interest && !context.store.has_interest(of, subject);
             let message = Inbound { unwanted, id: said.id.map(super::publish::hash), ..message };
-            let (name, last) = (&follower.inbox.clone(), context.draft(of).last_seq());
-            let position = Position { last: numbers.seq, life: follower.life.clone(), stored: last + 1 };
+            let (name, last) = (&sourcer.inbox.clone(), context.draft(of).last_seq());
+            let position = Position { last: numbers.seq, life: sourcer.life.clone(), stored: last + 1 };
             let outcome =
                 self.append(context, of, Messages::One(&message), Origin::Source { name, position: &position });
             if outcome.as_ref().is_ok_and(|admitted| admitted.duplicate) {
@@ -661,13 +661,13 @@ impl Home {
 }
 
 /// Looks for the last message that came from a source, backwards, as far as nothing has been noted.
-fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, upto: u64, count: usize) {
+fn search(context: &mut Context<'_>, of: Incarnation, sourcer: &mut Sourcer, upto: u64, count: usize) {
     let first = context.store.stream(of).map_or(1, |stream| stream.first_seq());
     let mut seq = upto;
     for _ in 0..count {
-        if seq < first || seq <= follower.noted.stored {
-            (follower.last, follower.life) = (follower.noted.last, follower.noted.life.clone());
-            follower.stage = Stage::Resting;
+        if seq < first || seq <= sourcer.noted.stored {
+            (sourcer.last, sourcer.life) = (sourcer.noted.last, sourcer.noted.life.clone());
+            sourcer.stage = Stage::Resting;
             return;
         }
         let mut found = None;
@@ -675,7 +675,7 @@ fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, u
             let value = headers::value(message.headers, "Nats-Stream-Source");
             let mut words = value.and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default().split(' ');
             let (name, number, filter) = (words.next(), words.next(), words.next().unwrap_or(">"));
-            let is_its = name == Some(&follower.origin.full_name()) && follower.origin.way().0 == filter;
+            let is_its = name == Some(&sourcer.origin.full_name()) && sourcer.origin.way().0 == filter;
             // nats-server has other words for lives, and so nothing is known of those that it has written.
             let is_own = |life: &&str| life.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
             let life = words.nth(2).filter(is_own).unwrap_or_default();
@@ -684,12 +684,12 @@ fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, u
         match context.store.get(of, seq, take) {
             Ok(Got::Later) => break,
             Ok(Got::Unreadable(ReadError::Device(_))) => {
-                follower.due = context.now.tick() + RETRY_NS;
+                sourcer.due = context.now.tick() + RETRY_NS;
                 break;
             }
             _ => match found {
                 Some((last, life)) => {
-                    (follower.last, follower.life, follower.stage) = (last, life, Stage::Resting);
+                    (sourcer.last, sourcer.life, sourcer.stage) = (last, life, Stage::Resting);
                     return;
                 }
                 None => match context.store.stream(of).map(|stream| stream.prev(seq - 1)) {
@@ -699,13 +699,13 @@ fn search(context: &mut Context<'_>, of: Incarnation, follower: &mut Follower, u
             },
         }
     }
-    follower.stage = Stage::Searching(seq);
+    sourcer.stage = Stage::Searching(seq);
 }
 
-fn ask(context: &mut Context<'_>, account: AccountNo, follower: &Follower, call: &str, body: &[u8]) {
-    let subject = format!("{}.{call}", follower.origin.api());
+fn ask(context: &mut Context<'_>, account: AccountNo, sourcer: &Sourcer, call: &str, body: &[u8]) {
+    let subject = format!("{}.{call}", sourcer.origin.api());
     let letter =
-        Letter { reply: &follower.inbox, payload_bytes: body.len(), ..Letter::request(account, subject.as_bytes()) };
+        Letter { reply: &sourcer.inbox, payload_bytes: body.len(), ..Letter::request(account, subject.as_bytes()) };
     context.out.post(&letter, |bytes| bytes.extend_from_slice(body));
 }
 
@@ -715,14 +715,14 @@ fn answer_flow(
     context: &mut Context<'_>,
     of: Incarnation,
     account: AccountNo,
-    follower: &mut Follower,
+    sourcer: &mut Sourcer,
 ) -> Tick {
     let now = context.now.tick();
     if !context.store.has_room() {
         return now + ROOM_NS;
     }
-    if let Some(subject) = follower.asked.take() {
-        let Follower { delivered, last, after, .. } = *follower;
+    if let Some(subject) = sourcer.asked.take() {
+        let Sourcer { delivered, last, after, .. } = *sourcer;
         let headers = format!("NATS/1.0\r\nNats-Last-Consumer: {delivered}\r\nNats-Last-Stream: {last}\r\n\r\n");
         answers.push_message(context, of, after, &Letter::request(account, &subject), headers.as_bytes(), b"");
     }
@@ -736,11 +736,11 @@ mod tests {
     #[test]
     fn only_an_origin_that_says_so_was_made_anew() {
         let config: StreamConfig = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
-        let mut follower = Follower::new(&config, &config.sources[0], 0);
+        let mut sourcer = Sourcer::new(&config, &config.sources[0], 0);
         let mut last_after = |created: Option<&str>| {
-            follower.last = 7;
-            follower.look_at(&Told { created: created.map(str::to_owned), ..Told::default() }, false);
-            follower.last
+            sourcer.last = 7;
+            sourcer.look_at(&Told { created: created.map(str::to_owned), ..Told::default() }, false);
+            sourcer.last
         };
         let created = [Some("one time"), None, Some("one time"), Some("another time")];
         assert_eq!(created.map(&mut last_after), [7, 7, 7, 0]);
