@@ -9,7 +9,7 @@ use super::api::headers;
 use super::api::subjects::{ACCOUNT_INFO, ACK, API, AckSubject, Call, FLOW_CONTROL, number};
 use super::audit::{self, Audits};
 use super::directory::{Command, DIRECTORY, Directory, Office, closed, place_key};
-use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, refuse, status};
+use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::relay::{Passed, RelayMessage};
 use super::snapshot::{JetStreamSnapshot, JetStreamWant};
 use super::start::KnownChannel;
@@ -76,7 +76,13 @@ struct AckPlace {
 /// Borrows what a home needs, and leaves `homes` free.
 macro_rules! context {
     ($self:ident, $now:expr, $log:expr, $out:expr) => {
-        &mut Context { now: $now, store: &mut $log.store, proof: $log.proof, server: &$self.server, out: $out }
+        &mut Context {
+            now: $now,
+            store: StoreView::new(&mut $log.store),
+            proof: $log.proof,
+            server: &$self.server,
+            out: $out,
+        }
     };
 }
 

@@ -114,7 +114,7 @@ impl Batch {
     /// Goes on looking. `None` if something has to be read first, or there is much to look at: ask again in a later
     /// turn. An error is a status for the client.
     fn search(&mut self, context: &mut Context<'_>) -> Option<Result<(), String>> {
-        let store = &mut *context.store;
+        let store = &mut context.store;
         if !store.is_current(self.of, &mut self.barrier) {
             return None;
         }

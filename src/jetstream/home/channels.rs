@@ -23,7 +23,7 @@ impl Home {
     pub(in crate::jetstream) fn channel_changed(&mut self, context: &mut Context<'_>, change: ChannelChange) {
         let news = match change {
             ChannelChange::Made(of, created) => {
-                let Some(config) = channel_config(context.store, of) else { return };
+                let Some(config) = channel_config(&context.store, of) else { return };
                 ChannelNews::Made { of: of.get(), created, config: Box::new(config) }
             }
             ChannelChange::Deleted(of) => {

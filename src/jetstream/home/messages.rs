@@ -2,6 +2,7 @@
 
 use super::batches::Batch;
 use super::consumers::pull::status;
+use super::operations::{Denied, Operation};
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
@@ -145,7 +146,7 @@ impl Home {
 
     /// Looks for a message, and answers if nothing has to be read for that.
     pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
-        let store = &mut *context.store;
+        let store = &mut context.store;
         if !store.is_current(get.of, &mut get.barrier) {
             return self.tasks.push(Task::Get(get));
         }
@@ -251,18 +252,15 @@ impl Home {
             return self.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let kept = draft.first_seq()..=draft.last_seq();
-        let removed = if erases {
-            context.store.erase(context.now, of, seq)
-        } else {
-            context.store.remove(context.now, of, seq).map(Some)
-        };
-        match removed {
-            Ok(Some(pending)) => {
+        let operation = if erases { Operation::Erase { of, seq } } else { Operation::Remove { of, seq } };
+        match context.store.apply(context.now, operation) {
+            Ok(applied) => {
                 self.note_growth(of);
-                self.answers.answer(context, of, pending, asker, &Done { success: true });
+                self.answers.answer(context, of, applied.after, asker, &Done { success: true });
             }
-            Ok(None) => self.tasks.push(Task::Erase(asker.clone(), of, seq)),
-            Err(refused) => {
+            Err(Denied::Later) => self.tasks.push(Task::Erase(asker.clone(), of, seq)),
+            Err(Denied::Invalid(_)) => unreachable!("no consumer is configured"),
+            Err(Denied::Refused { after, .. }) => {
                 // The reference's files tell more than its memory.
                 let error = match seq {
                     _ if entry.config.storage == StorageType::Memory || kept.contains(&seq) => {
@@ -271,7 +269,7 @@ impl Home {
                     _ if seq > *kept.end() => ApiError::delete("stream store EOF"),
                     _ => ApiError::delete("no message found"),
                 };
-                self.answers.refuse_after(context, of, refused.after, asker, &error);
+                self.answers.refuse_after(context, of, after, asker, &error);
             }
         }
     }

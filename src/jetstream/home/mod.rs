@@ -12,6 +12,7 @@ mod channels;
 mod consumers;
 mod messages;
 mod notes;
+mod operations;
 mod positions;
 mod publish;
 mod quota;
@@ -37,6 +38,7 @@ pub(crate) use self::consumers::delivery::Outlet;
 pub(super) use self::consumers::pull::{Asked, status};
 use self::messages::Get;
 use self::notes::Notes;
+pub(super) use self::operations::StoreView;
 use self::positions::Positions;
 use self::publish::WaitingPublish;
 use self::publish::atomic::Batches;
@@ -62,7 +64,7 @@ use crate::stream::{Draft, Marked};
 /// What a home needs to carry out a request.
 pub(super) struct Context<'a> {
     pub(super) now: &'a Clock,
-    pub(super) store: &'a mut Store,
+    pub(super) store: StoreView<'a>,
     /// How far the log is flushed.
     pub(super) proof: Option<Durable>,
     pub(super) server: &'a Server,

@@ -4,7 +4,8 @@
 //! significant first, and a name. One more key tells which kind the set is of.
 
 use super::Context;
-use crate::log::{Incarnation, Urgency};
+use super::operations::Operation;
+use crate::log::Incarnation;
 use crate::store::{Store, Values};
 
 /// The notes of one kind.
@@ -54,7 +55,7 @@ impl Notes {
     /// Removes the notes of a stream, but for those whose names `keeps` accepts.
     pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keeps: impl Fn(&[u8]) -> bool) {
         let Some(set) = self.set else { return };
-        let names = self.of_stream(context.store, of).map(|(name, _)| name).filter(|name| !keeps(name));
+        let names = self.of_stream(&context.store, of).map(|(name, _)| name).filter(|name| !keeps(name));
         for key in names.map(|name| key_of(of, name)).collect::<Vec<_>>() {
             put(context, set, &key, None);
         }
@@ -65,7 +66,7 @@ impl Notes {
             return None;
         }
         Some(*self.set.get_or_insert_with(|| {
-            let set = context.store.create_set();
+            let set = context.store.force(context.now, Operation::CreateSet).created();
             put(context, set, self.identity, Some(b""));
             set
         }))
@@ -77,9 +78,5 @@ fn key_of(of: Incarnation, name: &[u8]) -> Vec<u8> {
 }
 
 fn put(context: &mut Context<'_>, set: Incarnation, key: &[u8], value: Option<&[u8]>) {
-    let changed = match value {
-        Some(value) => context.store.put(context.now, set, key, value, Urgency::RideAlong),
-        None => context.store.unset(context.now, set, key, Urgency::RideAlong),
-    };
-    changed.expect("sets are never deleted");
+    context.store.force(context.now, Operation::Note { set, key, value });
 }

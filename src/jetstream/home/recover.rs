@@ -1,7 +1,7 @@
 //! The streams of a log as they were when the store was closed, or cut off; and accounts that come and go.
 
-use super::consumers::delivery::Silence;
 use super::notes::Notes;
+use super::operations::Operation;
 use super::positions::Positions;
 use super::publish::schedules::{self, Schedules};
 use super::{Context, Home, StreamEntry};
@@ -71,7 +71,7 @@ impl Home {
     /// Serves the streams of the accounts that there are now, and no others.
     pub(in crate::jetstream) fn learn_accounts(&mut self, context: &mut Context<'_>) {
         for of in std::mem::take(&mut self.unfinished) {
-            let _ = context.store.delete_stream(context.now, of, &mut Silence);
+            context.store.force(context.now, Operation::DeleteStream(of));
         }
         let all = self.streams.keys().filter(|of| !self.restores.contains_key(*of)).copied();
         let all = all.collect::<Vec<Incarnation>>();

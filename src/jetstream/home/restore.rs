@@ -10,6 +10,7 @@ use indexmap::IndexMap;
 use serde::Deserialize;
 use serde::Serialize;
 
+use super::operations::Operation;
 use super::publish::append::{Origin, Rejection};
 use super::publish::hash;
 use super::{Asker, COPIES, Context, Home, StreamEntry, Task, Timer};
@@ -133,7 +134,10 @@ impl Home {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord { account: &name, created, config: &config, is_restoring: true };
-        let (of, pending) = context.store.create_stream(context.now, config.engine(None), &record.encode());
+        let applied = context
+            .store
+            .force(context.now, Operation::CreateStream { config: config.engine(None), meta: &record.encode() });
+        let (of, pending) = (applied.created(), applied.after);
         let inbox = format!("$JS.SNAPSHOT.RESTORE.{}.{:016x}", config.name, fastrand::u64(..));
         let subscription = Subscription {
             account: asker.account,
@@ -336,10 +340,11 @@ impl Home {
         let Some(entry) = self.streams.get(&of) else { return };
         let config = entry.config.clone();
         let record = StreamRecord::new(&entry.account_name, entry.created, &config);
-        let first_seq = context.store.stream(of).map(|stream| stream.config().first_seq);
-        let updated = context.store.update_stream(context.now, of, config.engine(first_seq), &record.encode());
+        let first_seq = Some(context.draft(of).config().first_seq);
+        let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
+        let updated = context.store.force(context.now, operation).after;
         self.serve(context, of, account);
-        let pending = pending.max(updated.expect("the store has each stream of the home"));
+        let pending = pending.max(updated);
         let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
         let advisory = advisories::restore_ended(context, account, &config.name, restore.begun, restore.bytes);
         self.answers.announce(context, of, pending, &advisory);

@@ -317,11 +317,11 @@ impl Home {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         // What is sealed does not change any more.
         let Some(account) = entry.account.filter(|_| !entry.config.sealed) else { return };
-        let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
+        let last = context.draft(of).last_seq();
         let config = entry.config.clone();
         let mut sourcers = config.origins().map(|origin| Sourcer::new(&config, origin, last)).collect::<Vec<_>>();
         for sourcer in &mut sourcers {
-            sourcer.noted = self.positions.get(context.store, of, &sourcer.inbox).unwrap_or_default();
+            sourcer.noted = self.positions.get(&context.store, of, &sourcer.inbox).unwrap_or_default();
         }
         let Some(entry) = self.streams.get_mut(&of) else { return };
         for sourcer in sourcers {
@@ -543,7 +543,7 @@ impl Home {
             Err(Objection::Answered) => {}
             Ok(after) => {
                 sourcer.last = sourcer.last.max(numbers.seq);
-                sourcer.stored = context.store.draft(of).map_or(0, |draft| draft.last_seq());
+                sourcer.stored = context.draft(of).last_seq();
                 (sourcer.failures, sourcer.error) = (0, None);
                 match sourcer.acknowledges {
                     Acknowledges::Nothing => {}

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use super::operations::{Applied, Denied, Operation, Outcome};
 use super::publish::republish::Republisher;
 use super::quota::Charge;
 use super::{Asker, Context, Home, StreamEntry, Task};
@@ -21,7 +22,7 @@ use crate::jetstream::records::StreamRecord;
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::Subscription;
 use crate::store::Barrier;
-use crate::stream::{Purge, Purged, State};
+use crate::stream::{Purge, State};
 use crate::version;
 
 /// Subjects that one answer tells the numbers of.
@@ -132,7 +133,10 @@ impl Home {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord::new(&name, created, &config);
-        let (of, pending) = context.store.create_stream(context.now, config.engine(None), &record.encode());
+        let applied = context
+            .store
+            .force(context.now, Operation::CreateStream { config: config.engine(None), meta: &record.encode() });
+        let (of, pending) = (applied.created(), applied.after);
         let domain = context.server.options.domain.as_deref();
         let entry = StreamEntry::new(Some(asker.account), name, config, created, domain);
         self.names.entry(asker.account).or_default().insert(entry.config.name.as_bytes().into(), of);
@@ -195,11 +199,11 @@ impl Home {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
             return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
-        let Some(mut entry) = self.streams.remove(&of) else { return };
+        let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
         let record = StreamRecord::new(&entry.account_name, entry.created, &config);
-        let updated = context.store.update_stream(context.now, of, config.engine(first_seq), &record.encode());
-        let pending = updated.unwrap_or(Pending::NONE);
+        let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
+        let pending = context.store.force(context.now, operation).after;
         let old = std::mem::replace(&mut entry.config, Arc::new(config));
         entry.learn_config();
         if !entry.config.allow_atomic {
@@ -260,8 +264,7 @@ impl Home {
         let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
         entry.schedules.set_timer(&mut self.timers, of, None);
-        let deleted = context.store.delete_stream(context.now, of, &mut super::consumers::delivery::Silence);
-        let pending = deleted.expect("the store has each stream of the home");
+        let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
         self.positions.retain(context, of, |_| false);
@@ -435,8 +438,7 @@ impl Home {
         let Some(of) = self.find(asker.account, name.as_bytes()) else {
             return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
-        let Some(entry) = self.streams.get(&of) else { return };
-        let error = match &entry.config {
+        let error = match &self.streams[&of].config {
             config if config.sealed => Some(errors::SEALED),
             config if config.deny_purge => Some(errors::PURGE_DENIED),
             _ => None,
@@ -444,7 +446,7 @@ impl Home {
         if let Some(error) = error {
             return self.answers.refuse(context, &asker, &error);
         }
-        let last = context.store.draft(of).map_or(0, |draft| draft.last_seq());
+        let last = context.draft(of).last_seq();
         if last == 0 && request.seq == 0 && request.keep == 0 && matches!(&*request.filter, "" | ">") {
             self.begin_at_one(context, of);
         }
@@ -457,26 +459,28 @@ impl Home {
     fn begin_at_one(&self, context: &mut Context<'_>, of: Incarnation) {
         let config = crate::stream::Config { first_seq: 1, ..context.draft(of).config().clone() };
         let meta = context.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
-        context.store.update_stream(context.now, of, config, &meta).expect("the store has each stream of the home");
+        context.store.force(context.now, Operation::UpdateStream { of, config, meta: &meta });
     }
 
     /// Removes all messages that a stream has, without a word to anybody.
     pub(super) fn clear(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let purged = context.store.purge(context.now, of, &Purge::default());
-        assert!(matches!(purged, Ok(Some(_))), "a purge without a filter needs no read");
+        context.store.force(context.now, Operation::Purge { of, purge: Purge::default() });
         self.note_growth(of);
     }
 
     pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, wish: Box<PurgeWish>) {
         let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
         let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
-        match context.store.purge(context.now, of, &purge) {
-            Ok(Some(Purged { count, after })) => {
+        if !self.streams.contains_key(&of) {
+            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+        }
+        match context.store.apply(context.now, Operation::Purge { of, purge }) {
+            Ok(Applied { after, result: Outcome::Purged(purged) }) => {
                 self.note_growth(of);
-                self.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged: count });
+                self.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
-            Ok(None) => self.tasks.push(Task::Purge(asker, of, wish)),
-            Err(_) => self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
+            Err(Denied::Later) => self.tasks.push(Task::Purge(asker, of, wish)),
+            other => unreachable!("a purge has ended with {other:?}"),
         }
     }
 }

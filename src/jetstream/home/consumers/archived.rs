@@ -10,6 +10,7 @@ use crate::auth::AccountNo;
 use crate::consumer::Pair;
 use crate::consumer::progress::{Progress, Unacknowledged};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home};
 use crate::jetstream::records::ConsumerRecord;
 use crate::log::{Incarnation, Pending};
@@ -123,7 +124,7 @@ impl Home {
         json: &[u8],
     ) -> Result<Pending, String> {
         let failed = |what: String| format!("consumer {name}: {what}");
-        let Some(entry) = self.streams.get(&of) else { return Ok(Pending::NONE) };
+        let entry = &self.streams[&of];
         let archived: Archived<&RawValue> = serde_json::from_slice(json).map_err(|error| failed(error.to_string()))?;
         if archived.config.get().len() > CONFIG_BYTES_MAX.max(context.server.max_payload) {
             return Err(failed("its configuration is too large".to_owned()));
@@ -134,8 +135,7 @@ impl Home {
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let record = ConsumerRecord { name, created: context.now.time(), config: &config }.encode();
         let progress = archived.state.progress();
-        let made = context.store.resume_consumer(context.now, of, config.engine(), &progress, &record);
-        let made = made.map_err(|invalid| failed(invalid.to_string()))?;
-        Ok(made.map_or(Pending::NONE, |(_, pending)| pending))
+        let operation = Operation::ResumeConsumer { of, config: config.engine(), progress: &progress, meta: &record };
+        Ok(context.store.apply(context.now, operation).map_err(|denied| failed(denied.of_consumer()))?.after)
     }
 }

@@ -3,14 +3,14 @@
 use super::pull::ended;
 use super::push::{ask_for_flow, flow_control_subject};
 use crate::clock::Clock;
-use crate::consumer::{Delivery, Event, RequestId, Target, TerminatedBy};
+use crate::consumer::{Delivery, Event, Target, TerminatedBy};
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Home, Timer};
-use crate::log::{Durable, Message};
+use crate::log::Message;
 use crate::shard::service::{Interest, Letter, Outbox, Purpose};
-use crate::store::{self, ConsumerKey, Notice, Takes};
+use crate::store::{ConsumerKey, Takes};
 use crate::stream::Marked;
 
 /// Takes what a store gives out for JetStream.
@@ -183,37 +183,4 @@ fn with_size(message: &Message<'_>) -> Vec<u8> {
     let headers = message.headers.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
     let size = format!("Nats-Msg-Size: {}\r\n\r\n", message.payload.len());
     [headers, size.as_bytes()].concat()
-}
-
-/// Collects the pull requests that end with their consumer.
-#[derive(Default)]
-pub(in crate::jetstream::home) struct Farewell {
-    pub(in crate::jetstream::home) requests: Vec<RequestId>,
-}
-
-impl store::Outlet for Farewell {
-    fn deliver(&mut self, _: ConsumerKey, _: Target, _: &Message<'_>, _: &Delivery) {}
-
-    fn event(&mut self, _: ConsumerKey, event: Event) {
-        if let Event::RequestEnded { request, .. } = event {
-            self.requests.push(request);
-        }
-    }
-
-    fn flushed(&mut self, _: &Durable) {}
-
-    fn notice(&mut self, _: &Notice) {}
-}
-
-/// Hears of the end of a stream whose consumers have been told before.
-pub(in crate::jetstream::home) struct Silence;
-
-impl store::Outlet for Silence {
-    fn deliver(&mut self, _: ConsumerKey, _: Target, _: &Message<'_>, _: &Delivery) {}
-
-    fn event(&mut self, _: ConsumerKey, _: Event) {}
-
-    fn flushed(&mut self, _: &Durable) {}
-
-    fn notice(&mut self, _: &Notice) {}
 }

@@ -12,7 +12,6 @@ pub(super) mod resets;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use self::delivery::Farewell;
 use self::pause::remaining;
 use self::pins::Pin;
 use self::pull::PullInbox;
@@ -31,6 +30,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageRequest};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::log::{Incarnation, Pending};
@@ -242,7 +242,7 @@ impl Home {
     /// Checks a request against the stream's other consumers, and returns the one that it updates.
     fn check_against_others(&self, server: &Server, creation: &Creation) -> Result<Option<ConsumerKey>, ApiError> {
         let Creation { asker, of, name, config, action, .. } = creation;
-        let entry = self.streams.get(of).ok_or(errors::STREAM_NOT_FOUND)?;
+        let entry = self.streams.get(of).filter(|entry| entry.account.is_some()).ok_or(errors::STREAM_NOT_FOUND)?;
         let known = self.find_consumer(*of, name.as_bytes());
         let others = || {
             let keys = entry.consumers.values().map(|number| ConsumerKey { stream: *of, number: *number });
@@ -292,11 +292,11 @@ impl Home {
         let Creation { asker, of, name, config, .. } = *creation;
         let created = context.now.time();
         let record = ConsumerRecord { name: &name, created, config: &config }.encode();
-        let made = context.store.create_consumer(context.now, of, config.engine(), origin, &record);
-        let (key, pending) = match made {
-            Ok(Some(made)) => made,
-            Ok(None) => return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
-            Err(invalid) => return self.answers.refuse(context, &asker, &ApiError::consumer(invalid.to_string())),
+        let operation = Operation::CreateConsumer { of, config: config.engine(), origin, meta: &record };
+        let (key, pending) = match context.store.apply(context.now, operation) {
+            Ok(Applied { after, result: Outcome::ConsumerCreated(key) }) => (key, after),
+            Ok(other) => unreachable!("{other:?} has created no consumer"),
+            Err(denied) => return self.answers.refuse(context, &asker, &ApiError::consumer(denied.of_consumer())),
         };
         self.add_consumer(context, key, &name, config, created);
         let pending = self.answers.consumer_changed(asker.account, &stream.name, of, pending);
@@ -319,8 +319,8 @@ impl Home {
         created: Time,
     ) {
         let flow = self.new_flow();
-        let Some(of) = self.streams.get_mut(&key.stream) else { return };
-        let Some(account) = of.account else { return };
+        let of = self.streams.get_mut(&key.stream).expect("a consumer has its stream");
+        let account = of.account.expect("only streams that are served have consumers here");
         of.consumers.insert(name.as_bytes().into(), key.number);
         of.copiers += usize::from(config.direct);
         if let Some(account) = context.server.accounts.get(account).filter(|_| !config.direct) {
@@ -359,9 +359,9 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        let updated = context.store.update_consumer(context.now, key, config.engine(), &record);
-        let pending = updated.map_err(|invalid| ApiError::consumer(invalid.to_string()))?;
-        let pending = pending.expect("the store has each consumer of the home");
+        let updated =
+            context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
+        let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
         self.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         if moves {
             self.unbind(context, key);
@@ -423,7 +423,7 @@ impl Home {
         let pending = pending.max(context.store.consumer_made(key));
         let entry = &self.consumers[&key];
         let config = shown(&entry.config);
-        let Some(info) = info_of(context, key, entry, &config) else { return };
+        let info = info_of(context, key, entry, &config).expect("the store has each consumer of the home");
         self.answers.answer(context, key.stream, pending, &asker, &info);
     }
 
@@ -471,13 +471,12 @@ impl Home {
     /// Ends a consumer.
     pub(super) fn remove_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
-        let mut farewell = Farewell::default();
-        let deleted = context.store.delete_consumer(context.now, key, &mut farewell);
-        let pending = deleted.expect("the store has each consumer of the home");
+        let Applied { after: pending, result } = context.store.force(context.now, Operation::DeleteConsumer(key));
+        let Outcome::ConsumerDeleted(requests) = result else { unreachable!("{result:?} has deleted no consumer") };
         let pending = self.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         let advisory = advisories::consumer(context, entry.account, &entry.stream, &entry.name, "DELETED", "delete");
         self.answers.announce(context, key.stream, pending, &advisory);
-        for inbox in farewell.requests.iter().filter_map(|request| entry.requests.get(&request.0)) {
+        for inbox in requests.iter().filter_map(|request| entry.requests.get(&request.0)) {
             let (letter, status) = (Letter::to(entry.account, &inbox.reply), b"NATS/1.0 409 Consumer Deleted\r\n\r\n");
             self.answers.push_message(context, key.stream, pending, &letter, status, b"");
         }
@@ -630,7 +629,7 @@ pub(super) fn info_of<'a>(
 /// Where a new consumer begins; `None` if something has to be read first.
 fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> {
     let Creation { of, config, searched, barrier, .. } = creation;
-    let store = &mut *context.store;
+    let store = &mut context.store;
     if !store.is_current(*of, barrier) {
         return None;
     }

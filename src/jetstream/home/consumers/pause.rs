@@ -10,9 +10,9 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Asker, Context, Home, Timer};
 use crate::jetstream::records::ConsumerRecord;
-use crate::log::Pending;
 use crate::store::ConsumerKey;
 
 /// How long a pause still lasts, nanoseconds; zero if there is none.
@@ -52,8 +52,9 @@ impl Home {
         let mut config = (*entry.config).clone();
         config.set_pause(pause_until);
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        let updated = context.store.update_consumer(context.now, key, config.engine(), &record);
-        let pending = updated.map_err(|invalid| ApiError::consumer(invalid.to_string()))?;
+        let updated =
+            context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
+        let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
         let changes = entry.config.pause_until != pause_until;
         entry.config = Arc::new(config);
         if changes {
@@ -63,7 +64,7 @@ impl Home {
         }
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
-        self.answers.answer(context, key.stream, pending.unwrap_or(Pending::NONE), asker, &answer);
+        self.answers.answer(context, key.stream, pending, asker, &answer);
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use crate::jetstream::api::config::consumer::DeliverPolicy;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::requests::{self, ResetRequest};
+use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Asker, Context, Home, Task};
 use crate::log::Pending;
 use crate::store::ConsumerKey;
@@ -75,7 +76,7 @@ impl Home {
                 let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
                 reset.seq = floor + 1;
             }
-            reset.done = context.store.reset_consumer(context.now, key, reset.seq);
+            reset.done = Some(context.store.force(context.now, Operation::ResetConsumer { key, seq: reset.seq }).after);
         }
         if !context.store.is_counted(key) {
             return self.tasks.push(Task::Reset(reset));

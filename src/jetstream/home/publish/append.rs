@@ -13,11 +13,12 @@ use super::republish::Stored;
 use crate::clock::Time;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::headers;
+use crate::jetstream::home::operations::{Applied, Denied, Operation, Outcome};
 use crate::jetstream::home::positions::Position;
 use crate::jetstream::home::{Context, Home};
 use crate::log::{Incarnation, Pending};
 use crate::store::Messages;
-use crate::stream::{Admitted, BatchRefused, Inbound, Numbering, RefusalReason, Refused, Stamp};
+use crate::stream::{Admitted, Inbound, Numbering, RefusalReason, Stamp};
 
 /// Where messages come from.
 #[derive(Clone, Copy, Debug)]
@@ -88,16 +89,14 @@ impl Home {
             }
         }
 
-        let admitted = match context.store.append(context.now, of, messages, values.as_ref()) {
-            Ok(admitted) if admitted.duplicate => return Ok(admitted),
-            Ok(admitted) => admitted,
-            Err(BatchRefused { refused: Refused { why: RefusalReason::Unsettled, .. }, .. }) => {
-                return Err(Rejection::Later);
-            }
-            Err(BatchRefused { index, refused: Refused { why, after } }) => {
-                return Err(Rejection::Refused { index, why, after });
-            }
-        };
+        let admitted =
+            match context.store.apply(context.now, Operation::Append { of, messages, notes: values.as_ref() }) {
+                Ok(Applied { result: Outcome::Stored(admitted), .. }) if admitted.duplicate => return Ok(admitted),
+                Ok(Applied { result: Outcome::Stored(admitted), .. }) => admitted,
+                Err(Denied::Later) => return Err(Rejection::Later),
+                Err(Denied::Refused { index, why, after }) => return Err(Rejection::Refused { index, why, after }),
+                other => unreachable!("an append has ended with {other:?}"),
+            };
 
         if entry.charge.outdate() {
             self.grown.push(of);

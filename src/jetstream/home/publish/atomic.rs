@@ -113,7 +113,7 @@ impl Home {
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,
     ) -> Result<(), Undecided> {
-        let Some(entry) = self.streams.get_mut(&of) else { return Ok(()) };
+        let entry = self.streams.get_mut(&of).expect("the message has found its stream");
         let refused = if entry.config.sealed {
             Some(errors::SEALED)
         } else if entry.is_too_large(publish) {
@@ -165,7 +165,7 @@ impl Home {
             }
             Err(Objection::Later) => {
                 // The last message will be looked at again.
-                let Some(entry) = self.streams.get_mut(&of) else { return Ok(()) };
+                let entry = self.streams.get_mut(&of).expect("the message has found its stream");
                 let mut messages = messages;
                 if is_with_this {
                     messages.pop();

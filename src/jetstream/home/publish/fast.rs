@@ -97,7 +97,7 @@ impl Home {
         of: Incarnation,
         publish: &Publish<'_>,
     ) -> Result<(), Undecided> {
-        let Some(entry) = self.streams.get_mut(&of) else { return Ok(()) };
+        let entry = self.streams.get_mut(&of).expect("the message has found its stream");
         let part = Part::read(publish.reply);
         let known = part.as_ref().and_then(|part| entry.fast_batches.get(part.id).cloned());
         let begins = |part: &Part<'_>| part.number == 1 && part.operation != Operation::Ping;
@@ -115,7 +115,7 @@ impl Home {
         };
         let Some(part) = part.filter(|_| refused.is_none()) else {
             // What is sent behind the end of a batch is answered behind that, which may wait for its messages.
-            let latest = context.store.pending_of(of, context.store.draft(of).map_or(0, |draft| draft.last_seq()));
+            let latest = context.store.pending_of(of, context.draft(of).last_seq());
             self.refuse_publish(context, of, publish, latest, &refused.unwrap_or(errors::BAD_FAST_BATCH));
             return Ok(());
         };
@@ -141,7 +141,7 @@ impl Home {
             // What came before counts.
         } else if is_ping {
             batch.last = batch.last.max(part.number);
-            let latest = context.store.pending_of(of, context.store.draft(of).map_or(0, |draft| draft.last_seq()));
+            let latest = context.store.pending_of(of, context.draft(of).last_seq());
             said.push((latest, format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow)));
         } else if is_known {
             is_over = part.operation == Operation::Commit;
@@ -206,7 +206,7 @@ impl Home {
         batch: &FastBatch,
         after: Pending,
     ) {
-        let Some(entry) = self.streams.get_mut(&of) else { return };
+        let entry = self.streams.get_mut(&of).expect("the message has found its stream");
         entry.fast_batches.remove(id);
         let latest = context.store.pending_of(of, batch.stored);
         let head = String::from_utf8_lossy(&entry.ack_head);

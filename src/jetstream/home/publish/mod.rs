@@ -224,7 +224,7 @@ impl Home {
         of: Incarnation,
         publish: &Publish<'_>,
     ) -> Result<(Admitted, Option<Decimal>), Objection> {
-        let Some(entry) = self.streams.get_mut(&of) else { return Err(Objection::Answered) };
+        let entry = &self.streams[&of];
         let mapped = entry.mapped(publish.subject);
         let cleaned;
         let mut publish = Publish { subject: mapped.as_deref().unwrap_or(publish.subject), ..*publish };
@@ -284,7 +284,10 @@ impl Home {
         if publish.reply.is_empty() {
             return;
         }
-        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.config.no_ack) else { return };
+        let entry = &self.streams[&of];
+        if entry.config.no_ack {
+            return;
+        }
         let answer = &mut self.scratch;
         answer.clear();
         answer.extend_from_slice(&entry.ack_head);
@@ -303,10 +306,12 @@ impl Home {
         counter: Option<Counter>,
     ) {
         let Some(counter) = counter else { return };
-        if let Some(entry) = self.streams.get_mut(&of) {
-            let committed = context.store.stream(of).map_or(0, |stream| stream.last_seq());
-            entry.counters.remember(subject, seq, counter, committed);
-        }
+        let committed = context.store.stream(of).expect("the store has each stream of the home").last_seq();
+        self.streams
+            .get_mut(&of)
+            .expect("it has just stored the value")
+            .counters
+            .remember(subject, seq, counter, committed);
     }
 
     fn refuse_publish(
@@ -317,7 +322,10 @@ impl Home {
         after: Pending,
         error: &ApiError,
     ) {
-        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.config.no_ack) else { return };
+        let entry = &self.streams[&of];
+        if entry.config.no_ack {
+            return;
+        }
         let error = serde_json::to_string(error).expect("plain strings and numbers always serialise");
         let name = serde_json::to_string(&entry.config.name).expect("a string always serialises");
         let answer = format!("{{\"error\":{error},\"stream\":{name},\"seq\":0}}");

@@ -17,6 +17,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, BEGIN, PublishHeaders};
 use crate::jetstream::api::schedules::{Pattern, Schedule};
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer, Timers};
 use crate::log::Incarnation;
 use crate::store::{Got, Messages, ReadError};
@@ -233,7 +234,7 @@ impl Home {
             // What the stream's own limits refuse does not come.
             Err(Rejection::Refused { .. }) => {
                 if next.is_none() {
-                    context.store.remove(context.now, of, last.seq).expect("it is the last message of its subject");
+                    context.store.force(context.now, Operation::Remove { of, seq: last.seq });
                     self.note_growth(of);
                 }
                 self.pass_over(context, of, subject, next);

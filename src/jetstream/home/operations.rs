@@ -1,0 +1,295 @@
+//! The one way in which a home changes its store.
+//!
+//! Handlers have a [`StoreView`], through which they read. What they decide is an [`Operation`], with all names, times
+//! and chance already in it, and only [`StoreView::apply`] hands that to the store. So that is the one place where a
+//! replicated stream has to propose a change.
+//!
+//! Consumers at work are no operations. Deliveries and acknowledgements run ahead of their records, which the store
+//! writes by itself.
+
+use std::ops::Deref;
+
+use crate::clock::{Clock, Time};
+use crate::consumer::progress::Progress;
+use crate::consumer::{
+    self, Consumer, Delivery, Event, MemberId, NotAccepted, Occupied, PullRequest, RequestId, Target,
+};
+use crate::log::{Durable, Incarnation, Message, Pending, Urgency};
+use crate::store::{
+    self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, Store, Values,
+};
+use crate::stream::{self, Admitted, BatchRefused, Purge, Purged, RefusalReason, Refused, State};
+
+/// A change of the store. The streams, consumers and sets that it names exist.
+#[derive(Debug)]
+pub(super) enum Operation<'a> {
+    CreateStream {
+        config: stream::Config,
+        meta: &'a [u8],
+    },
+    UpdateStream {
+        of: Incarnation,
+        config: stream::Config,
+        meta: &'a [u8],
+    },
+    DeleteStream(Incarnation),
+    /// Stores messages, in one entry with the notes that they change.
+    Append {
+        of: Incarnation,
+        messages: Messages<'a>,
+        notes: Option<&'a Values>,
+    },
+    Remove {
+        of: Incarnation,
+        seq: u64,
+    },
+    /// Removes a message and overwrites it on disk.
+    Erase {
+        of: Incarnation,
+        seq: u64,
+    },
+    Purge {
+        of: Incarnation,
+        purge: Purge<'a>,
+    },
+    CreateConsumer {
+        of: Incarnation,
+        config: consumer::Config,
+        origin: consumer::Origin,
+        meta: &'a [u8],
+    },
+    /// Creates a consumer that goes on where another one was.
+    ResumeConsumer {
+        of: Incarnation,
+        config: consumer::Config,
+        progress: &'a Progress,
+        meta: &'a [u8],
+    },
+    UpdateConsumer {
+        key: ConsumerKey,
+        config: consumer::Config,
+        meta: &'a [u8],
+    },
+    ResetConsumer {
+        key: ConsumerKey,
+        seq: u64,
+    },
+    DeleteConsumer(ConsumerKey),
+    /// Creates a set for notes.
+    CreateSet,
+    /// Sets or removes a note. Nobody waits for that.
+    Note {
+        set: Incarnation,
+        key: &'a [u8],
+        value: Option<&'a [u8]>,
+    },
+}
+
+/// What an operation has done.
+#[derive(Debug)]
+pub(super) struct Applied {
+    /// What commits it.
+    pub(super) after: Pending,
+    pub(super) result: Outcome,
+}
+
+/// What there is to know of an operation beside that it was carried out.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Nothing,
+    /// The new stream or set.
+    Created(Incarnation),
+    Stored(Admitted),
+    /// So many messages were removed.
+    Purged(u64),
+    ConsumerCreated(ConsumerKey),
+    /// These pull requests have ended with their consumer.
+    ConsumerDeleted(Vec<RequestId>),
+}
+
+/// Why an operation was not carried out. Nothing has changed.
+#[derive(Debug)]
+pub(super) enum Denied {
+    /// Something has to be read or committed first: try again in a later turn.
+    Later,
+    /// The stream or the disk refuses the message at `index`. That holds if `after` is committed.
+    Refused { index: usize, why: RefusalReason, after: Pending },
+    /// There can be no consumer with that configuration.
+    Invalid(consumer::Invalid),
+}
+
+/// A store as handlers have it. All that takes `&Store` is there through [`Deref`].
+pub(in crate::jetstream) struct StoreView<'a>(&'a mut Store);
+
+const EXISTS: &str = "the store has the streams, consumers and sets of its home";
+
+impl<'a> StoreView<'a> {
+    #[inline]
+    pub(in crate::jetstream) fn new(store: &'a mut Store) -> Self {
+        Self(store)
+    }
+
+    /// Carries out an operation. Inlined, so that only the arm of the caller's operation remains.
+    #[inline(always)]
+    pub(super) fn apply(&mut self, now: &Clock, operation: Operation<'_>) -> Result<Applied, Denied> {
+        let store = &mut *self.0;
+        let (after, result) = match operation {
+            Operation::CreateStream { config, meta } => {
+                let (of, after) = store.create_stream(now, config, meta);
+                (after, Outcome::Created(of))
+            }
+            Operation::UpdateStream { of, config, meta } => {
+                (store.update_stream(now, of, config, meta).expect(EXISTS), Outcome::Nothing)
+            }
+            Operation::DeleteStream(of) => {
+                (store.delete_stream(now, of, &mut EndedRequests::default()).expect(EXISTS), Outcome::Nothing)
+            }
+            Operation::Append { of, messages, notes } => {
+                let admitted = store.append(now, of, messages, notes)?;
+                (admitted.after, Outcome::Stored(admitted))
+            }
+            Operation::Remove { of, seq } => (store.remove(now, of, seq)?, Outcome::Nothing),
+            Operation::Erase { of, seq } => (store.erase(now, of, seq)?.ok_or(Denied::Later)?, Outcome::Nothing),
+            Operation::Purge { of, purge } => {
+                let Purged { count, after } = store.purge(now, of, &purge).expect(EXISTS).ok_or(Denied::Later)?;
+                (after, Outcome::Purged(count))
+            }
+            Operation::CreateConsumer { of, config, origin, meta } => {
+                let (key, after) = store.create_consumer(now, of, config, origin, meta)?.expect(EXISTS);
+                (after, Outcome::ConsumerCreated(key))
+            }
+            Operation::ResumeConsumer { of, config, progress, meta } => {
+                let (key, after) = store.resume_consumer(now, of, config, progress, meta)?.expect(EXISTS);
+                (after, Outcome::ConsumerCreated(key))
+            }
+            Operation::UpdateConsumer { key, config, meta } => {
+                (store.update_consumer(now, key, config, meta)?.expect(EXISTS), Outcome::Nothing)
+            }
+            Operation::ResetConsumer { key, seq } => {
+                (store.reset_consumer(now, key, seq).expect(EXISTS), Outcome::Nothing)
+            }
+            Operation::DeleteConsumer(key) => {
+                let mut ended = EndedRequests::default();
+                (store.delete_consumer(now, key, &mut ended).expect(EXISTS), Outcome::ConsumerDeleted(ended.0))
+            }
+            Operation::CreateSet => (Pending::NONE, Outcome::Created(store.create_set())),
+            Operation::Note { set, key, value: Some(value) } => {
+                (store.put(now, set, key, value, Urgency::RideAlong).expect(EXISTS), Outcome::Nothing)
+            }
+            Operation::Note { set, key, value: None } => {
+                (store.unset(now, set, key, Urgency::RideAlong).expect(EXISTS), Outcome::Nothing)
+            }
+        };
+        Ok(Applied { after, result })
+    }
+
+    /// Carries out an operation that nothing refuses.
+    pub(super) fn force(&mut self, now: &Clock, operation: Operation<'_>) -> Applied {
+        self.apply(now, operation).expect("the operation depends on no limit and no read")
+    }
+
+    /// See [`Store::with_consumer`].
+    #[inline]
+    pub(super) fn with_consumer<R>(&mut self, key: ConsumerKey, work: impl FnOnce(&mut Consumer) -> R) -> Option<R> {
+        self.0.with_consumer(key, work)
+    }
+}
+
+/// Offers methods of [`Store`] as they are.
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        impl StoreView<'_> {
+            $(#[inline]
+            pub(super) fn $name(&mut self, $($argument: $type),*) $(-> $result)? {
+                self.0.$name($($argument),*)
+            })*
+        }
+    };
+}
+
+// Reads, which may have to begin one of the disk, or to ask for a flush.
+forward! {
+    fn get(of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
+    fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
+    fn last_on(of: Incarnation, subject: &[u8]) -> Option<u64>;
+    fn first_match(of: Incarnation, filter: &[u8], from: &mut u64) -> Search;
+    fn last_match(of: Incarnation, filter: &[u8], upto: &mut u64) -> Search;
+    fn newest_match(of: Incarnation, filter: &[u8], search: &mut Backwards) -> Search;
+    fn first_since(of: Incarnation, time: Time) -> Option<u64>;
+    fn search_since(of: Incarnation, time: Time) -> Option<Result<u64, ReadError>>;
+    fn state_after(of: Incarnation, barrier: &mut Barrier) -> Result<Option<State>, NotFound>;
+    fn is_current(of: Incarnation, barrier: &mut Barrier) -> bool;
+    fn has_acknowledged(of: Incarnation, barrier: &mut Barrier) -> bool;
+    fn consumer_info(key: ConsumerKey) -> Option<consumer::Info>;
+    fn wake_stream(of: Incarnation);
+}
+
+// Consumers at work.
+forward! {
+    fn join(now: &Clock, key: ConsumerKey, credit: u32) -> Result<Option<MemberId>, Occupied>;
+    fn pull(now: &Clock, key: ConsumerKey, request: PullRequest) -> Result<Option<RequestId>, NotAccepted>;
+    fn sync_consumer(now: &Clock, key: ConsumerKey) -> Option<Pending>;
+    fn wake_consumer(key: ConsumerKey);
+}
+
+impl Deref for StoreView<'_> {
+    type Target = Store;
+
+    #[inline]
+    fn deref(&self) -> &Store {
+        self.0
+    }
+}
+
+impl Applied {
+    /// The stream or set that the operation has created.
+    pub(super) fn created(&self) -> Incarnation {
+        let Outcome::Created(of) = self.result else { unreachable!("{self:?} has created nothing") };
+        of
+    }
+}
+
+impl Denied {
+    /// Why an operation on a consumer was denied.
+    pub(super) fn of_consumer(self) -> String {
+        let Self::Invalid(invalid) = self else { unreachable!("{self:?} is not about a consumer") };
+        invalid.to_string()
+    }
+}
+
+impl From<BatchRefused> for Denied {
+    #[inline]
+    fn from(BatchRefused { index, refused: Refused { why, after } }: BatchRefused) -> Self {
+        if why == RefusalReason::Unsettled { Self::Later } else { Self::Refused { index, why, after } }
+    }
+}
+
+impl From<Refused> for Denied {
+    fn from(Refused { why, after }: Refused) -> Self {
+        Self::Refused { index: 0, why, after }
+    }
+}
+
+impl From<consumer::Invalid> for Denied {
+    fn from(invalid: consumer::Invalid) -> Self {
+        Self::Invalid(invalid)
+    }
+}
+
+/// Collects the pull requests that end with their consumer.
+#[derive(Default)]
+struct EndedRequests(Vec<RequestId>);
+
+impl store::Outlet for EndedRequests {
+    fn deliver(&mut self, _: ConsumerKey, _: Target, _: &Message<'_>, _: &Delivery) {}
+
+    fn event(&mut self, _: ConsumerKey, event: Event) {
+        if let Event::RequestEnded { request, .. } = event {
+            self.0.push(request);
+        }
+    }
+
+    fn flushed(&mut self, _: &Durable) {}
+
+    fn notice(&mut self, _: &Notice) {}
+}
