@@ -56,6 +56,8 @@ pub(crate) struct JetStream {
     last_ack: Option<AckPlace>,
     audits: Audits,
     purges: AccountPurges,
+    /// All chance in what the homes decide.
+    random: fastrand::Rng,
     /// On the directory's shard.
     uncommitted: Uncommitted,
     /// Changes that the directory is to hear of, each when a flush of the log at that place has come.
@@ -82,6 +84,7 @@ macro_rules! context {
             proof: $log.proof,
             server: &$self.server,
             out: $out,
+            random: &mut $self.random,
         }
     };
 }
@@ -121,6 +124,8 @@ impl JetStream {
             last_ack: None,
             audits: Audits::default(),
             purges: AccountPurges::default(),
+            // Forked from the thread's, so that `fastrand::seed` decides it.
+            random: fastrand::Rng::new(),
             uncommitted: Uncommitted::default(),
             unreported: Vec::new(),
         }
@@ -543,7 +548,7 @@ impl JetStream {
 
     /// Takes what the store of the log at that place gives out.
     pub(crate) fn outlet<'a>(&'a mut self, log: usize, now: &'a Clock) -> Outlet<'a> {
-        Outlet { home: &mut self.homes[log], now, server: &self.server }
+        Outlet { home: &mut self.homes[log], now, server: &self.server, random: &mut self.random }
     }
 
     /// Tells what monitoring asks for.

@@ -157,7 +157,7 @@ impl Home {
                 archive.add(&ArchiveEntry { name: &name, time, payload: &json, ..ArchiveEntry::default() });
             }
         }
-        let number = fastrand::u32(..);
+        let number = context.random.u32(..);
         let acks = format!("$JS.SNAPSHOT.ACK.{stream}.{number}");
         let pattern = format!("{acks}.*.*").into_bytes();
         let tag = self.tag | COPIES | of.get();

@@ -69,6 +69,8 @@ pub(super) struct Context<'a> {
     pub(super) proof: Option<Durable>,
     pub(super) server: &'a Server,
     pub(super) out: &'a mut Outbox,
+    /// For names, samples and weighted transforms.
+    pub(super) random: &'a mut fastrand::Rng,
 }
 
 impl Context<'_> {

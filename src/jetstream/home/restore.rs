@@ -138,7 +138,7 @@ impl Home {
             .store
             .force(context.now, Operation::CreateStream { config: config.engine(None), meta: &record.encode() });
         let (of, pending) = (applied.created(), applied.after);
-        let inbox = format!("$JS.SNAPSHOT.RESTORE.{}.{:016x}", config.name, fastrand::u64(..));
+        let inbox = format!("$JS.SNAPSHOT.RESTORE.{}.{:016x}", config.name, context.random.u64(..));
         let subscription = Subscription {
             account: asker.account,
             pattern: inbox.clone().into_bytes(),

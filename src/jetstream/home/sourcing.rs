@@ -211,7 +211,7 @@ impl Sourcer {
 
     /// Asks for a consumer that begins behind the last message.
     fn join(&mut self, context: &mut Context<'_>, account: AccountNo, told: &Told, is_mirror: bool) {
-        self.look_at(told, is_mirror);
+        self.look_at(told, is_mirror, context.random);
         if self.origin.consumer.is_some() {
             return self.reset(context, account);
         }
@@ -236,7 +236,7 @@ impl Sourcer {
     }
 
     /// What the origin is like: where to go on, and with which kind of consumer.
-    fn look_at(&mut self, told: &Told, is_mirror: bool) {
+    fn look_at(&mut self, told: &Told, is_mirror: bool, random: &mut fastrand::Rng) {
         let retention = told.config.as_ref().map(|config| config["retention"].clone());
         let retention: Option<RetentionPolicy> = retention.and_then(|text| serde_json::from_value(text).ok());
         if self.origin.consumer.is_none() {
@@ -263,7 +263,7 @@ impl Sourcer {
         self.life = life;
         if self.acknowledges == Acknowledges::Nothing {
             // Another one each time: the last may live on for a while.
-            let tail: String = std::iter::repeat_with(fastrand::alphanumeric).take(8).collect();
+            let tail: String = std::iter::repeat_with(|| random.alphanumeric()).take(8).collect();
             let name = self.consumer.split('-').next().unwrap_or_default();
             self.consumer = format!("{name}-{tail}");
         }
@@ -599,11 +599,11 @@ impl Home {
         let entry = &self.streams[&of];
         let (config, sourcer) = (&*entry.config, &entry.sourcers[place]);
         let is_mirror = config.mirror.is_some();
-        let renamed = sourcer.mappings.map(mail.subject, &mut |below| fastrand::u32(..below));
+        let renamed = sourcer.mappings.map(mail.subject, &mut |below| context.random.u32(..below));
         let subject = renamed.as_deref().unwrap_or(mail.subject);
         // A second transform would multiply the length again. The stream refuses the subject as it is.
         let is_too_long = subject.len() > SUBJECT_BYTES_MAX;
-        let mapped = if is_mirror || is_too_long { None } else { entry.mapped(subject) };
+        let mapped = if is_mirror || is_too_long { None } else { entry.mapped(subject, context.random) };
         let subject = mapped.as_deref().unwrap_or(subject);
         let origin = (!is_mirror).then(|| {
             let (name, (filter, dest)) = (sourcer.origin.full_name(), sourcer.origin.way());
@@ -739,7 +739,11 @@ mod tests {
         let mut sourcer = Sourcer::new(&config, &config.sources[0], 0);
         let mut last_after = |created: Option<&str>| {
             sourcer.last = 7;
-            sourcer.look_at(&Told { created: created.map(str::to_owned), ..Told::default() }, false);
+            sourcer.look_at(
+                &Told { created: created.map(str::to_owned), ..Told::default() },
+                false,
+                &mut fastrand::Rng::with_seed(1),
+            );
             sourcer.last
         };
         let created = [Some("one time"), None, Some("one time"), Some("another time")];

@@ -89,7 +89,7 @@ impl Home {
             Verdict::Term(_) => consumer.terminate(now, seq),
             Verdict::Unknown => Reply::Known,
         };
-        let is_measured = matches!(verdict, Verdict::Ack | Verdict::Next(_)) && entry.measures_next();
+        let is_measured = matches!(verdict, Verdict::Ack | Verdict::Next(_)) && entry.measures_next(context.random);
         let consumer = context.store.consumer(key).filter(|_| is_measured);
         let open_for = consumer.and_then(|consumer| consumer.open_for(now, seq));
         let outcome = context.store.with_consumer(key, act).unwrap_or(Reply::Ignored);

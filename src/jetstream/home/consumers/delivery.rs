@@ -18,6 +18,7 @@ pub(crate) struct Outlet<'a> {
     pub(in crate::jetstream) home: &'a mut Home,
     pub(in crate::jetstream) now: &'a Clock,
     pub(in crate::jetstream) server: &'a Server,
+    pub(in crate::jetstream) random: &'a mut fastrand::Rng,
 }
 
 impl Outlet<'_> {
@@ -110,7 +111,7 @@ impl Outlet<'_> {
         }
         let mut altered = entry.config.headers_only.then(|| with_size(message));
         let payload = if altered.is_some() { b"" } else { message.payload };
-        if let Some((id, is_new)) = entry.pinned(self.now) {
+        if let Some((id, is_new)) = entry.pinned(self.now, self.random) {
             altered = Some(headers::with_field(altered.as_deref().unwrap_or(message.headers), "Nats-Pin-Id", id));
             if is_new {
                 timers.insert((now + entry.config.priority_timeout, Timer::Pin(consumer)));
@@ -146,7 +147,7 @@ impl Outlet<'_> {
         if let Some(flow) = flow.filter(|_| matches!(to, Target::Member(_)))
             && flow.sent(sent)
         {
-            let subject = flow_control_subject(&entry.ack_head);
+            let subject = flow_control_subject(&entry.ack_head, self.random);
             ask_for_flow(out, entry.account, &entry.config, &subject);
             flow.ask(subject);
         }

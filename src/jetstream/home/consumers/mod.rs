@@ -121,9 +121,9 @@ impl ConsumerEntry {
     }
 
     /// Whether it does so for the next one: of a hundred for as many as its configuration says.
-    pub(super) fn measures_next(&self) -> bool {
+    pub(super) fn measures_next(&self, random: &mut fastrand::Rng) -> bool {
         let percent = || self.config.sample_freq.trim_end_matches('%').parse::<u32>().unwrap_or(0);
-        self.measures() && fastrand::u32(0..100) < percent()
+        self.measures() && random.u32(0..100) < percent()
     }
 }
 
@@ -224,7 +224,8 @@ impl Home {
         let known = name.as_ref().and_then(|name| self.find_consumer(of, name.as_bytes()));
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
-        let name = name.unwrap_or_else(|| std::iter::repeat_with(fastrand::alphanumeric).take(NAME_CHARS).collect());
+        let name =
+            name.unwrap_or_else(|| std::iter::repeat_with(|| context.random.alphanumeric()).take(NAME_CHARS).collect());
         let searched = vec![Backwards::default(); config.filters().count()];
         let creation = Creation {
             asker: asker.clone(),

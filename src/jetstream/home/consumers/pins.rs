@@ -44,13 +44,17 @@ impl ConsumerEntry {
 
     /// The id of the client that gets all messages, if one does: from now on that of the request that is served.
     /// Returns it, and whether it is new.
-    pub(in crate::jetstream::home) fn pinned(&mut self, now: &Clock) -> Option<(&str, bool)> {
+    pub(in crate::jetstream::home) fn pinned(
+        &mut self,
+        now: &Clock,
+        random: &mut fastrand::Rng,
+    ) -> Option<(&str, bool)> {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             return None;
         }
         let is_new = self.pin.is_none();
         if is_new {
-            let id: String = std::iter::repeat_with(fastrand::alphanumeric).take(ID_CHARS).collect();
+            let id: String = std::iter::repeat_with(|| random.alphanumeric()).take(ID_CHARS).collect();
             self.pin = Some(Pin { id, since: now.time(), active_at: now.tick() });
         }
         self.pin.as_ref().map(|pin| (pin.id.as_str(), is_new))

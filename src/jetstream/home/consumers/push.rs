@@ -101,10 +101,10 @@ impl FlowControl {
 }
 
 /// A new subject for the answer to a question about the flow.
-pub(in crate::jetstream::home) fn flow_control_subject(ack_head: &[u8]) -> Vec<u8> {
+pub(in crate::jetstream::home) fn flow_control_subject(ack_head: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
     let names = ack_head.strip_prefix(b"$JS.ACK.").unwrap_or(ack_head);
     let mut subject = [b"$JS.FC.", names].concat();
-    subject.extend(std::iter::repeat_with(|| fastrand::alphanumeric() as u8).take(TOKEN_CHARS));
+    subject.extend(std::iter::repeat_with(|| random.alphanumeric() as u8).take(TOKEN_CHARS));
     subject
 }
 
@@ -189,7 +189,7 @@ impl Home {
             }
             status(context.out, entry.account, entry.config.deliver_subject.as_bytes(), "100 Idle Heartbeat", &more);
             if let Some(flow) = push.flow_control.as_mut().filter(|flow| flow.lacks_answer()) {
-                let subject = flow_control_subject(&entry.ack_head);
+                let subject = flow_control_subject(&entry.ack_head, context.random);
                 ask_for_flow(context.out, entry.account, &entry.config, &subject);
                 flow.ask(subject);
             }

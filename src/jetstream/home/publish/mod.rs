@@ -225,7 +225,7 @@ impl Home {
         publish: &Publish<'_>,
     ) -> Result<(Admitted, Option<Decimal>), Objection> {
         let entry = &self.streams[&of];
-        let mapped = entry.mapped(publish.subject);
+        let mapped = entry.mapped(publish.subject, context.random);
         let cleaned;
         let mut publish = Publish { subject: mapped.as_deref().unwrap_or(publish.subject), ..*publish };
         let mut said = PublishHeaders::default();
@@ -375,8 +375,8 @@ fn last_id(context: &mut Context<'_>, of: Incarnation) -> Option<Vec<u8>> {
 impl StreamEntry {
     /// What the subject of a message becomes; `None` if it stays.
     #[inline]
-    pub(super) fn mapped(&self, subject: &[u8]) -> Option<Vec<u8>> {
-        self.mappings.as_ref()?.map(subject, &mut |below| fastrand::u32(..below))
+    pub(super) fn mapped(&self, subject: &[u8], random: &mut fastrand::Rng) -> Option<Vec<u8>> {
+        self.mappings.as_ref()?.map(subject, &mut |below| random.u32(..below))
     }
 
     fn note_last_id(&mut self, id: Option<&[u8]>) {

@@ -64,7 +64,7 @@ impl Home {
         let Some(entry) = self.streams.get(&of) else { return };
         let Some((republisher, account)) = entry.republisher.as_ref().zip(entry.account) else { return };
         let Stored { subject, headers, payload, seq, time, before } = *stored;
-        let to = republisher.mappings.map(subject, &mut |below| fastrand::u32(..below));
+        let to = republisher.mappings.map(subject, &mut |below| context.random.u32(..below));
         // What has become no subject is not published; it is stored all the same.
         let Some(to) = to.filter(|to| to.len() <= SUBJECT_BYTES_MAX && is_valid_subscription(to)) else { return };
         let mut more = format!("Nats-Last-Sequence: {before}\r\n");

@@ -213,7 +213,7 @@ impl Home {
         let entry = &self.streams[&of];
         let expires = schedule.lifetime().filter(|_| entry.config.allow_msg_ttl).map(|ttl| ttl.after(now));
         let is_interest = entry.config.retention == RetentionPolicy::Interest;
-        let mapped = entry.mapped(schedule.target);
+        let mapped = entry.mapped(schedule.target, context.random);
         let target = mapped.as_deref().unwrap_or(schedule.target);
         let message = Inbound {
             subject: target,
