@@ -4,11 +4,14 @@
 //! The client acknowledges each chunk but the last one. So much is under way that the window says, and no more is
 //! packed before.
 
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
 use serde::Serialize;
 
 use super::consumers::pull::status;
 use super::messages::status_of;
-use super::{Asker, COPIES, Context, Home, Task, Timer};
+use super::{Asker, COPIES, Context, Home, Task, Timer, Timers};
 use crate::auth::AccountNo;
 use crate::clock::{Tick, Time};
 use crate::jetstream::advisories;
@@ -37,11 +40,23 @@ const LOOK_NS: i64 = 5_000_000;
 /// How long a client may take to acknowledge something.
 const PATIENCE_NS: i64 = 5_000_000_000;
 
+/// The streams of one log that are on their way to clients, each under a random number.
+#[derive(Debug, Default)]
+pub(super) struct Backups {
+    by_number: HashMap<u32, Box<Backup>, RandomState>,
+    /// Those that nobody listens for yet.
+    unheard: Vec<u32>,
+    /// Those that wait for a read, or have done enough for one turn.
+    interrupted: Vec<u32>,
+}
+
 /// A stream on its way to a client.
 #[derive(Debug)]
-pub(super) struct Backup {
+struct Backup {
     account: AccountNo,
     of: Incarnation,
+    /// The tag of its subscription.
+    tag: u64,
     stream: String,
     to: Vec<u8>,
     /// What the subjects of its acknowledgements begin with.
@@ -116,14 +131,14 @@ impl Home {
             }
             limits::check_subjects([("deliver subject", &request.deliver_subject)])
                 .map_err(|text| ApiError::snapshot(&text))?;
-            if self.backups.len() >= BACKUPS_MAX {
+            if self.leader.backups.by_number.len() >= BACKUPS_MAX {
                 return Err(ApiError::snapshot("too many are under way"));
             }
             Ok((of, request))
         });
         match found {
             Ok((of, request)) => self.begin_backup(context, asker, of, Box::new(request), Barrier::default()),
-            Err(error) => self.answers.refuse(context, &asker, &error),
+            Err(error) => self.leader.answers.refuse(context, &asker, &error),
         }
     }
 
@@ -137,14 +152,14 @@ impl Home {
         mut barrier: Barrier,
     ) {
         let Some(entry) = self.streams.get(&of) else {
-            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
-            return self.tasks.push(Task::Snapshot(asker, of, request, barrier));
+            return self.leader.tasks.push(Task::Snapshot(asker, of, request, barrier));
         };
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
         let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.created);
-        self.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
+        self.leader.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, asker.account, &stream, &state);
         let mut archive = ArchiveWriter::new();
         let archived = ArchivedState { state: &state, created: WireTime(Some(created)) };
@@ -166,6 +181,7 @@ impl Home {
         let backup = Backup {
             account: asker.account,
             of,
+            tag,
             stream,
             to: request.deliver_subject.into_bytes(),
             acks,
@@ -179,37 +195,57 @@ impl Home {
             heard_at: context.now.tick(),
             begun: time,
         };
-        self.backups.insert(number, Box::new(backup));
-        self.timers.insert((context.now.tick() + PATIENCE_NS, Timer::Backup(number)));
-        self.timers.insert((context.now.tick(), Timer::Listener(number)));
+        self.leader.backups.begin(&mut self.leader.timers, number, backup);
+    }
+}
+
+impl Backups {
+    fn begin(&mut self, timers: &mut Timers, number: u32, backup: Backup) {
+        timers.insert((backup.heard_at + PATIENCE_NS, Timer::Backup(number)));
+        timers.insert((backup.heard_at, Timer::Listener(number)));
+        self.by_number.insert(number, Box::new(backup));
         self.unheard.push(number);
+    }
+
+    /// Goes on with those that can.
+    pub(super) fn turn(&mut self, context: &mut Context<'_>, timers: &mut Timers, around: &mut Surroundings<'_>) {
+        let mut interrupted = std::mem::take(&mut self.interrupted);
+        interrupted.sort_unstable();
+        interrupted.dedup();
+        interrupted.into_iter().for_each(|number| self.go_on(context, number));
+        self.send_to_listeners(context, timers, around);
+    }
+
+    /// Whether one waits for the store.
+    pub(super) fn is_interrupted(&self) -> bool {
+        !self.interrupted.is_empty()
     }
 
     /// Begins to send to clients that listen by now: they may subscribe when they have the answer. The subject may match
     /// the pattern by which they get all answers. So only who has subscribed to it alone is served at once.
-    pub(super) fn send_to_listeners(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) {
+    fn send_to_listeners(&mut self, context: &mut Context<'_>, timers: &mut Timers, around: &mut Surroundings<'_>) {
         let now = context.now.tick();
         for number in std::mem::take(&mut self.unheard) {
-            let Some(backup) = self.backups.get_mut(&number) else { continue };
+            let Some(backup) = self.by_number.get_mut(&number) else { continue };
             let is_late = backup.heard_at + LISTENER_NS <= now;
             let interest = &mut around.interest;
             if interest.is_named(backup.account, &backup.to, b"")
                 || is_late && interest.is_wanted(backup.account, &backup.to)
             {
                 backup.heard_at = now;
-                self.go_on_with_backup(context, number);
+                self.go_on(context, number);
             } else if is_late {
-                self.end_backup(context, number, "408 No Interest");
+                self.end(context, number, "408 No Interest");
             } else {
                 self.unheard.push(number);
-                self.timers.insert((now + LOOK_NS, Timer::Listener(number)));
+                timers.insert((now + LOOK_NS, Timer::Listener(number)));
             }
         }
     }
 
     /// Packs and sends, as far as the client has acknowledged and nothing has to be read first.
-    pub(super) fn go_on_with_backup(&mut self, context: &mut Context<'_>, number: u32) {
-        let Some(backup) = self.backups.get_mut(&number) else { return };
+    fn go_on(&mut self, context: &mut Context<'_>, number: u32) {
+        let Some(backup) = self.by_number.get_mut(&number) else { return };
         let of = backup.of;
         for _ in 0..SLICE {
             if backup.send(context) {
@@ -220,7 +256,7 @@ impl Home {
                     backup.post(context, b"");
                 }
                 let line = if backup.sent > 0 { "204" } else { "" };
-                return self.end_backup(context, number, line);
+                return self.end(context, number, line);
             }
             let take = |message: &Message<'_>| {
                 let Message { subject: name, time, seq, headers, payload, .. } = *message;
@@ -228,17 +264,17 @@ impl Home {
             };
             match context.store.next_held(&mut backup.messages, take) {
                 Ok(Got::Message) => {}
-                Ok(Got::Later) => return self.tasks.push(Task::Backup(number)),
+                Ok(Got::Later) => return self.interrupted.push(number),
                 Ok(Got::Nothing) => {
                     backup.archive.finish();
                     backup.is_packed = true;
                 }
-                Ok(Got::Unreadable(error)) => return self.end_backup(context, number, &status_of(error)),
-                Err(_) => return self.end_backup(context, number, "500 stream deleted"),
+                Ok(Got::Unreadable(error)) => return self.end(context, number, &status_of(error)),
+                Err(_) => return self.end(context, number, "500 stream deleted"),
             }
         }
         context.store.wake_stream(of);
-        self.tasks.push(Task::Backup(number));
+        self.interrupted.push(number);
     }
 
     /// A client has taken a chunk.
@@ -248,30 +284,30 @@ impl Home {
         let (index, _, number) = (tokens.next(), tokens.next(), tokens.next());
         let numbers = index.and_then(|index| index.parse().ok()).zip(number.and_then(|number| number.parse().ok()));
         let Some((index, number)) = numbers else { return };
-        let Some(backup) = self.backups.get_mut(&number) else { return };
+        let Some(backup) = self.by_number.get_mut(&number) else { return };
         backup.heard_at = context.now.tick();
         if (backup.acknowledged + 1..=backup.sent).contains(&index) {
             backup.acknowledged = index;
-            self.go_on_with_backup(context, number);
+            self.go_on(context, number);
         }
     }
 
     /// Gives up if the client has not been heard of for too long.
-    pub(super) fn check_backup(&mut self, context: &mut Context<'_>, number: u32) {
-        let Some(backup) = self.backups.get(&number) else { return };
+    pub(super) fn check(&mut self, context: &mut Context<'_>, timers: &mut Timers, number: u32) {
+        let Some(backup) = self.by_number.get(&number) else { return };
         let due = backup.heard_at + PATIENCE_NS;
         if due > context.now.tick() || backup.sent == backup.acknowledged {
             let next = due.max(context.now.tick() + PATIENCE_NS / 5);
-            self.timers.insert((next, Timer::Backup(number)));
+            timers.insert((next, Timer::Backup(number)));
         } else {
-            self.end_backup(context, number, "408 No Flow Response");
+            self.end(context, number, "408 No Flow Response");
         }
     }
 
     /// Ends the data: with a status, or with an empty message if there is none.
-    fn end_backup(&mut self, context: &mut Context<'_>, number: u32, line: &str) {
-        let Some(backup) = self.backups.remove(&number) else { return };
-        let (account, tag) = (backup.account, self.tag | COPIES | backup.of.get());
+    fn end(&mut self, context: &mut Context<'_>, number: u32, line: &str) {
+        let backup = self.by_number.remove(&number).expect("the caller has found it");
+        let (account, tag) = (backup.account, backup.tag);
         context.out.unsubscribe(account, tag, format!("{}.*.*", backup.acks).as_bytes());
         if line.is_empty() {
             context.out.post(&Letter::to(account, &backup.to), |_| ());

@@ -249,7 +249,7 @@ impl Home {
         let (account, reply) = (batch.asker.account, batch.asker.reply.clone());
         if batch.held.is_none() {
             match batch.search(context) {
-                None => return self.tasks.push(Task::Batch(batch)),
+                None => return self.leader.tasks.push(Task::Batch(batch)),
                 Some(Err(line)) => return status(context.out, account, &reply, &line, ""),
                 Some(Ok(())) => {}
             }
@@ -276,7 +276,7 @@ impl Home {
             };
             match context.store.next_held(hold, take) {
                 Ok(Got::Message) => *left -= 1,
-                Ok(Got::Later) => return self.tasks.push(Task::Batch(batch)),
+                Ok(Got::Later) => return self.leader.tasks.push(Task::Batch(batch)),
                 Ok(Got::Unreadable(error)) => return status(context.out, account, &reply, &status_of(error), ""),
                 Ok(Got::Nothing) | Err(_) => unreachable!("the stream is there, and {left} messages are held"),
             }
@@ -284,7 +284,7 @@ impl Home {
         let left = *left;
         if left > 0 && batch.max_bytes > 0 {
             context.store.wake_stream(batch.of);
-            return self.tasks.push(Task::Batch(batch));
+            return self.leader.tasks.push(Task::Batch(batch));
         }
         if let Some(error) = batch.error.filter(|_| left == 0) {
             return status(context.out, account, &reply, &status_of(error), "");

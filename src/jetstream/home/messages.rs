@@ -97,7 +97,7 @@ impl Home {
                 }
             }
         };
-        self.answers.refuse(context, &asker, &error);
+        self.leader.answers.refuse(context, &asker, &error);
     }
 
     /// The stream of that name, if it gives messages out as they are: its own, or as a mirror those of its origin.
@@ -148,7 +148,7 @@ impl Home {
     pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
         let store = &mut context.store;
         if !store.is_current(get.of, &mut get.barrier) {
-            return self.tasks.push(Task::Get(get));
+            return self.leader.tasks.push(Task::Get(get));
         }
         let found = match &mut get.which {
             Which::Seq(seq) => Search::Found(*seq),
@@ -168,7 +168,7 @@ impl Home {
             Search::Found(seq) => seq,
             Search::Nothing => return self.got_nothing(context, &get),
             Search::Failed(error) => return self.read_failed(context, &get, error),
-            Search::Later => return self.tasks.push(Task::Get(get)),
+            Search::Later => return self.leader.tasks.push(Task::Get(get)),
         };
         let (asker, form, stream) = (&get.asker, get.form, self.streams.get(&get.of));
         let name = stream.map(|entry| entry.config.name.clone()).unwrap_or_default();
@@ -183,10 +183,10 @@ impl Home {
         match context.store.get(get.of, seq, take) {
             Ok(Got::Message) => {
                 if let Some(message) = json {
-                    self.answers.answer(context, get.of, Pending::NONE, &get.asker, &MessageAnswer { message });
+                    self.leader.answers.answer(context, get.of, Pending::NONE, &get.asker, &MessageAnswer { message });
                 }
             }
-            Ok(Got::Later) => self.tasks.push(Task::Get(get)),
+            Ok(Got::Later) => self.leader.tasks.push(Task::Get(get)),
             Ok(Got::Unreadable(error)) => self.read_failed(context, &get, error),
             Ok(Got::Nothing) | Err(_) => self.got_nothing(context, &get),
         }
@@ -194,14 +194,14 @@ impl Home {
 
     fn read_failed(&mut self, context: &mut Context<'_>, get: &Get, error: ReadError) {
         match get.form {
-            Form::Json { .. } => self.answers.refuse(context, &get.asker, &error.into()),
+            Form::Json { .. } => self.leader.answers.refuse(context, &get.asker, &error.into()),
             Form::Direct { .. } => status(context.out, get.asker.account, &get.asker.reply, &status_of(error), ""),
         }
     }
 
     fn got_nothing(&mut self, context: &mut Context<'_>, get: &Get) {
         match get.form {
-            Form::Json { .. } => self.answers.refuse(context, &get.asker, &errors::NO_MESSAGE),
+            Form::Json { .. } => self.leader.answers.refuse(context, &get.asker, &errors::NO_MESSAGE),
             Form::Direct { .. } => {
                 status(context.out, get.asker.account, &get.asker.reply, "404 Message Not Found", "");
             }
@@ -217,7 +217,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.delete(context, asker, stream, body) {
-            self.answers.refuse(context, asker, &error);
+            self.leader.answers.refuse(context, asker, &error);
         }
     }
 
@@ -249,16 +249,16 @@ impl Home {
         erases: bool,
     ) {
         let (Some(entry), Some(draft)) = (self.streams.get(&of), context.store.draft(of)) else {
-            return self.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let kept = draft.first_seq()..=draft.last_seq();
         let operation = if erases { Operation::Erase { of, seq } } else { Operation::Remove { of, seq } };
         match context.store.apply(context.now, operation) {
             Ok(applied) => {
                 self.note_growth(of);
-                self.answers.answer(context, of, applied.after, asker, &Done { success: true });
+                self.leader.answers.answer(context, of, applied.after, asker, &Done { success: true });
             }
-            Err(Denied::Later) => self.tasks.push(Task::Erase(asker.clone(), of, seq)),
+            Err(Denied::Later) => self.leader.tasks.push(Task::Erase(asker.clone(), of, seq)),
             Err(Denied::Invalid(_)) => unreachable!("no consumer is configured"),
             Err(Denied::Refused { after, .. }) => {
                 // The reference's files tell more than its memory.
@@ -269,7 +269,7 @@ impl Home {
                     _ if seq > *kept.end() => ApiError::delete("stream store EOF"),
                     _ => ApiError::delete("no message found"),
                 };
-                self.answers.refuse_after(context, of, after, asker, &error);
+                self.leader.answers.refuse_after(context, of, after, asker, &error);
             }
         }
     }

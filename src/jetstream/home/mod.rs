@@ -1,9 +1,15 @@
 //! The streams of one log, with their consumers: what the engines do not know of them, and who waits for what.
 //!
-//! **What waits.** A publish is acknowledged, and a request answered, when what it has brought about is flushed
-//! ([`Answers`]). A request that needs a read, or a count, is tried again in each turn until it has what it needs
-//! ([`Task`]). A publish that the engine cannot decide yet keeps those behind it on the same stream waiting too, so that
-//! their order holds.
+//! **Changes.** Handlers read the store through a view and change it by operations (`operations.rs`). Every message
+//! enters a stream through [`Home::append`].
+//!
+//! **What waits.** A publish is acknowledged, and a request answered, when what it has brought about or has seen is
+//! committed ([`Answers`]). A request that needs a read, or a count, is tried again in each turn until it has what it
+//! needs ([`Task`]). A publish that the engine cannot decide yet keeps those behind it on the same stream waiting too
+//! ([`Backlog`]).
+//!
+//! **What lasts.** [`Home`] and [`StreamEntry`] hold what follows from the store, so every replica would have it. Work
+//! under way is in their [`Leader`] and [`Intake`]. It begins empty, and clients repeat what is lost with it.
 
 mod answers;
 mod backup;
@@ -23,7 +29,7 @@ mod sourcing;
 mod streams;
 
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
@@ -31,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use self::answers::Answers;
 pub(super) use self::answers::{post, refuse};
-use self::backup::Backup;
+use self::backup::Backups;
 pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
@@ -40,14 +46,14 @@ use self::messages::Get;
 use self::notes::Notes;
 pub(super) use self::operations::StoreView;
 use self::positions::Positions;
-use self::publish::WaitingPublish;
 use self::publish::atomic::Batches;
+use self::publish::backlog::Backlog;
 use self::publish::counters::Counters;
 use self::publish::fast::FastBatches;
 use self::publish::republish::Republisher;
 use self::publish::schedules::Schedules;
 use self::quota::Charge;
-use self::restore::Restore;
+use self::restore::Restores;
 use self::sourcing::Sourcer;
 use super::Server;
 use super::api::config::stream::StreamConfig;
@@ -120,22 +126,26 @@ pub(super) struct StreamEntry {
     pub(super) consumers: HashMap<Box<[u8]>, u32, RandomState>,
     /// How many of them make copies: they are not counted where people see it.
     copiers: usize,
-    /// Publishes behind one that cannot be decided yet.
-    waiting: VecDeque<WaitingPublish>,
-    waiting_bytes: usize,
-    /// The id of the last message, if it had one and came since the start.
-    last_id: Option<Vec<u8>>,
     charge: Charge,
-    /// Copies of other streams.
-    sourcers: Vec<Sourcer>,
     /// What becomes of the subjects of messages; `None` if they stay.
     mappings: Option<Box<Mappings>>,
     republisher: Option<Box<Republisher>>,
-    counters: Counters,
+    schedules: Schedules,
+    intake: Intake,
+}
+
+/// What is on its way into a stream, and what is remembered of that to save reads.
+#[derive(Debug, Default)]
+struct Intake {
+    backlog: Backlog,
     /// Batches that are not complete.
     batches: Batches,
     fast_batches: FastBatches,
-    schedules: Schedules,
+    /// Copies of other streams.
+    sourcers: Vec<Sourcer>,
+    counters: Counters,
+    /// The id of the last message, if it had one and came since the start.
+    last_id: Option<Vec<u8>>,
 }
 
 /// What the tags of subscriptions for copies and snapshots have, and those to subjects of streams do not.
@@ -164,8 +174,6 @@ enum Task {
     Pull(Box<Asked>),
     Reset(Box<consumers::resets::Reset>),
     Snapshot(Asker, Incarnation, Box<SnapshotRequest>, Barrier),
-    /// More of a snapshot can be sent.
-    Backup(u32),
     /// More of a stream that comes in can be stored.
     Restore(Incarnation),
 }
@@ -213,6 +221,30 @@ pub(crate) struct Home {
     /// The streams that are served, by account and name.
     names: HashMap<AccountNo, HashMap<Box<[u8]>, Incarnation, RandomState>, RandomState>,
     pub(super) consumers: HashMap<ConsumerKey, Box<ConsumerEntry>, RandomState>,
+    /// When schedules are due, for the next start.
+    schedule_notes: Notes,
+    positions: Positions,
+    /// Streams that had not come in completely when the server ended.
+    unfinished: Vec<Incarnation>,
+    /// Streams that have changed in size.
+    grown: Vec<Incarnation>,
+    leader: Leader,
+    /// For texts that are put together.
+    scratch: Vec<u8>,
+}
+
+/// The work that is under way for the clients of one log's streams. None of it is in the store.
+#[derive(Debug, Default)]
+struct Leader {
+    answers: Answers,
+    tasks: Vec<Task>,
+    timers: Timers,
+    backups: Backups,
+    restores: Restores,
+    /// Streams with a backlog.
+    undecided: Vec<Incarnation>,
+    /// Markers that streams have stored, and that may have to be published again.
+    marked: Vec<(Incarnation, Marked)>,
     /// Consumers by the flow that their messages are of.
     flows: HashMap<u64, ConsumerKey, RandomState>,
     next_flow: u64,
@@ -220,34 +252,12 @@ pub(crate) struct Home {
     bound: HashMap<(AccountNo, Box<[u8]>), Vec<ConsumerKey>, RandomState>,
     /// Push consumers whose receivers may have come or gone.
     touched: Vec<ConsumerKey>,
-    answers: Answers,
-    tasks: Vec<Task>,
-    /// Streams with publishes that wait.
-    undecided: Vec<Incarnation>,
-    /// Streams that have changed in size.
-    grown: Vec<Incarnation>,
-    timers: Timers,
-    /// When schedules are due, for the next start.
-    schedule_notes: Notes,
-    positions: Positions,
     /// Consumers of whose pull requests it is to be known whether somebody still waits.
     crowded: Vec<ConsumerKey>,
-    /// Streams that are sent to clients.
-    backups: HashMap<u32, Box<Backup>, RandomState>,
-    /// Those of them that nobody listens for yet.
-    unheard: Vec<u32>,
-    /// Streams that come in.
-    restores: HashMap<Incarnation, Box<Restore>, RandomState>,
-    /// Streams that had not come in completely when the server ended.
-    unfinished: Vec<Incarnation>,
-    /// Markers that streams have stored, and that may have to be published again.
-    marked: Vec<(Incarnation, Marked)>,
     /// Consumers that have had nobody for too long.
     inactive: Vec<ConsumerKey>,
     /// Counts turns: whether a client is still there is asked once in each.
     turn: u64,
-    /// For texts that are put together.
-    scratch: Vec<u8>,
 }
 
 impl Home {
@@ -279,19 +289,20 @@ impl Home {
 
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
-        self.turn += 1;
-        for key in std::mem::take(&mut self.inactive) {
+        self.leader.turn += 1;
+        for key in std::mem::take(&mut self.leader.inactive) {
             self.remove_if_inactive(context, key);
         }
         self.bind_receivers(context, around);
-        self.send_to_listeners(context, around);
-        while let Some((due, timer)) = self.timers.first().copied().filter(|(due, _)| *due <= context.now.tick()) {
-            self.timers.remove(&(due, timer));
+        self.leader.backups.turn(context, &mut self.leader.timers, around);
+        while let Some((due, timer)) = self.leader.timers.first().copied().filter(|(due, _)| *due <= context.now.tick())
+        {
+            self.leader.timers.remove(&(due, timer));
             match timer {
                 Timer::PushBeat(key) => self.beat_push(context, key),
                 Timer::PullBeat(key, request) => self.beat_pull(context, key, request),
                 Timer::PullCheck(key) => {
-                    self.crowded.push(key);
+                    self.leader.crowded.push(key);
                     self.plan_pull_check(context.now.tick(), key);
                 }
                 Timer::Resume(key) => context.store.wake_consumer(key),
@@ -302,32 +313,35 @@ impl Home {
                 Timer::Pin(key) => self.check_pin(context, key),
                 // Looked at in every turn.
                 Timer::Listener(_) => {}
-                Timer::Backup(number) => self.check_backup(context, number),
+                Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),
                 Timer::Restore(of) => self.check_restore(context, of),
                 Timer::Room(of) => self.go_on_restoring(context, of),
             }
         }
         self.drop_deserted_pulls(context, around);
-        for (of, marked) in std::mem::take(&mut self.marked) {
+        for (of, marked) in std::mem::take(&mut self.leader.marked) {
             self.republish_marker(context, of, &marked);
         }
-        for task in std::mem::take(&mut self.tasks) {
+        for task in std::mem::take(&mut self.leader.tasks) {
             self.attempt(context, task);
         }
-        for of in std::mem::take(&mut self.undecided) {
+        for of in std::mem::take(&mut self.leader.undecided) {
             self.decide(context, of);
         }
-        self.answers.turn(context);
+        self.leader.answers.turn(context);
         self.charge(context);
-        self.timers.first().map(|(due, _)| *due)
+        self.leader.timers.first().map(|(due, _)| *due)
     }
 
     /// Whether it has something to do although nothing happens.
     pub(super) fn goes_on(&self, store: &mut Store) -> bool {
         let has_found = store.take_found();
-        let waits = !self.tasks.is_empty() || !self.undecided.is_empty();
-        let has_changed =
-            !self.inactive.is_empty() || !self.touched.is_empty() || !self.grown.is_empty() || !self.marked.is_empty();
+        let waits =
+            !self.leader.tasks.is_empty() || !self.leader.undecided.is_empty() || self.leader.backups.is_interrupted();
+        let has_changed = !self.leader.inactive.is_empty()
+            || !self.leader.touched.is_empty()
+            || !self.grown.is_empty()
+            || !self.leader.marked.is_empty();
         has_changed || waits && has_found
     }
 
@@ -348,7 +362,6 @@ impl Home {
             Task::Pull(asked) => self.pull(context, *asked),
             Task::Reset(reset) => self.go_on_resetting(context, reset),
             Task::Snapshot(asker, of, request, barrier) => self.begin_backup(context, asker, of, request, barrier),
-            Task::Backup(number) => self.go_on_with_backup(context, number),
             Task::Restore(of) => self.go_on_restoring(context, of),
         }
     }
@@ -357,18 +370,18 @@ impl Home {
     pub(super) fn stalled(&mut self, now: &Clock, flow: u64) {
         /// As long as publishers are slowed down for at most.
         const PAUSE_NS: i64 = 5_000_000;
-        let Some(key) = self.flows.get(&flow).copied() else { return };
+        let Some(key) = self.leader.flows.get(&flow).copied() else { return };
         let Some(entry) = self.consumers.get_mut(&key) else { return };
         let until = now.tick() + PAUSE_NS;
         if entry.held_until.is_none_or(|held| held < until) {
             entry.held_until = Some(until);
-            self.timers.insert((until, Timer::Resume(key)));
+            self.leader.timers.insert((until, Timer::Resume(key)));
         }
     }
 
     /// Gives back memory that only work needs.
     pub(super) fn rest(&mut self) {
-        self.answers.rest();
+        self.leader.answers.rest();
         self.scratch = Vec::new();
     }
 }

@@ -45,25 +45,11 @@ impl Home {
             streams: streams.chain(channels).collect(),
             names: Default::default(),
             consumers: Default::default(),
-            flows: Default::default(),
-            next_flow: 0,
-            bound: Default::default(),
-            touched: Vec::new(),
-            answers: Default::default(),
-            tasks: Vec::new(),
-            undecided: Vec::new(),
-            grown: Vec::new(),
-            timers: Default::default(),
             schedule_notes,
             positions: Positions::open(store),
-            crowded: Vec::new(),
-            backups: Default::default(),
-            unheard: Vec::new(),
-            restores: Default::default(),
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
-            marked: Vec::new(),
-            inactive: Vec::new(),
-            turn: 0,
+            grown: Vec::new(),
+            leader: Default::default(),
             scratch: Vec::new(),
         }
     }
@@ -73,7 +59,7 @@ impl Home {
         for of in std::mem::take(&mut self.unfinished) {
             context.store.force(context.now, Operation::DeleteStream(of));
         }
-        let all = self.streams.keys().filter(|of| !self.restores.contains_key(*of)).copied();
+        let all = self.streams.keys().filter(|of| !self.leader.restores.has(**of)).copied();
         let all = all.collect::<Vec<Incarnation>>();
         for of in all {
             let Some(entry) = self.streams.get(&of) else { continue };
@@ -108,7 +94,7 @@ impl Home {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.account = Some(number);
         entry.charge.assign_to(number);
-        entry.schedules.await_next(context.now, &mut self.timers, of);
+        entry.schedules.await_next(context.now, &mut self.leader.timers, of);
         let config = entry.config.clone();
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
         self.listen(context, number, of, &config.subjects, &[]);

@@ -6,6 +6,9 @@
 //! An archive is a client's input: its messages keep to the bounds of published ones and count against the account's
 //! storage as they come.
 
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 use serde::Deserialize;
 use serde::Serialize;
@@ -53,10 +56,20 @@ const PATIENCE_NS: i64 = 5_000_000_000;
 const FULL_TIMEOUT_NS: i64 = 2_000_000_000;
 const FULL_RETRY_NS: i64 = 5_000_000;
 
+/// The streams of one log that come in.
+#[derive(Debug, Default)]
+pub(super) struct Restores(HashMap<Incarnation, Box<Restore>, RandomState>);
+
+impl Restores {
+    pub(super) fn has(&self, of: Incarnation) -> bool {
+        self.0.contains_key(&of)
+    }
+}
+
 /// A stream that comes in.
 #[derive(Debug)]
-pub(super) struct Restore {
-    pub(super) asker: Asker,
+struct Restore {
+    asker: Asker,
     /// Where the data comes.
     inbox: String,
     archive: ArchiveReader,
@@ -146,9 +159,14 @@ impl Home {
             of_own_shard: false,
         };
         context.out.subscribe(&subscription);
-        let pending = self.answers.stream_changed(asker.account, &config.name, of, pending);
-        self.answers.announce(context, of, pending, &advisories::restore_begun(context, asker.account, &config.name));
-        self.answers.answer(context, of, pending, &asker, &Begun { deliver_subject: &inbox });
+        let pending = self.leader.answers.stream_changed(asker.account, &config.name, of, pending);
+        self.leader.answers.announce(
+            context,
+            of,
+            pending,
+            &advisories::restore_begun(context, asker.account, &config.name),
+        );
+        self.leader.answers.answer(context, of, pending, &asker, &Begun { deliver_subject: &inbox });
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
         entry.charge.assign_to(asker.account);
         self.streams.insert(of, entry);
@@ -161,7 +179,7 @@ impl Home {
             end: None,
             consumers: IndexMap::new(),
             consumer_bytes: 0,
-            failure: (self.restores.len() >= RESTORES_MAX).then(|| "too many are under way".to_owned()),
+            failure: (self.leader.restores.0.len() >= RESTORES_MAX).then(|| "too many are under way".to_owned()),
             is_abandoned: false,
             last: (0, created),
             bytes: 0,
@@ -169,13 +187,13 @@ impl Home {
             full_since: None,
             begun: created,
         };
-        self.restores.insert(of, Box::new(restore));
-        self.timers.insert((heard_at + PATIENCE_NS, Timer::Restore(of)));
+        self.leader.restores.0.insert(of, Box::new(restore));
+        self.leader.timers.insert((heard_at + PATIENCE_NS, Timer::Restore(of)));
     }
 
     /// The next chunk; an empty one says that this was all.
     pub(super) fn chunk_came(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
-        let Some(restore) = self.restores.get_mut(&of) else { return };
+        let Some(restore) = self.leader.restores.0.get_mut(&of) else { return };
         restore.heard_at = context.now.tick();
         restore.bytes += mail.payload.len() as u64;
         if mail.reply.is_empty() {
@@ -199,24 +217,25 @@ impl Home {
 
     /// Stores what has come, as far as there is room.
     pub(super) fn go_on_restoring(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let Some(mut restore) = self.restores.remove(&of) else { return };
+        let Some(mut restore) = self.leader.restores.0.remove(&of) else { return };
         if restore.failure.is_none() {
             let taken = self.take_entries(context, of, &mut restore);
-            let held: usize = self.restores.values().chain([&restore]).map(|restore| restore.held_bytes()).sum();
+            let held: usize =
+                self.leader.restores.0.values().chain([&restore]).map(|restore| restore.held_bytes()).sum();
             match taken {
                 Err(Halt::Failed(what)) => restore.fail(what),
                 _ if held > HELD_BYTES_MAX => restore.fail("the restores under way need too much memory".to_owned()),
                 Ok(()) => {}
                 Err(Halt::Later) => {
-                    self.restores.insert(of, restore);
+                    self.leader.restores.0.insert(of, restore);
                     context.store.wake_stream(of);
-                    return self.tasks.push(Task::Restore(of));
+                    return self.leader.tasks.push(Task::Restore(of));
                 }
                 Err(Halt::Full) => {
                     let now = context.now.tick();
                     if now - *restore.full_since.get_or_insert(now) < FULL_TIMEOUT_NS {
-                        self.restores.insert(of, restore);
-                        self.timers.insert((now + FULL_RETRY_NS, Timer::Room(of)));
+                        self.leader.restores.0.insert(of, restore);
+                        self.leader.timers.insert((now + FULL_RETRY_NS, Timer::Room(of)));
                         return;
                     }
                     restore.fail(errors::INSUFFICIENT_RESOURCES.description.into_owned());
@@ -228,10 +247,10 @@ impl Home {
             self.clear(context, of);
         }
         for reply in restore.waiting.drain(..) {
-            self.answers.push(context, of, Pending::NONE, restore.asker.account, &reply, b"");
+            self.leader.answers.push(context, of, Pending::NONE, restore.asker.account, &reply, b"");
         }
         let (is_all, failure) = (restore.end.is_some(), restore.failure.clone());
-        self.restores.insert(of, restore);
+        self.leader.restores.0.insert(of, restore);
         match failure {
             _ if !is_all => {}
             Some(what) => self.give_up_restore(context, of, Some(&what)),
@@ -321,7 +340,7 @@ impl Home {
 
     /// The stream is served from now on.
     fn finish_restore(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let Some(restore) = self.restores.get_mut(&of) else { return };
+        let Some(restore) = self.leader.restores.0.get_mut(&of) else { return };
         if !restore.archive.is_complete() {
             return self.give_up_restore(context, of, Some("the data ends early"));
         }
@@ -336,8 +355,8 @@ impl Home {
                 Err(what) => return self.give_up_restore(context, of, Some(&what)),
             }
         }
-        let Some(restore) = self.end_restore(context, of) else { return };
-        let Some(entry) = self.streams.get(&of) else { return };
+        let restore = self.take_restore(context, of).expect("it has not failed");
+        let entry = &self.streams[&of];
         let config = entry.config.clone();
         let record = StreamRecord::new(&entry.account_name, entry.created, &config);
         let first_seq = Some(context.draft(of).config().first_seq);
@@ -347,7 +366,7 @@ impl Home {
         let pending = pending.max(updated);
         let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
         let advisory = advisories::restore_ended(context, account, &config.name, restore.begun, restore.bytes);
-        self.answers.announce(context, of, pending, &advisory);
+        self.leader.answers.announce(context, of, pending, &advisory);
         let reply = restore.end.unwrap_or_default();
         let asker = Asker { reply, answer_type: "stream_create_response".into(), ..restore.asker };
         self.stream_info_after(context, asker, of, pending);
@@ -355,11 +374,11 @@ impl Home {
 
     /// Gives up if nothing has come for too long.
     pub(super) fn check_restore(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let Some(restore) = self.restores.get(&of) else { return };
+        let Some(restore) = self.leader.restores.0.get(&of) else { return };
         let due = restore.heard_at + PATIENCE_NS;
         if due > context.now.tick() || !restore.waiting.is_empty() {
             let next = due.max(context.now.tick() + PATIENCE_NS / 5);
-            self.timers.insert((next, Timer::Restore(of)));
+            self.leader.timers.insert((next, Timer::Restore(of)));
         } else {
             self.give_up_restore(context, of, None);
         }
@@ -367,12 +386,12 @@ impl Home {
 
     /// Nothing comes of it. Whoever waits is told why; the directory has the stream deleted.
     fn give_up_restore(&mut self, context: &mut Context<'_>, of: Incarnation, why: Option<&str>) {
-        let (Some(restore), Some(entry)) = (self.restores.get_mut(&of), self.streams.get(&of)) else { return };
+        let (Some(restore), Some(entry)) = (self.leader.restores.0.get_mut(&of), self.streams.get(&of)) else { return };
         let account = restore.asker.account;
         let why = restore.failure.get_or_insert_with(|| why.unwrap_or("it was cancelled").to_owned());
         let error = answers::failure("stream_create_response", &ApiError::restore(why));
         for reply in restore.waiting.drain(..).chain(restore.end.take()) {
-            self.answers.push(context, of, Pending::NONE, account, &reply, &error);
+            self.leader.answers.push(context, of, Pending::NONE, account, &reply, &error);
         }
         if std::mem::replace(&mut restore.is_abandoned, true) {
             return;
@@ -385,8 +404,13 @@ impl Home {
         context.out.relay(Some(directory), source, |bytes| RelayMessage::Request(request).encode(bytes));
     }
 
-    pub(super) fn end_restore(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
-        let restore = self.restores.remove(&of)?;
+    /// Ends the restore of a stream that is deleted, if there is one.
+    pub(super) fn end_restore(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.take_restore(context, of);
+    }
+
+    fn take_restore(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
+        let restore = self.leader.restores.0.remove(&of)?;
         context.out.unsubscribe(restore.asker.account, self.tag | COPIES | of.get(), restore.inbox.as_bytes());
         Some(restore)
     }
@@ -394,6 +418,12 @@ impl Home {
     /// The stream of that name, if it is being restored.
     pub(super) fn find_unfinished(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
         let is_it = |of: &Incarnation| self.streams.get(of).is_some_and(|entry| entry.config.name == name);
-        self.restores.iter().filter(|(_, restore)| restore.asker.account == account).map(|(of, _)| *of).find(is_it)
+        self.leader
+            .restores
+            .0
+            .iter()
+            .filter(|(_, restore)| restore.asker.account == account)
+            .map(|(of, _)| *of)
+            .find(is_it)
     }
 }

@@ -329,17 +329,18 @@ impl Home {
                 let (pattern, tag) = (subject.to_vec(), self.tag | super::COPIES | of.get());
                 context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
             }
-            self.timers.insert((context.now.tick(), Timer::Sourcer(of, entry.sourcers.len())));
-            entry.sourcers.push(sourcer);
+            self.leader.timers.insert((context.now.tick(), Timer::Sourcer(of, entry.intake.sourcers.len())));
+            entry.intake.sourcers.push(sourcer);
         }
-        self.positions.retain(context, of, |source| entry.sourcers.iter().any(|sourcer| sourcer.inbox == source));
+        self.positions
+            .retain(context, of, |source| entry.intake.sourcers.iter().any(|sourcer| sourcer.inbox == source));
     }
 
     /// Ceases to copy. Consumers that would keep messages for it go.
     pub(super) fn stop_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
-        for mut sourcer in std::mem::take(&mut entry.sourcers) {
+        for mut sourcer in std::mem::take(&mut entry.intake.sourcers) {
             for subject in sourcer.subjects() {
                 context.out.unsubscribe(account, self.tag | super::COPIES | of.get(), subject);
             }
@@ -360,7 +361,7 @@ impl Home {
             filter_subject: sourcer.origin.filter_subject.clone(),
             subject_transforms: sourcer.origin.subject_transforms.clone(),
         };
-        entry.sourcers.iter().map(info).collect()
+        entry.intake.sourcers.iter().map(info).collect()
     }
 
     /// Goes on with what waits, or begins again if an origin has been silent for too long.
@@ -368,8 +369,8 @@ impl Home {
         let now = context.now.tick();
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
-        let sources = entry.sourcers.len();
-        let Some(sourcer) = entry.sourcers.get_mut(place) else { return };
+        let sources = entry.intake.sourcers.len();
+        let Some(sourcer) = entry.intake.sourcers.get_mut(place) else { return };
         let is_flushed = context.store.stream(of).is_none_or(|stream| stream.last_seq() >= sourcer.stored);
         if sourcer.due <= now {
             match sourcer.stage {
@@ -389,7 +390,7 @@ impl Home {
                     sourcer.join(context, account, &Told::default(), entry.config.mirror.is_some());
                 }
                 Stage::Copying if sourcer.asked.is_some() => {
-                    sourcer.due = answer_flow(&mut self.answers, context, of, account, sourcer);
+                    sourcer.due = answer_flow(&mut self.leader.answers, context, of, account, sourcer);
                 }
                 Stage::Copying if sourcer.heard.is_some_and(|heard| heard + PATIENCE_NS > now) => {
                     sourcer.due = now + PATIENCE_NS;
@@ -401,7 +402,7 @@ impl Home {
         }
         // What waits for a read or for room is looked at in a later turn.
         let due = sourcer.due.max(now + 1);
-        self.timers.insert((due, Timer::Sourcer(of, place)));
+        self.leader.timers.insert((due, Timer::Sourcer(of, place)));
     }
 
     /// Something has come for a stream that copies, a message, a status, or an answer; or for a snapshot.
@@ -411,14 +412,14 @@ impl Home {
         of: Incarnation,
         mail: &ServiceMessage<'_>,
     ) {
-        let is_for_snapshot = mail.subject.starts_with(ACKS) || self.restores.contains_key(&of);
+        let is_for_snapshot = mail.subject.starts_with(ACKS) || self.leader.restores.has(of);
         if is_for_snapshot && mail.source.purpose().is_some() {
             return;
         }
         if mail.subject.starts_with(ACKS) {
-            return self.chunk_taken(context, mail.subject);
+            return self.leader.backups.chunk_taken(context, mail.subject);
         }
-        if self.restores.contains_key(&of) {
+        if self.leader.restores.has(of) {
             return self.chunk_came(context, of, mail);
         }
         let now = context.now.tick();
@@ -427,18 +428,18 @@ impl Home {
         if let Some((ack, numbers)) = delivery_of(mail) {
             // A copy keeps the subject that the message has in its origin.
             let mail = &ServiceMessage { subject: mail.shown.map_or(mail.subject, |shown| shown.0), ..*mail };
-            if !entry.waiting.is_empty() || self.take_copy(context, of, mail, &ack, &numbers).is_err() {
+            if !entry.intake.backlog.is_empty() || self.take_copy(context, of, mail, &ack, &numbers).is_err() {
                 self.keep_waiting(context, of, &Publish::from(mail), true);
             }
             return;
         }
         let Some(place) =
-            entry.sourcers.iter().position(|sourcer| sourcer.subjects().any(|subject| subject == mail.subject))
+            entry.intake.sourcers.iter().position(|sourcer| sourcer.subjects().any(|subject| subject == mail.subject))
         else {
             return;
         };
         let is_mirror = entry.config.mirror.is_some();
-        let sourcer = &mut entry.sourcers[place];
+        let sourcer = &mut entry.intake.sourcers[place];
         if !mail.headers.is_empty() {
             (sourcer.heard, sourcer.failures) = (Some(now), 0);
             if sourcer.asked.is_none() && headers::value(mail.headers, "Nats-Consumer-Stalled").is_some() {
@@ -448,8 +449,8 @@ impl Home {
             // The answer counts as a request, so it goes to no other API than flow control, directly or by an import.
             if mail.reply.starts_with(FLOW_CONTROL) || mail.reply.starts_with(ANSWER_PREFIX) {
                 sourcer.asked = Some(mail.reply.to_vec());
-                sourcer.due = answer_flow(&mut self.answers, context, of, account, sourcer);
-                self.timers.insert((sourcer.due, Timer::Sourcer(of, place)));
+                sourcer.due = answer_flow(&mut self.leader.answers, context, of, account, sourcer);
+                self.leader.timers.insert((sourcer.due, Timer::Sourcer(of, place)));
             }
             return;
         }
@@ -481,7 +482,7 @@ impl Home {
             (sourcer.stage, sourcer.heard) = (Stage::Copying, Some(now));
             sourcer.due = now + PATIENCE_NS;
         }
-        self.timers.insert((self.streams[&of].sourcers[place].due, Timer::Sourcer(of, place)));
+        self.leader.timers.insert((self.streams[&of].intake.sourcers[place].due, Timer::Sourcer(of, place)));
     }
 
     /// Takes a message that has waited for something to be read.
@@ -511,8 +512,8 @@ impl Home {
         let is_its = |sourcer: &Sourcer| {
             sourcer.consumer.as_bytes() == ack.consumer && sourcer.origin.name.as_bytes() == ack.stream
         };
-        let Some(place) = entry.sourcers.iter().position(is_its) else { return Ok(()) };
-        let sourcer = &mut entry.sourcers[place];
+        let Some(place) = entry.intake.sourcers.iter().position(is_its) else { return Ok(()) };
+        let sourcer = &mut entry.intake.sourcers[place];
         let joins = if sourcer.acknowledges == Acknowledges::Nothing { Stage::Joining } else { Stage::Resetting };
         if sourcer.stage != joins && sourcer.stage != Stage::Copying {
             return Ok(());
@@ -523,7 +524,7 @@ impl Home {
         if numbers.delivery != sourcer.delivered + 1 && !begins_anew {
             if sourcer.stage == Stage::Copying {
                 sourcer.fail(context, account, None);
-                self.timers.insert((entry.sourcers[place].due, Timer::Sourcer(of, place)));
+                self.leader.timers.insert((entry.intake.sourcers[place].due, Timer::Sourcer(of, place)));
             }
             // Otherwise it was sent before the reset.
             return Ok(());
@@ -534,7 +535,7 @@ impl Home {
         } else {
             self.store_copy(context, of, place, mail, numbers)
         };
-        let sourcer = &mut self.streams.get_mut(&of).expect("no copy deletes its stream").sourcers[place];
+        let sourcer = &mut self.streams.get_mut(&of).expect("no copy deletes its stream").intake.sourcers[place];
         if !matches!(copied, Err(Objection::Later)) {
             sourcer.delivered = numbers.delivery;
         }
@@ -548,7 +549,7 @@ impl Home {
                 match sourcer.acknowledges {
                     Acknowledges::Nothing => {}
                     Acknowledges::Each => {
-                        self.answers.push_message(
+                        self.leader.answers.push_message(
                             context,
                             of,
                             after,
@@ -570,7 +571,7 @@ impl Home {
                     return Ok(());
                 }
                 sourcer.fail(context, account, Some(error));
-                self.timers.insert((sourcer.due, Timer::Sourcer(of, place)));
+                self.leader.timers.insert((sourcer.due, Timer::Sourcer(of, place)));
             }
         }
         Ok(())
@@ -597,7 +598,7 @@ impl Home {
             return Err(ApiError::store("its sequence number is too large").into());
         }
         let entry = &self.streams[&of];
-        let (config, sourcer) = (&*entry.config, &entry.sourcers[place]);
+        let (config, sourcer) = (&*entry.config, &entry.intake.sourcers[place]);
         let is_mirror = config.mirror.is_some();
         let renamed = sourcer.mappings.map(mail.subject, &mut |below| context.random.u32(..below));
         let subject = renamed.as_deref().unwrap_or(mail.subject);
@@ -615,7 +616,7 @@ impl Home {
         let (mut block, mut payload) = (headers::copied(mail.headers, origin), mail.payload.to_vec());
         let mut counter = None;
         if config.allow_msg_counter {
-            let mut value = entry.counters.current(context, of, subject)?;
+            let mut value = entry.intake.counters.current(context, of, subject)?;
             let before = String::from_utf8_lossy(mail.subject);
             let added = value.add_from(&sourcer.origin.name, &before, mail.payload);
             let increment = added.ok_or(errors::COUNTER_BROKEN)?.to_string();

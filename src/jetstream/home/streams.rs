@@ -71,16 +71,10 @@ impl StreamEntry {
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
             copiers: 0,
-            waiting: Default::default(),
-            waiting_bytes: 0,
-            last_id: None,
-            sourcers: Vec::new(),
             mappings: None,
             republisher: None,
-            counters: Default::default(),
-            batches: Default::default(),
-            fast_batches: Default::default(),
             schedules: Default::default(),
+            intake: Default::default(),
         });
         entry.learn_config();
         entry
@@ -116,7 +110,7 @@ impl Home {
                     self.stream_info(context, asker, of, Box::new(InfoWish { did_create: true, ..Default::default() }))
                 }
                 // It is being restored.
-                None => self.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
+                None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { asker, config } => self.begin_restore(context, asker, config),
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
@@ -126,7 +120,7 @@ impl Home {
                 None => crate::jetstream::directory::described(context.out, gather, index, b""),
             },
         }
-        self.answers.stream_pending(account, &name)
+        self.leader.answers.stream_pending(account, &name)
     }
 
     fn create_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
@@ -159,8 +153,8 @@ impl Home {
         name: &str,
         event: StreamEvent,
     ) -> Pending {
-        let pending = self.answers.stream_changed(account, name, of, pending);
-        self.answers.announce(context, of, pending, &advisories::stream(context, account, name, event));
+        let pending = self.leader.answers.stream_changed(account, name, of, pending);
+        self.leader.answers.announce(context, of, pending, &advisories::stream(context, account, name, event));
         pending
     }
 
@@ -197,7 +191,7 @@ impl Home {
 
     fn update_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
-            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
@@ -207,10 +201,10 @@ impl Home {
         let old = std::mem::replace(&mut entry.config, Arc::new(config));
         entry.learn_config();
         if !entry.config.allow_atomic {
-            entry.batches = Default::default();
+            entry.intake.batches = Default::default();
         }
         if !entry.config.allow_batched {
-            entry.fast_batches.clear();
+            entry.intake.fast_batches.clear();
         }
         let (before, now) = (&old.subjects[..], &entry.config.subjects[..]);
         self.listen(context, asker.account, of, now, before);
@@ -236,12 +230,12 @@ impl Home {
     fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {
         let Some(of) = self.find(asker.account, name.as_bytes()).or_else(|| self.find_unfinished(asker.account, name))
         else {
-            return self.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let pending = self.remove_stream(context, of);
         // Nothing is announced of a stream that was being restored.
-        let pending = self.answers.stream_changed(asker.account, name, of, pending);
-        self.answers.answer(context, of, pending, asker, &Done { success: true });
+        let pending = self.leader.answers.stream_changed(asker.account, name, of, pending);
+        self.leader.answers.answer(context, of, pending, asker, &Done { success: true });
     }
 
     /// Deletes the streams of an account, but for channels of NATS Streaming.
@@ -263,7 +257,7 @@ impl Home {
         self.stop_sourcing(context, of);
         let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
-        entry.schedules.set_timer(&mut self.timers, of, None);
+        entry.schedules.set_timer(&mut self.leader.timers, of, None);
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
@@ -298,12 +292,12 @@ impl Home {
         mut wish: Box<InfoWish>,
     ) {
         let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
-            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         wish.config.get_or_insert_with(|| Arc::clone(&entry.config));
-        wish.after = wish.after.max(self.answers.consumers_pending(&asker));
+        wish.after = wish.after.max(self.leader.answers.consumers_pending(&asker));
         if state.and_then(|state| self.answer_info(context, &asker, of, &wish, state)).is_none() {
-            self.tasks.push(Task::StreamInfo(asker, of, wish));
+            self.leader.tasks.push(Task::StreamInfo(asker, of, wish));
         }
     }
 
@@ -352,7 +346,7 @@ impl Home {
             ts: WireTime(Some(context.now.time())),
             did_create: wish.did_create,
         };
-        self.answers.answer(context, of, wish.after, asker, &info);
+        self.leader.answers.answer(context, of, wish.after, asker, &info);
         Some(())
     }
 
@@ -380,7 +374,7 @@ impl Home {
             return crate::jetstream::directory::described(context.out, gather, index, b"");
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
-            return self.tasks.push(Task::Describe { gather, index, of, barrier });
+            return self.leader.tasks.push(Task::Describe { gather, index, of, barrier });
         };
         let state = entry.state(state);
         let (mirror, sources) = self.origins_of(context, of, entry);
@@ -411,11 +405,11 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request = match document::read(document::optional(body), &requests::STREAM_INFO, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
         };
         match self.find(asker.account, name.as_bytes()) {
             Some(of) => self.stream_info(context, asker, of, Box::new(InfoWish { request, ..InfoWish::default() })),
-            None => self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
+            None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
         }
     }
 
@@ -430,13 +424,13 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: PurgeRequest = match document::read(document::optional(body), &requests::PURGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
         };
         if request.seq > 0 && request.keep > 0 {
-            return self.answers.refuse(context, &asker, &errors::BAD_REQUEST);
+            return self.leader.answers.refuse(context, &asker, &errors::BAD_REQUEST);
         }
         let Some(of) = self.find(asker.account, name.as_bytes()) else {
-            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         let error = match &self.streams[&of].config {
             config if config.sealed => Some(errors::SEALED),
@@ -444,7 +438,7 @@ impl Home {
             _ => None,
         };
         if let Some(error) = error {
-            return self.answers.refuse(context, &asker, &error);
+            return self.leader.answers.refuse(context, &asker, &error);
         }
         let last = context.draft(of).last_seq();
         if last == 0 && request.seq == 0 && request.keep == 0 && matches!(&*request.filter, "" | ">") {
@@ -472,14 +466,14 @@ impl Home {
         let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
         let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
         if !self.streams.contains_key(&of) {
-            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         }
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
             Ok(Applied { after, result: Outcome::Purged(purged) }) => {
                 self.note_growth(of);
-                self.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
+                self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
-            Err(Denied::Later) => self.tasks.push(Task::Purge(asker, of, wish)),
+            Err(Denied::Later) => self.leader.tasks.push(Task::Purge(asker, of, wish)),
             other => unreachable!("a purge has ended with {other:?}"),
         }
     }

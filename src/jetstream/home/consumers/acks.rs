@@ -118,7 +118,14 @@ impl Home {
     /// flushed yet.
     fn confirm(&mut self, context: &mut Context<'_>, account: AccountNo, key: ConsumerKey, reply: &[u8]) {
         let pending = context.store.sync_consumer(context.now, key);
-        self.answers.push(context, key.stream, pending.unwrap_or(crate::log::Pending::NONE), account, reply, b"");
+        self.leader.answers.push(
+            context,
+            key.stream,
+            pending.unwrap_or(crate::log::Pending::NONE),
+            account,
+            reply,
+            b"",
+        );
     }
 
     /// Behind an acknowledgement: a request for the next messages.

@@ -7,7 +7,7 @@ use crate::consumer::{Delivery, Event, Target, TerminatedBy};
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::headers;
-use crate::jetstream::home::{Home, Timer};
+use crate::jetstream::home::{Home, Leader, Timer};
 use crate::log::Message;
 use crate::shard::service::{Interest, Letter, Outbox, Purpose};
 use crate::store::{ConsumerKey, Takes};
@@ -42,7 +42,7 @@ impl Outlet<'_> {
     /// A marker has been stored.
     pub(crate) fn marked(&mut self, stream: crate::log::Incarnation, marked: &Marked) {
         if self.home.streams.get(&stream).is_some_and(|entry| entry.republisher.is_some()) {
-            self.home.marked.push((stream, marked.clone()));
+            self.home.leader.marked.push((stream, marked.clone()));
         }
     }
 
@@ -53,7 +53,7 @@ impl Outlet<'_> {
 
     /// Whether a receiver can take a message.
     pub(crate) fn takes(&mut self, interest: &mut dyn Interest, consumer: ConsumerKey, to: Target) -> Takes {
-        let turn = self.home.turn;
+        let turn = self.home.leader.turn;
         let Some(entry) = self.home.consumers.get_mut(&consumer) else { return Takes::Later };
         entry.held_until.take_if(|until| *until <= self.now.tick());
         if entry.held_until.is_some() {
@@ -88,7 +88,7 @@ impl Outlet<'_> {
         message: &Message<'_>,
         delivery: &Delivery,
     ) {
-        let Home { streams, consumers, scratch, timers, .. } = &mut *self.home;
+        let Home { streams, consumers, scratch, leader: Leader { timers, .. }, .. } = &mut *self.home;
         let Some(entry) = consumers.get_mut(&consumer) else { return };
         scratch.clear();
         scratch.extend_from_slice(&entry.ack_head);
@@ -172,7 +172,7 @@ impl Outlet<'_> {
                 let whose = (entry.account, &*entry.stream, &*entry.name);
                 advisories::terminated(issuer, out, whose, seq, touched, reason);
             }
-            Event::Inactive => self.home.inactive.push(consumer),
+            Event::Inactive => self.home.leader.inactive.push(consumer),
             // Told where the client says it.
             Event::Terminated { .. } | Event::Acknowledged { .. } | Event::Drained(_) => {}
         }

@@ -195,7 +195,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.try_create(context, &asker, call, body) {
-            self.answers.refuse(context, &asker, &error);
+            self.leader.answers.refuse(context, &asker, &error);
         }
     }
 
@@ -268,13 +268,13 @@ impl Home {
     /// Updates a consumer. A push consumer may move only while nobody listens, so that has to be known first.
     fn go_on_updating(&mut self, context: &mut Context<'_>, key: ConsumerKey, creation: Box<Creation>) {
         let entry = &self.consumers[&key];
-        let is_unchecked = |push: &Push| !push.is_told || self.touched.contains(&key);
+        let is_unchecked = |push: &Push| !push.is_told || self.leader.touched.contains(&key);
         if entry.is_moved_by(&creation.config) && entry.push.as_deref().is_some_and(is_unchecked) {
-            return self.tasks.push(Task::CreateConsumer(creation));
+            return self.leader.tasks.push(Task::CreateConsumer(creation));
         }
         let Creation { asker, config, action, .. } = *creation;
         if let Err(error) = self.update_consumer(context, &asker, key, config, action) {
-            self.answers.refuse(context, &asker, &error);
+            self.leader.answers.refuse(context, &asker, &error);
         }
     }
 
@@ -284,11 +284,11 @@ impl Home {
         match self.check_against_others(context.server, &creation) {
             Ok(None) => {}
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
-            Err(error) => return self.answers.refuse(context, &creation.asker, &error),
+            Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
         let stream = Arc::clone(&self.streams[&creation.of].config);
         let Some(origin) = origin(context, &mut creation) else {
-            return self.tasks.push(Task::CreateConsumer(creation));
+            return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;
         let created = context.now.time();
@@ -297,12 +297,14 @@ impl Home {
         let (key, pending) = match context.store.apply(context.now, operation) {
             Ok(Applied { after, result: Outcome::ConsumerCreated(key) }) => (key, after),
             Ok(other) => unreachable!("{other:?} has created no consumer"),
-            Err(denied) => return self.answers.refuse(context, &asker, &ApiError::consumer(denied.of_consumer())),
+            Err(denied) => {
+                return self.leader.answers.refuse(context, &asker, &ApiError::consumer(denied.of_consumer()));
+            }
         };
         self.add_consumer(context, key, &name, config, created);
-        let pending = self.answers.consumer_changed(asker.account, &stream.name, of, pending);
+        let pending = self.leader.answers.consumer_changed(asker.account, &stream.name, of, pending);
         let advisory = advisories::consumer(context, asker.account, &stream.name, &name, "CREATED", "create");
-        self.answers.announce(context, of, pending, &advisory);
+        self.leader.answers.announce(context, of, pending, &advisory);
         if remaining(self.consumers[&key].config.pause_until, created) > 0 {
             self.tell_pause(context, key);
         }
@@ -328,7 +330,7 @@ impl Home {
             account.usage.add_consumer();
         }
         let entry = ConsumerEntry::new(account, &of.config, name, config, created, flow);
-        self.flows.insert(flow, key);
+        self.leader.flows.insert(flow, key);
         self.consumers.insert(key, entry);
         self.bind(context, key);
         self.await_end_of_pause(context, key);
@@ -363,7 +365,7 @@ impl Home {
         let updated =
             context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
         let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
-        self.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
+        self.leader.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         if moves {
             self.unbind(context, key);
         }
@@ -410,22 +412,22 @@ impl Home {
         mut barrier: Barrier,
     ) {
         let Some(entry) = self.consumers.get_mut(&key) else {
-            return self.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND);
         };
         if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
-            return self.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
+            return self.leader.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
         }
         if let Some(push) = &mut entry.push
             && !std::mem::replace(&mut push.is_told, true)
         {
-            self.touched.push(key);
+            self.leader.touched.push(key);
         }
         // Somebody else may have made it just now.
         let pending = pending.max(context.store.consumer_made(key));
         let entry = &self.consumers[&key];
         let config = shown(&entry.config);
         let info = info_of(context, key, entry, &config).expect("the store has each consumer of the home");
-        self.answers.answer(context, key.stream, pending, &asker, &info);
+        self.leader.answers.answer(context, key.stream, pending, &asker, &info);
     }
 
     /// Ends a consumer that a client wants to be gone.
@@ -438,16 +440,16 @@ impl Home {
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.answers.refuse(context, asker, &errors::NOT_EMPTY);
+            return self.leader.answers.refuse(context, asker, &errors::NOT_EMPTY);
         }
         let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let Some(key) = self.find_consumer(of, name.as_bytes()) else {
-            return self.answers.refuse(context, asker, &errors::CONSUMER_NOT_FOUND);
+            return self.leader.answers.refuse(context, asker, &errors::CONSUMER_NOT_FOUND);
         };
         let pending = self.remove_consumer(context, key);
-        self.answers.answer(context, key.stream, pending, asker, &Done { success: true });
+        self.leader.answers.answer(context, key.stream, pending, asker, &Done { success: true });
     }
 
     /// Takes note that a consumer is served no longer, whether or not the store still has it.
@@ -458,7 +460,7 @@ impl Home {
     ) -> Option<Box<ConsumerEntry>> {
         self.unbind(context, key);
         let entry = self.consumers.remove(&key)?;
-        self.flows.remove(&entry.flow);
+        self.leader.flows.remove(&entry.flow);
         if let Some(stream) = self.streams.get_mut(&key.stream) {
             stream.consumers.remove(entry.name.as_bytes());
             stream.copiers -= usize::from(entry.config.direct);
@@ -474,12 +476,12 @@ impl Home {
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
         let Applied { after: pending, result } = context.store.force(context.now, Operation::DeleteConsumer(key));
         let Outcome::ConsumerDeleted(requests) = result else { unreachable!("{result:?} has deleted no consumer") };
-        let pending = self.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
+        let pending = self.leader.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         let advisory = advisories::consumer(context, entry.account, &entry.stream, &entry.name, "DELETED", "delete");
-        self.answers.announce(context, key.stream, pending, &advisory);
+        self.leader.answers.announce(context, key.stream, pending, &advisory);
         for inbox in requests.iter().filter_map(|request| entry.requests.get(&request.0)) {
             let (letter, status) = (Letter::to(entry.account, &inbox.reply), b"NATS/1.0 409 Consumer Deleted\r\n\r\n");
-            self.answers.push_message(context, key.stream, pending, &letter, status, b"");
+            self.leader.answers.push_message(context, key.stream, pending, &letter, status, b"");
         }
         pending
     }
@@ -488,7 +490,7 @@ impl Home {
     /// messages to be counted.
     pub(super) fn remove_if_inactive(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
         let Some(entry) = self.consumers.get(&key) else { return };
-        let is_awaited = self.tasks.iter().any(|task| match task {
+        let is_awaited = self.leader.tasks.iter().any(|task| match task {
             Task::Pull(asked) => {
                 asked.account == entry.account && asked.stream == entry.stream && asked.consumer == entry.name
             }
@@ -512,18 +514,18 @@ impl Home {
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.answers.refuse(context, &asker, &errors::NOT_EMPTY);
+            return self.leader.answers.refuse(context, &asker, &errors::NOT_EMPTY);
         }
         let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         match self.find_consumer(of, name.as_bytes()) {
             Some(key) if self.consumers.get(&key).is_some_and(|entry| !entry.requests.is_empty()) => {
-                self.crowded.push(key);
-                self.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
+                self.leader.crowded.push(key);
+                self.leader.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
             }
             Some(key) => self.consumer_info(context, asker, key),
-            None => self.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
+            None => self.leader.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
         }
     }
 
@@ -539,10 +541,10 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: PageRequest = match document::read(document::optional(body), &requests::CONSUMER_PAGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
         };
         let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         if !only_names {
             return self.consumer_list(context, asker, of, request.offset);
@@ -550,8 +552,8 @@ impl Home {
         let names = self.visible_consumers(of).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
         let page = Page::new(names.len(), request.offset, NAMES_PER_PAGE);
         let consumers = names.iter().skip(page.offset).take(page.limit).map(ToString::to_string).collect();
-        let pending = self.answers.consumers_pending(&asker);
-        self.answers.answer(context, of, pending, &asker, &ConsumerNames { page, consumers });
+        let pending = self.leader.answers.consumers_pending(&asker);
+        self.leader.answers.answer(context, of, pending, &asker, &ConsumerNames { page, consumers });
     }
 
     /// Consumers that clients see, by name.
@@ -572,17 +574,17 @@ impl Home {
         let page = Page::new(all.len(), offset, CONSUMERS_PER_PAGE);
         let keys = all.into_iter().skip(page.offset).take(page.limit).map(|(_, key)| key).collect::<Vec<_>>();
         if keys.iter().any(|key| !context.store.is_counted(*key)) {
-            return self.tasks.push(Task::ConsumerList(asker, of, offset));
+            return self.leader.tasks.push(Task::ConsumerList(asker, of, offset));
         }
         let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.get(key)?)));
         let consumers = entries.filter_map(|(key, entry)| info_of(context, key, entry, &entry.config)).collect();
-        let pending = self.answers.consumers_pending(&asker);
-        self.answers.answer(context, of, pending, &asker, &ConsumerList { page, consumers });
+        let pending = self.leader.answers.consumers_pending(&asker);
+        self.leader.answers.answer(context, of, pending, &asker, &ConsumerList { page, consumers });
     }
 
     fn new_flow(&mut self) -> u64 {
-        self.next_flow += 1;
-        self.tag | self.next_flow
+        self.leader.next_flow += 1;
+        self.tag | self.leader.next_flow
     }
 }
 

@@ -31,7 +31,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.pause(context, asker, stream, name, body) {
-            self.answers.refuse(context, asker, &error);
+            self.leader.answers.refuse(context, asker, &error);
         }
     }
 
@@ -59,12 +59,12 @@ impl Home {
         entry.config = Arc::new(config);
         if changes {
             // The end of the former pause may be years away.
-            self.timers.retain(|(_, timer)| !matches!(timer, Timer::EndOfPause(paused, _) if *paused == key));
+            self.leader.timers.retain(|(_, timer)| !matches!(timer, Timer::EndOfPause(paused, _) if *paused == key));
             self.tell_pause(context, key);
         }
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
-        self.answers.answer(context, key.stream, pending, asker, &answer);
+        self.leader.answers.answer(context, key.stream, pending, asker, &answer);
         Ok(())
     }
 
@@ -74,9 +74,13 @@ impl Home {
         let until = entry.config.pause_until;
         let is_paused = remaining(until, context.now.time()) > 0;
         let advisory = advisories::pause(context, entry.account, &entry.stream, &entry.name, is_paused, until);
-        let pending =
-            self.answers.consumer_changed(entry.account, &entry.stream, key.stream, context.store.consumer_made(key));
-        self.answers.announce(context, key.stream, pending, &advisory);
+        let pending = self.leader.answers.consumer_changed(
+            entry.account,
+            &entry.stream,
+            key.stream,
+            context.store.consumer_made(key),
+        );
+        self.leader.answers.announce(context, key.stream, pending, &advisory);
         self.await_end_of_pause(context, key);
     }
 
@@ -84,7 +88,7 @@ impl Home {
     pub(in crate::jetstream::home) fn await_end_of_pause(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
         let until = self.consumers.get(&key).and_then(|entry| entry.config.pause_until.0);
         if let Some(until) = until.filter(|until| *until > context.now.time()) {
-            self.timers.insert((context.now.appointment(until), Timer::EndOfPause(key, until)));
+            self.leader.timers.insert((context.now.appointment(until), Timer::EndOfPause(key, until)));
         }
     }
 

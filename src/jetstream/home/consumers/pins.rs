@@ -100,9 +100,9 @@ impl Home {
         match unpinned {
             Ok(key) => {
                 self.unpin(context, key, "admin");
-                self.answers.answer(context, key.stream, Pending::NONE, asker, &Nothing {});
+                self.leader.answers.answer(context, key.stream, Pending::NONE, asker, &Nothing {});
             }
-            Err(error) => self.answers.refuse(context, asker, &error),
+            Err(error) => self.leader.answers.refuse(context, asker, &error),
         }
     }
 
@@ -123,7 +123,7 @@ impl Home {
         if due <= context.now.tick() {
             self.unpin(context, key, "timeout");
         } else {
-            self.timers.insert((due, Timer::Pin(key)));
+            self.leader.timers.insert((due, Timer::Pin(key)));
         }
     }
 }

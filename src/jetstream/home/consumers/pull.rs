@@ -125,7 +125,7 @@ impl Home {
         // Only a request that does not wait could miss a message.
         let is_early = request.no_wait && !context.store.has_acknowledged(key.stream, &mut asked.barrier);
         if is_early || !context.store.is_counted(key) {
-            return self.tasks.push(Task::Pull(Box::new(asked)));
+            return self.leader.tasks.push(Task::Pull(Box::new(asked)));
         }
         let now = context.now.tick();
         let batch = u32::try_from(request.batch.max(0)).unwrap_or(u32::MAX);
@@ -148,7 +148,7 @@ impl Home {
                 let inbox = PullInbox { reply: asked.reply, path: asked.path, beat, active_at: now, heard_in: 0 };
                 entry.requests.insert(id.0, inbox);
                 if beat > 0 {
-                    self.timers.insert((now + beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
+                    self.leader.timers.insert((now + beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
                 }
                 if entry.config.inactive_threshold > 0 {
                     self.plan_pull_check(now, key);
@@ -164,8 +164,8 @@ impl Home {
             }
             Err(NotAccepted::Bytes(max)) => say(context.out, &format!("409 Exceeded MaxRequestMaxBytes of {max}")),
             Err(NotAccepted::Waiting(_)) if !asked.has_room => {
-                self.crowded.push(key);
-                self.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
+                self.leader.crowded.push(key);
+                self.leader.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
             }
             // Who expects heartbeats learns of it by their absence, and does not come back at once.
             Err(NotAccepted::Waiting(_)) if request.idle_heartbeat > 0 => {}
@@ -180,7 +180,7 @@ impl Home {
             let interval = entry.config.inactive_threshold.clamp(CHECK_NS_MIN, HEARTBEAT_TIMER_NS_MAX).unsigned_abs();
             // All requests of an interval share one timer.
             let due = Tick::from_nanos((now.nanos() + 1).next_multiple_of(interval));
-            self.timers.insert((due, Timer::PullCheck(key)));
+            self.leader.timers.insert((due, Timer::PullCheck(key)));
         }
     }
 
@@ -198,7 +198,7 @@ impl Home {
         context: &mut Context<'_>,
         around: &mut Surroundings<'_>,
     ) {
-        let mut crowded = std::mem::take(&mut self.crowded);
+        let mut crowded = std::mem::take(&mut self.leader.crowded);
         crowded.sort_unstable();
         crowded.dedup();
         for key in crowded {
@@ -235,7 +235,7 @@ impl Home {
             status(context.out, entry.account, &inbox.reply, "100 Idle Heartbeat", &more);
         }
         let due = (inbox.active_at + inbox.beat).min(now + HEARTBEAT_TIMER_NS_MAX);
-        self.timers.insert((due, Timer::PullBeat(key, request)));
+        self.leader.timers.insert((due, Timer::PullBeat(key, request)));
     }
 }
 

@@ -115,8 +115,8 @@ impl Home {
         let subject = entry.config.deliver_subject.as_bytes();
         context.store.with_consumer(key, |consumer| consumer.mark_as_push());
         context.out.watch(entry.account, subject);
-        self.bound.entry((entry.account, subject.into())).or_default().push(key);
-        self.touched.push(key);
+        self.leader.bound.entry((entry.account, subject.into())).or_default().push(key);
+        self.leader.touched.push(key);
     }
 
     /// Ceases to look. Whoever listened gets nothing more.
@@ -129,18 +129,18 @@ impl Home {
         let subject = entry.config.deliver_subject.as_bytes();
         context.out.unwatch(entry.account, subject);
         let place = (entry.account, subject.into());
-        if let Some(keys) = self.bound.get_mut(&place) {
+        if let Some(keys) = self.leader.bound.get_mut(&place) {
             keys.retain(|known| *known != key);
             if keys.is_empty() {
-                self.bound.remove(&place);
+                self.leader.bound.remove(&place);
             }
         }
     }
 
     /// Somebody has begun or ceased to listen there.
     pub(in crate::jetstream) fn interest_changed(&mut self, account: crate::auth::AccountNo, subject: &[u8]) {
-        if let Some(keys) = self.bound.get(&(account, subject.into())) {
-            self.touched.extend(keys);
+        if let Some(keys) = self.leader.bound.get(&(account, subject.into())) {
+            self.leader.touched.extend(keys);
         }
     }
 
@@ -150,7 +150,7 @@ impl Home {
         context: &mut Context<'_>,
         around: &mut Surroundings<'_>,
     ) {
-        for key in std::mem::take(&mut self.touched) {
+        for key in std::mem::take(&mut self.leader.touched) {
             let Some(entry) = self.consumers.get_mut(&key) else { continue };
             let Some(push) = entry.push.as_mut().filter(|push| push.is_told) else { continue };
             let config = &entry.config;
@@ -164,7 +164,7 @@ impl Home {
                     push.member = context.store.join(context.now, key, u32::MAX).ok().flatten();
                     push.active_at = now;
                     if push.beat > 0 {
-                        self.timers.insert((now + push.beat, Timer::PushBeat(key)));
+                        self.leader.timers.insert((now + push.beat, Timer::PushBeat(key)));
                     }
                 }
                 Some(member) if !is_wanted => {
@@ -194,7 +194,7 @@ impl Home {
                 flow.ask(subject);
             }
         }
-        self.timers.insert((push.active_at + push.beat, Timer::PushBeat(key)));
+        self.leader.timers.insert((push.active_at + push.beat, Timer::PushBeat(key)));
     }
 
     /// A receiver says how far it is, in `headers` by which message.

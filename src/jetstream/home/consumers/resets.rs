@@ -47,7 +47,7 @@ impl Home {
             Ok(ResetRequest { seq }) => {
                 self.go_on_resetting(context, Box::new(Reset { asker, key, seq, done: None }));
             }
-            Err(text) => self.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
         }
     }
 
@@ -64,13 +64,13 @@ impl Home {
                 DeliverPolicy::ByStartTime => {
                     match context.store.first_since(key.stream, config.opt_start_time.0.unwrap_or(0)) {
                         Some(first) => (reset.seq < first).then_some("below start time"),
-                        None => return self.tasks.push(Task::Reset(reset)),
+                        None => return self.leader.tasks.push(Task::Reset(reset)),
                     }
                 }
                 DeliverPolicy::Last | DeliverPolicy::New | DeliverPolicy::LastPerSubject => Some("not allowed"),
             };
             if let Some(problem) = problem {
-                return self.answers.refuse(context, &reset.asker, &ApiError::reset(problem));
+                return self.leader.answers.refuse(context, &reset.asker, &ApiError::reset(problem));
             }
             if reset.seq == 0 {
                 let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
@@ -79,12 +79,12 @@ impl Home {
             reset.done = Some(context.store.force(context.now, Operation::ResetConsumer { key, seq: reset.seq }).after);
         }
         if !context.store.is_counted(key) {
-            return self.tasks.push(Task::Reset(reset));
+            return self.leader.tasks.push(Task::Reset(reset));
         }
         let config = shown(&entry.config);
         let Some(info) = info_of(context, key, entry, &config) else { return };
         let answer = ResetAnswer { info, reset_seq: reset.seq };
         let pending = reset.done.unwrap_or(Pending::NONE);
-        self.answers.answer(context, key.stream, pending, &reset.asker, &answer);
+        self.leader.answers.answer(context, key.stream, pending, &reset.asker, &answer);
     }
 }

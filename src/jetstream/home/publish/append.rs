@@ -105,7 +105,7 @@ impl Home {
         entry.note_last_id(with_id.and_then(|last| headers::value(last.headers, "Nats-Msg-Id")));
         if !planned.is_empty() {
             planned.into_iter().for_each(|(subject, due)| entry.schedules.set(subject, due));
-            entry.schedules.await_next(context.now, &mut self.timers, of);
+            entry.schedules.await_next(context.now, &mut self.leader.timers, of);
         }
         let first = admitted.seq + 1 - all.len() as u64;
         for ((before, message), seq) in predecessors.into_iter().zip(all).zip(first..) {

@@ -130,10 +130,10 @@ impl Home {
         let (id, messages, is_with_this) = match outcome {
             Ok(None) => {
                 if !entry.config.no_ack {
-                    self.answers.push(context, of, Pending::NONE, publish.account, publish.reply, b"");
+                    self.leader.answers.push(context, of, Pending::NONE, publish.account, publish.reply, b"");
                 }
                 let due = context.now.tick() + context.server.options.batch.timeout;
-                self.timers.insert((due, Timer::Batches(of)));
+                self.leader.timers.insert((due, Timer::Batches(of)));
                 return Ok(());
             }
             Ok(Some(complete)) => complete,
@@ -141,7 +141,7 @@ impl Home {
                 let id = said.batch_id.unwrap_or_default();
                 // Without a number it does not count either.
                 if error.err_code != errors::BATCH_WITHOUT_SEQUENCE.err_code {
-                    entry.batches.remove(id);
+                    entry.intake.batches.remove(id);
                 }
                 if let Some(reason) = reason {
                     let name = entry.config.name.clone();
@@ -172,7 +172,10 @@ impl Home {
                 }
                 let bytes = messages.iter().map(WaitingPublish::bytes).sum();
                 if let Some(place) = context.server.accounts.open_batch(usize::MAX) {
-                    entry.batches.insert(id, Batch { messages, bytes, active_at: context.now.tick(), _place: place });
+                    entry
+                        .intake
+                        .batches
+                        .insert(id, Batch { messages, bytes, active_at: context.now.tick(), _place: place });
                 }
                 Err(Undecided)
             }
@@ -186,12 +189,12 @@ impl Home {
         let now = context.now.tick();
         let timeout = context.server.options.batch.timeout;
         let is_late = |batch: &Batch| batch.active_at + timeout <= now;
-        let late = entry.batches.open.iter().filter(|(_, batch)| is_late(batch)).map(|(id, _)| id.clone());
+        let late = entry.intake.batches.open.iter().filter(|(_, batch)| is_late(batch)).map(|(id, _)| id.clone());
         for id in late.collect::<Vec<_>>() {
-            entry.batches.remove(&id);
+            entry.intake.batches.remove(&id);
             advisories::batch_abandoned(context, account, &entry.config.name, &id, "timeout");
         }
-        entry.fast_batches.retain(|_, batch| batch.active_at + super::fast::PATIENCE_NS > now);
+        entry.intake.fast_batches.retain(|_, batch| batch.active_at + super::fast::PATIENCE_NS > now);
     }
 }
 
@@ -206,14 +209,16 @@ impl StreamEntry {
         let limits = &context.server.options.batch;
         let block = headers::without_field(publish.headers, REQUIRED_LEVEL);
         let publish = &Publish { headers: &block, ..*publish };
-        let known = self.batches.remove(part.id);
+        let known = self.intake.batches.remove(part.id);
         let incomplete = (errors::BATCH_INCOMPLETE, Some("incomplete"));
         let mut batch = match known {
             Some(batch) if part.number == batch.messages.len() as u64 + 1 => batch,
             Some(_) => return Err(incomplete),
             None if part.number != 1 => return Err((errors::BATCH_INCOMPLETE, None)),
             None if part.commit == Commit::WithoutThis => return Err(incomplete),
-            None if self.batches.open.len() >= limits.max_per_stream => return Err((errors::TOO_MANY_BATCHES, None)),
+            None if self.intake.batches.open.len() >= limits.max_per_stream => {
+                return Err((errors::TOO_MANY_BATCHES, None));
+            }
             None => {
                 let place = context.server.accounts.open_batch(limits.max_of_server);
                 let place = place.ok_or((errors::TOO_MANY_BATCHES, None))?;
@@ -230,7 +235,7 @@ impl StreamEntry {
             return Err((ApiError::batch_too_large(limits.max_messages), Some("large")));
         }
         let message = WaitingPublish::new(publish, false);
-        if self.batches.bytes + batch.bytes + message.bytes() > BYTES_MAX {
+        if self.intake.batches.bytes + batch.bytes + message.bytes() > BYTES_MAX {
             return Err((errors::TOO_MANY_BATCHES, Some("large")));
         }
         batch.bytes += message.bytes();
@@ -239,7 +244,7 @@ impl StreamEntry {
             return Ok(Some((part.id, batch.messages, true)));
         }
         batch.active_at = context.now.tick();
-        self.batches.insert(part.id, batch);
+        self.intake.batches.insert(part.id, batch);
         Ok(None)
     }
 }

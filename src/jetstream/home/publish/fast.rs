@@ -99,7 +99,7 @@ impl Home {
     ) -> Result<(), Undecided> {
         let entry = self.streams.get_mut(&of).expect("the message has found its stream");
         let part = Part::read(publish.reply);
-        let known = part.as_ref().and_then(|part| entry.fast_batches.get(part.id).cloned());
+        let known = part.as_ref().and_then(|part| entry.intake.fast_batches.get(part.id).cloned());
         let begins = |part: &Part<'_>| part.number == 1 && part.operation != Operation::Ping;
         let refused = match &part {
             _ if entry.config.sealed => Some(errors::SEALED),
@@ -108,7 +108,7 @@ impl Home {
             _ if needs_other_level(publish.headers) => Some(errors::API_LEVEL),
             Some(part) if part.id.len() > ID_BYTES_MAX => Some(errors::BAD_FAST_BATCH_ID),
             Some(part) if known.is_none() && !begins(part) => Some(errors::UNKNOWN_FAST_BATCH),
-            Some(_) if known.is_none() && entry.fast_batches.len() >= BATCHES_MAX => {
+            Some(_) if known.is_none() && entry.intake.fast_batches.len() >= BATCHES_MAX => {
                 Some(errors::TOO_MANY_FAST_BATCHES)
             }
             Some(_) => None,
@@ -183,15 +183,15 @@ impl Home {
             self.end_fast(context, of, publish, part.id, &batch, after);
         } else if let Some(entry) = self.streams.get_mut(&of) {
             batch.active_at = context.now.tick();
-            self.timers.insert((batch.active_at + PATIENCE_NS, Timer::Batches(of)));
-            entry.fast_batches.insert(part.id.into(), batch);
+            self.leader.timers.insert((batch.active_at + PATIENCE_NS, Timer::Batches(of)));
+            entry.intake.fast_batches.insert(part.id.into(), batch);
         }
         Ok(())
     }
 
     fn tell(&mut self, context: &mut Context<'_>, of: Incarnation, publish: &Publish<'_>, said: &[(Pending, String)]) {
         for (pending, text) in said {
-            self.answers.push(context, of, *pending, publish.account, publish.reply, text.as_bytes());
+            self.leader.answers.push(context, of, *pending, publish.account, publish.reply, text.as_bytes());
         }
     }
 
@@ -207,12 +207,12 @@ impl Home {
         after: Pending,
     ) {
         let entry = self.streams.get_mut(&of).expect("the message has found its stream");
-        entry.fast_batches.remove(id);
+        entry.intake.fast_batches.remove(id);
         let latest = context.store.pending_of(of, batch.stored);
         let head = String::from_utf8_lossy(&entry.ack_head);
         let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
         let answer = format!("{head}{},\"batch\":{id},\"count\":{}}}", batch.stored, batch.last);
-        self.answers.push(context, of, after.max(latest), publish.account, publish.reply, answer.as_bytes());
+        self.leader.answers.push(context, of, after.max(latest), publish.account, publish.reply, answer.as_bytes());
     }
 }
 

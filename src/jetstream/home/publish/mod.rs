@@ -2,6 +2,7 @@
 
 pub(super) mod append;
 pub(super) mod atomic;
+pub(super) mod backlog;
 mod complete;
 pub(super) mod counters;
 mod decimal;
@@ -24,9 +25,6 @@ use crate::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq
 
 /// How long a publisher is not read when the log has as much to write as it takes, milliseconds.
 const STALL_MS: u8 = 5;
-/// Publishes that may wait on a stream, and their bytes: what is more is refused.
-const WAITING_MAX: usize = 100_000;
-const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// A publish that cannot be decided yet.
 #[derive(Debug)]
@@ -136,7 +134,7 @@ impl Home {
     ) {
         let publish = Publish::from(mail);
         let Some(entry) = self.streams.get(&of) else { return };
-        if !entry.waiting.is_empty() || self.store_message(context, of, &publish).is_err() {
+        if !entry.intake.backlog.is_empty() || self.store_message(context, of, &publish).is_err() {
             self.keep_waiting(context, of, &publish, false);
         }
         if !context.store.has_room() {
@@ -152,40 +150,26 @@ impl Home {
         publish: &Publish<'_>,
         is_copy: bool,
     ) {
-        let Some(entry) = self.streams.get_mut(&of) else { return };
-        let waiting = WaitingPublish::new(publish, is_copy);
-        let bytes = waiting.bytes();
-        if entry.waiting.len() >= WAITING_MAX || entry.waiting_bytes + bytes > WAITING_BYTES_MAX {
-            if is_copy {
-                // Its number will be missed, and the copy begin again there.
-                return;
-            }
-            return self.refuse_publish(context, of, publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
+        let backlog = &mut self.streams.get_mut(&of).expect("the message has found its stream").intake.backlog;
+        if backlog.is_empty() {
+            self.leader.undecided.push(of);
         }
-        if entry.waiting.is_empty() {
-            self.undecided.push(of);
+        // The number of a copy will be missed, and the copy begin again there.
+        if !backlog.push(WaitingPublish::new(publish, is_copy)) && !is_copy {
+            self.refuse_publish(context, of, publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
-        entry.waiting_bytes += bytes;
-        entry.waiting.push_back(waiting);
     }
 
-    /// Goes on with the publishes that have waited on a stream.
+    /// Goes on with the publishes that have waited on a stream, unless that has been deleted.
     pub(super) fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        while let Some(entry) = self.streams.get_mut(&of)
-            && let Some(waiting) = entry.waiting.pop_front()
-        {
+        while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
             let outcome = match waiting.is_copy {
                 true => self.copy_again(context, of, &waiting.mail()),
                 false => self.store_message(context, of, &waiting.publish()),
             };
             if outcome.is_err() {
-                let Some(entry) = self.streams.get_mut(&of) else { return };
-                entry.waiting.push_front(waiting);
-                self.undecided.push(of);
-                return;
-            }
-            if let Some(entry) = self.streams.get_mut(&of) {
-                entry.waiting_bytes -= waiting.bytes();
+                self.streams.get_mut(&of).expect("no publish deletes its stream").intake.backlog.put_back(waiting);
+                return self.leader.undecided.push(of);
             }
         }
     }
@@ -293,7 +277,7 @@ impl Home {
         answer.extend_from_slice(&entry.ack_head);
         answer.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
         answer.extend_from_slice(more);
-        self.answers.push(context, of, after, publish.account, publish.reply, answer);
+        self.leader.answers.push(context, of, after, publish.account, publish.reply, answer);
     }
 
     /// Remembers what a message has made of the counter of its subject.
@@ -310,6 +294,7 @@ impl Home {
         self.streams
             .get_mut(&of)
             .expect("it has just stored the value")
+            .intake
             .counters
             .remember(subject, seq, counter, committed);
     }
@@ -329,7 +314,7 @@ impl Home {
         let error = serde_json::to_string(error).expect("plain strings and numbers always serialise");
         let name = serde_json::to_string(&entry.config.name).expect("a string always serialises");
         let answer = format!("{{\"error\":{error},\"stream\":{name},\"seq\":0}}");
-        self.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
+        self.leader.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
     }
 
     /// What a publisher is told.
@@ -337,7 +322,7 @@ impl Home {
         if !matches!(why, RefusalReason::LastId { .. }) {
             return refusal_of(why);
         }
-        let known = self.streams.get(&of).and_then(|entry| entry.last_id.clone());
+        let known = self.streams.get(&of).and_then(|entry| entry.intake.last_id.clone());
         let id = known.or_else(|| last_id(context, of)).unwrap_or_default();
         ApiError::wrong_last_id(&String::from_utf8_lossy(&id))
     }
@@ -382,11 +367,11 @@ impl StreamEntry {
     fn note_last_id(&mut self, id: Option<&[u8]>) {
         match id {
             Some(id) => {
-                let last = self.last_id.get_or_insert_default();
+                let last = self.intake.last_id.get_or_insert_default();
                 last.clear();
                 last.extend_from_slice(id);
             }
-            None => self.last_id = None,
+            None => self.intake.last_id = None,
         }
     }
 
@@ -432,7 +417,7 @@ impl StreamEntry {
         if let Some(increment) = said.increment.filter(|_| self.config.allow_msg_counter) {
             let mut counter = match ahead.of_batch(publish.subject) {
                 Some(counter) => counter,
-                None => self.counters.current(context, of, publish.subject)?,
+                None => self.intake.counters.current(context, of, publish.subject)?,
             };
             counter.add(increment);
             let (headers, payload) = counter.written(publish.headers);

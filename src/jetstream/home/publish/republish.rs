@@ -74,6 +74,6 @@ impl Home {
             payload = b"";
         }
         let headers = headers::located(headers, &entry.config.name, subject, seq, time, &more);
-        self.answers.push_message(context, of, after, &Letter::publication(account, &to), &headers, payload);
+        self.leader.answers.push_message(context, of, after, &Letter::publication(account, &to), &headers, payload);
     }
 }

@@ -179,8 +179,8 @@ impl Home {
         }
         let schedules = &mut self.streams.get_mut(&of).expect("no schedule deletes its stream").schedules;
         match retry_ns {
-            Some(ns) => schedules.set_timer(&mut self.timers, of, Some(context.now.tick() + ns)),
-            None => schedules.await_next(context.now, &mut self.timers, of),
+            Some(ns) => schedules.set_timer(&mut self.leader.timers, of, Some(context.now.tick() + ns)),
+            None => schedules.await_next(context.now, &mut self.leader.timers, of),
         }
     }
 

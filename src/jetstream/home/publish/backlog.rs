@@ -1,0 +1,43 @@
+//! Publishes behind one that cannot be decided yet: they wait too, so that their order holds.
+
+use std::collections::VecDeque;
+
+use super::WaitingPublish;
+
+/// Publishes that may wait on a stream, and their bytes.
+const WAITING_MAX: usize = 100_000;
+const WAITING_BYTES_MAX: usize = 128 << 20;
+
+/// The publishes that wait on one stream, oldest first.
+#[derive(Debug, Default)]
+pub(in crate::jetstream::home) struct Backlog {
+    waiting: VecDeque<WaitingPublish>,
+    bytes: usize,
+}
+
+impl Backlog {
+    #[inline]
+    pub(in crate::jetstream::home) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Adds a publish. Returns whether there was room for it.
+    pub(super) fn push(&mut self, publish: WaitingPublish) -> bool {
+        let has_room = self.waiting.len() < WAITING_MAX && self.bytes + publish.bytes() <= WAITING_BYTES_MAX;
+        if has_room {
+            self.bytes += publish.bytes();
+            self.waiting.push_back(publish);
+        }
+        has_room
+    }
+
+    pub(super) fn pop(&mut self) -> Option<WaitingPublish> {
+        self.waiting.pop_front().inspect(|publish| self.bytes -= publish.bytes())
+    }
+
+    /// Undoes [`Backlog::pop`].
+    pub(super) fn put_back(&mut self, publish: WaitingPublish) {
+        self.bytes += publish.bytes();
+        self.waiting.push_front(publish);
+    }
+}
