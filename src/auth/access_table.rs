@@ -23,10 +23,10 @@ use crate::config::access::authorization::{ConnectionType, Identity, User as Con
 use crate::config::access::exports::{Export, Import};
 use crate::config::access::mappings::Mapping;
 use crate::config::access::permissions as config;
+use crate::config::jetstream::{StorageLimits, Tiers};
 use crate::config::leafnodes::domains;
 use crate::config::listeners::tls::TlsOptions;
 use crate::config::{Options, Secret};
-use crate::jetstream::{StorageLimits, Tiers};
 use crate::jwt::{moment, unix_seconds};
 use crate::tls::{Subject, SubjectKey};
 

@@ -13,7 +13,7 @@ pub(crate) mod cluster;
 pub(crate) mod compression;
 pub(crate) mod gateway;
 pub(crate) mod grammar;
-mod jetstream;
+pub(crate) mod jetstream;
 pub(crate) mod keys;
 pub(crate) mod leafnodes;
 pub(crate) mod links;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::config::access::accounts::Access;
 use crate::config::cluster::ClusterOptions;
 use crate::config::gateway::GatewayOptions;
+use crate::config::jetstream;
 use crate::config::leafnodes::{LeafnodeOptions, domains};
 use crate::config::listeners::address::{ListenAddress, advertised};
 use crate::config::listeners::tls::TlsOptions;
@@ -17,7 +18,6 @@ use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::reload::LogValue as _;
 use crate::config::values::{self, duration};
 use crate::host::cpus;
-use crate::jetstream;
 use crate::streaming;
 
 /// Login timeout if the options do not say, and none of it is for a TLS handshake.

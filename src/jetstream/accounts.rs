@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::options::{StorageLimits, TIER, Tiers};
 use crate::auth::access_table::AccountFacts;
 use crate::auth::{AccessTable, AccountNo};
+use crate::config::jetstream::{StorageLimits, TIER, Tiers};
 
 /// Bytes in memory, and on disk.
 #[derive(Debug, Default)]

@@ -29,7 +29,6 @@ mod audit;
 mod channels;
 mod directory;
 mod home;
-mod options;
 mod records;
 pub(crate) mod relay;
 mod service;
@@ -42,10 +41,11 @@ use std::sync::Arc;
 use accounts::Accounts;
 pub(crate) use channels::ChannelChange;
 pub(crate) use home::Outlet;
-pub(crate) use options::{Options, StorageLimits, TIER, Tiers};
 pub(crate) use records::{KnownConsumer, KnownStream};
 pub(crate) use service::{JetStream, TAGS};
 pub(crate) use start::{Instances, known_streams};
+
+use crate::config::jetstream::Options;
 
 /// The level of the API that requests may ask for.
 pub(crate) const API_LEVEL: u32 = 5;

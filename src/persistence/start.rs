@@ -10,7 +10,7 @@ use super::SharedLog;
 use super::places::Places;
 use super::service::Persistence;
 use crate::clock::Clock;
-use crate::config::Secret;
+use crate::config::{self, Secret};
 use crate::disk::encryption::Keys;
 use crate::disk::in_place::Overwrites;
 use crate::disk::layout::IDENTITY;
@@ -94,7 +94,7 @@ impl std::error::Error for CannotStart {}
 #[derive(Clone, Copy)]
 pub(crate) struct Protocols<'a> {
     pub(crate) streaming: Option<&'a streaming::Options>,
-    pub(crate) jetstream: Option<&'a jetstream::Options>,
+    pub(crate) jetstream: Option<&'a config::jetstream::Options>,
 }
 
 impl Protocols<'_> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::auth::{AccessTable, AccountNo};
 use crate::clock::{Clock, Tick, Time};
-use crate::jetstream;
+use crate::config::jetstream;
 use crate::log::{LogId, StoreId};
 use crate::monitor::{ServiceSnapshot, ServiceWant};
 use crate::persistence::start::{CannotStart, Protocols, assemble};

@@ -10,10 +10,9 @@ use crate::config::access::mappings::{self, Mapping};
 use crate::config::access::operators::Operators;
 use crate::config::access::permissions::{self, Permissions};
 use crate::config::grammar::{Map, Value};
-use crate::config::jetstream;
+use crate::config::jetstream::{self, StorageLimits, Tiers};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
-use crate::jetstream::{StorageLimits, Tiers};
 use crate::subject;
 
 /// Users and accounts with their permissions, beyond one user or token for everybody.

@@ -9,7 +9,7 @@ use super::config::origins::StreamSourceInfo;
 use super::config::stream::StreamConfig;
 use super::errors::ApiError;
 use super::time::WireTime;
-use crate::jetstream::StorageLimits;
+use crate::config::jetstream::StorageLimits;
 
 /// What the types of all answers begin with.
 const TYPES: &str = "io.nats.jetstream.api.v1.";

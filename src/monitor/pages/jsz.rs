@@ -7,13 +7,14 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde::Serialize;
 
+use crate::config::jetstream::StorageLimits;
+use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::Account;
 use crate::jetstream::api::answers::{ClusterInfo, SequencePair, StreamState};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::snapshot::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
-use crate::jetstream::{API_LEVEL, StorageLimits};
 use crate::log::{Incarnation, LogId};
 use crate::monitor::http::query::Query;
 use crate::monitor::text::timestamp;

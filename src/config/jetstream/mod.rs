@@ -1,13 +1,16 @@
 //! The `jetstream` block of the server, and that of an account.
 
+mod options;
+
 use std::path::PathBuf;
 use std::time::Duration;
+
+pub(crate) use options::{Options, StorageLimits, TIER, Tiers};
 
 use super::Secret;
 use super::grammar::{Node, Value};
 use super::keys::read;
 use super::keys::{Item, Key, KeyDescription, KeyReader, rows};
-use crate::jetstream::{Options, StorageLimits};
 
 /// Why a key changes nothing.
 const ALWAYS_FLUSHED: &str = "whatever is acknowledged has been flushed before";

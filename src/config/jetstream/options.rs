@@ -1,4 +1,4 @@
-//! What an operator can set.
+//! What an operator can set for JetStream, on the server and in an account.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
