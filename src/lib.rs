@@ -225,7 +225,7 @@
 //! | [`store`] | log, streams and consumers together: all that a service sees of storage |
 //! | [`io`] | the loop of a shard: readiness, doorbells, the driver; and connections, from a port to bytes of the protocol |
 //! | [`disk`] | the files of a store: names, owners, reads, writes and flushes |
-//! | [`streaming`] | NATS Streaming, on a shard's stores; and its options, which `config` reads |
+//! | [`streaming`] | NATS Streaming, on a shard's stores |
 //! | [`jetstream`] | JetStream, likewise |
 //! | [`persistence`] | the service in each shard that has the stores, and the protocols that share them |
 //! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes |

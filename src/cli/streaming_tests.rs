@@ -6,8 +6,8 @@ use std::fs;
 use std::time::Duration;
 
 use super::{CliError, Command, parse};
-use crate::config::Options;
-use crate::streaming::{self, Cipher, StoreType};
+use crate::config::streaming::{Cipher, StoreType};
+use crate::config::{Options, streaming};
 
 fn run(args: &[&str]) -> Result<(Options, Vec<String>), CliError> {
     match parse(args.iter().map(OsString::from))? {

@@ -10,6 +10,7 @@ use super::SharedLog;
 use super::places::Places;
 use super::service::Persistence;
 use crate::clock::Clock;
+use crate::config::streaming::StoreType;
 use crate::config::{self, Secret};
 use crate::disk::encryption::Keys;
 use crate::disk::in_place::Overwrites;
@@ -25,7 +26,7 @@ use crate::log::segments::Sizes;
 use crate::log::{LogId, StoreId};
 use crate::shard::service::Service;
 use crate::store::{self, Opened, Store};
-use crate::streaming::{self, StoreType, report};
+use crate::streaming::{self, report};
 
 /// Why the service cannot start.
 #[derive(Debug)]
@@ -93,7 +94,7 @@ impl std::error::Error for CannotStart {}
 /// The protocols that are to be served, with their settings.
 #[derive(Clone, Copy)]
 pub(crate) struct Protocols<'a> {
-    pub(crate) streaming: Option<&'a streaming::Options>,
+    pub(crate) streaming: Option<&'a config::streaming::Options>,
     pub(crate) jetstream: Option<&'a config::jetstream::Options>,
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::auth::{AccessTable, AccountNo};
 use crate::clock::{Clock, Tick, Time};
 use crate::config::jetstream;
+use crate::config::streaming::{Options, StoreType};
 use crate::log::{LogId, StoreId};
 use crate::monitor::{ServiceSnapshot, ServiceWant};
 use crate::persistence::start::{CannotStart, Protocols, assemble};
@@ -18,7 +19,6 @@ use crate::shard::service::{
 use crate::shard::slots::ConnSlot;
 use crate::sim::storage::disk::Disk;
 use crate::store::{self, Opened, Store};
-use crate::streaming::{Options, StoreType};
 use crate::subject::matches;
 use crate::wire::info::{ServerInfo, TlsNotice};
 

@@ -8,13 +8,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use prost::Message as _;
 
-use super::Options;
 use super::home::{Home, HomeContext, Text, is_inbox, nanos, respond};
 use super::protocol::errors;
 use super::protocol::pb::{CloseResponse, ConnectRequest, ConnectResponse};
 use super::records::{ClientRecord, client_key};
 use super::relay::{Closing, RelayMessage};
 use crate::clock::{Clock, Tick};
+use crate::config::streaming::Options;
 use crate::log::Pending;
 use crate::shard::service::{Outbox, Source};
 

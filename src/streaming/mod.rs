@@ -1,8 +1,7 @@
-//! NATS Streaming (STAN): what its clients say, what an operator can set, and the service itself.
+//! NATS Streaming (STAN): what its clients say, and the service itself.
 //!
 //! The protocol is requests and answers on plain subjects; every payload is one message of protobuf ([`protocol::pb`]).
-//! What an operator can set is in [`Options`], with [`limits`] among them; the notations are
-//! [`config`](crate::config)'s.
+//! What an operator can set is in [`crate::config::streaming`].
 //!
 //! # The service
 //!
@@ -46,8 +45,6 @@
 
 mod clients;
 mod home;
-pub(crate) mod limits;
-pub(crate) mod options;
 pub(crate) mod protocol;
 mod reach;
 mod records;
@@ -57,11 +54,8 @@ pub(crate) mod report;
 mod service;
 mod start;
 
-pub(crate) use self::protocol::names::{channel_name_is_valid, channel_pattern_is_valid};
 pub(crate) use home::{
     ImportedGroup, ImportedMember, Importer, Outlet, channel_of, created_at, stored_at, stored_subject,
 };
-pub(crate) use limits::{ChannelLimits, ChannelOverride, Overrides, StoreLimits};
-pub(crate) use options::{Cipher, Clustering, Options, StoreType};
 pub(crate) use service::Streaming;
 pub(crate) use start::Recovered;

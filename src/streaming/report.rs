@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{ChannelLimits, Options, StoreLimits, StoreType};
+use crate::config::streaming::{ChannelLimits, Options, StoreLimits, StoreType};
 use crate::subject;
 
 /// The subjects of the service, for those who debug.
@@ -129,8 +129,8 @@ pub(super) fn friendly_bytes(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ChannelOverride, Overrides};
     use super::*;
+    use crate::config::streaming::{ChannelOverride, Overrides};
 
     #[test]
     fn units() {

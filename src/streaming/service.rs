@@ -9,6 +9,7 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::clients::{ClientManager, FROM_SERVICE};
+use super::home;
 use super::home::{Home, HomeContext, SharedCounters, Text, Traffic, respond};
 use super::protocol::errors;
 use super::protocol::pb::{
@@ -19,9 +20,9 @@ use super::reach::{Reach, TURN_BYTES};
 use super::records::ClientRecord;
 use super::registry::Registry;
 use super::relay::{Closing, RelayMessage};
-use super::{Options, home};
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
+use crate::config::streaming::Options;
 use crate::consumer::Presence;
 use crate::jetstream::ChannelChange;
 use crate::log::LogId;
@@ -30,6 +31,7 @@ use crate::persistence::SharedLog;
 use crate::persistence::places::Places;
 use crate::shard::Config;
 use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, Source, Subscription};
+use crate::subject::channel::channel_name_is_valid;
 
 /// The shard of the client manager.
 const CLIENT_MANAGER: u16 = 0;
@@ -239,7 +241,7 @@ impl Streaming {
             return home::acknowledge(out, mail.reply, b"", errors::INVALID_PUBLISH.as_bytes());
         };
         if !self.serves(message.channel) {
-            let is_name = std::str::from_utf8(message.channel).is_ok_and(super::channel_name_is_valid);
+            let is_name = std::str::from_utf8(message.channel).is_ok_and(channel_name_is_valid);
             if !is_name || message.guid.is_empty() {
                 home::acknowledge(out, mail.reply, message.guid, errors::INVALID_PUBLISH.as_bytes());
             }

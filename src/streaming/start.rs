@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use super::Options;
-use super::StoreType;
 use super::home::{Home, SharedCounters};
 use super::records::ClientRecord;
 use super::service::Streaming;
 use crate::clock::Clock;
+use crate::config::streaming::{Options, StoreType};
 use crate::log::LogId;
 use crate::persistence::SharedLog;
 use crate::persistence::places::Places;

@@ -12,6 +12,7 @@
 //! length, no allocation. [`Index`] gives the same answers for many patterns at once and is tested against them.
 
 pub(crate) mod arena;
+pub(crate) mod channel;
 mod index;
 mod matched;
 mod overlap_set;

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::{Key, NO_REPLICATION, idle, time};
+use super::{Clustering, Key, NO_REPLICATION, idle, time};
 use crate::config::keys::read;
-use crate::streaming::Clustering;
 
 /// A duration that changes nothing.
 const fn idle_time(names: &'static [&'static str], default: &'static str, help: &'static str) -> Key<Clustering> {

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use super::{
-    Comparison, Item, Key, KeyDescription, KeyReader, LogValue, Map, Options, Value, compare, rows, signed,
-    time_or_negative,
+    ChannelOverride, Comparison, Item, Key, KeyDescription, KeyReader, LogValue, Map, Options, Overrides, Value,
+    compare, rows, signed, time_or_negative,
 };
 use crate::config::keys::read;
 use crate::config::values::duration;
-use crate::streaming::{ChannelOverride, Overrides};
 
 /// Sets a number of all channels.
 macro_rules! number {
@@ -125,7 +124,7 @@ fn channels(options: &mut Options, item: &Item<'_>, reader: &mut KeyReader) -> R
         };
         let mut own = ChannelOverride::default();
         reader.keys(limits, CHANNEL, &mut own);
-        match crate::streaming::channel_pattern_is_valid(name) {
+        match crate::subject::channel::channel_pattern_is_valid(name) {
             true => read.push((name.to_owned(), own)),
             false => reader.error(&entry.key_at, format!("invalid channel name \"{}\"", name.escape_debug())),
         }

@@ -1,14 +1,19 @@
 //! The `streaming` block, and files of NATS Streaming, in which its keys stand at the top level.
 
+mod channel_limits;
 pub(super) mod cluster;
 pub(super) mod file;
 pub(super) mod limits;
+mod options;
 pub(crate) mod outer;
 #[cfg(test)]
 mod tests;
 
 use std::path::PathBuf;
 use std::time::Duration;
+
+pub(crate) use channel_limits::{ChannelLimits, ChannelOverride, Overrides, StoreLimits};
+pub(crate) use options::{Cipher, Clustering, Options, StoreType};
 
 use crate::config::grammar::{Map, Value};
 use crate::config::keys::{
@@ -18,7 +23,6 @@ use crate::config::keys::{flag, read};
 use crate::config::reload::LogValue;
 use crate::config::values::duration;
 use crate::config::{Options as AllOptions, Secret};
-use crate::streaming::{Cipher, Clustering, Options, StoreType};
 
 /// The names of the block.
 pub(super) const BLOCK: &[&str] = &["streaming", "stan"];

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use crate::config::links::ServerUrl;
 use crate::config::options::DEFAULT_PORT;
-use crate::config::{Options, Secret};
-use crate::streaming;
+use crate::config::{Options, Secret, streaming};
 
 /// The settings of that connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::config::grammar::Sources;
 use crate::config::keys::Status;
+use crate::config::streaming::{ChannelOverride, Cipher, Clustering, Options, StoreType};
 use crate::config::{ConfigError, Loaded, diff, load_with_streaming};
 use crate::config::{Options as AllOptions, Secret, load};
-use crate::streaming::{ChannelOverride, Cipher, Clustering, Options, StoreType};
 
 /// Files by their names.
 struct Files<'a>(&'a [(&'a str, &'a str)]);

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::clock::Moment;
+use crate::config::streaming::{ChannelLimits, Options, StoreLimits};
 use crate::monitor::http::query::Query;
 use crate::monitor::process::Descriptors;
 use crate::monitor::text::{elapsed, timestamp};
 use crate::monitor::{ChannelSnapshot, Facts, ShardSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
-use crate::streaming::{ChannelLimits, Options, StoreLimits};
 use crate::version::VERSION;
 
 /// Clients or channels on a page if no limit is given.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::config;
+use crate::config::streaming::{ChannelOverride, Options};
 use crate::monitor::fake::{FakeServer, facts, shard};
 use crate::monitor::{
     ChannelSnapshot, Facts, ServiceSnapshot, ShardSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot,
 };
-use crate::streaming::{ChannelOverride, Options};
 
 fn subscription(client_id: &str, number: u32) -> SubscriptionSnapshot {
     SubscriptionSnapshot {

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use super::notation::{message, number, text, words};
 use super::{fuzz, scripts};
+use crate::config::streaming::{Options, StoreType};
 use crate::sim::persistence::{Got, HOUR, SECOND, Served, World};
-use crate::streaming::{Options, StoreType};
 
 /// The default of `max_control_line`.
 const LINE_BYTES_MAX: usize = 4096;

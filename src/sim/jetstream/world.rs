@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::config::streaming::{Options, StoreType};
 pub(super) use crate::sim::persistence::{HOUR, SECOND, Served, World};
-use crate::streaming::{Options, StoreType};
 
 /// What the subjects of requests begin with.
 pub(super) const API: &str = "$JS.API.";

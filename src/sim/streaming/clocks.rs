@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::world::{HOUR, SECOND, World};
+use crate::config::streaming::{Options, StoreType};
 use crate::streaming::protocol::pb;
 use crate::streaming::protocol::pb::StartPosition;
-use crate::streaming::{Options, StoreType};
 
 const JUMPS: [&[i64]; 4] = [&[-12 * SECOND], &[-HOUR], &[HOUR], &[HOUR, -HOUR]];
 

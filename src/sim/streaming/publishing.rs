@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::world::{SECOND, World};
+use crate::config::streaming::{Options, StoreType};
 use crate::streaming::protocol::pb;
-use crate::streaming::{Options, StoreType};
 
 const INVALID: &str = "stan: invalid publish request";
 

@@ -1,9 +1,9 @@
 //! Plain subscriptions: where they begin, how much they get, and what comes again.
 
 use super::world::{SECOND, World};
+use crate::config::streaming::{Options, StoreType};
 use crate::streaming::protocol::pb;
 use crate::streaming::protocol::pb::StartPosition;
-use crate::streaming::{Options, StoreType};
 
 fn world_with(messages: u64) -> World {
     World::with_messages(3, messages)

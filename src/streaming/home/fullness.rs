@@ -1,10 +1,10 @@
 //! Whether a channel is full, so that new messages push old ones out: an operator is told once.
 
 use super::{Channel, Home};
+use crate::config::streaming::ChannelLimits;
 use crate::log::Incarnation;
 use crate::store::Store;
 use crate::stream::Draft;
-use crate::streaming::ChannelLimits;
 use crate::streaming::report::friendly_bytes;
 
 /// Messages until the next look where bytes are limited: exact enough, and not worth mentioning.

@@ -33,9 +33,9 @@ use super::protocol::errors;
 use super::protocol::wire::text_bytes;
 use super::records::{GroupRecord, MemberRecord};
 use super::registry::Registry;
-use super::{ChannelLimits, Options, StoreType};
 use crate::clock::{Clock, Tick};
 use crate::compact::Interner;
+use crate::config::streaming::{ChannelLimits, Options, StoreType};
 use crate::consumer::MemberId;
 use crate::jetstream::ChannelChange;
 use crate::log::{Durable, Incarnation, LogId, Pending, Waiting};
@@ -43,6 +43,7 @@ use crate::shard::service::{Joined, Outbox};
 use crate::store::{ConsumerKey, Store, WaitingAnswers};
 use crate::stream;
 use crate::subject;
+use crate::subject::channel::channel_name_is_valid;
 
 use fullness::Fullness;
 pub(crate) use imported::{ImportedGroup, ImportedMember, Importer, stored_at};
@@ -361,7 +362,7 @@ impl Home {
             return Ok(*channel);
         }
         let name = std::str::from_utf8(name).map_err(|_| NoChannel::BadName)?;
-        if !super::channel_name_is_valid(name) || name.len() > NAME_BYTES_MAX {
+        if !channel_name_is_valid(name) || name.len() > NAME_BYTES_MAX {
             return Err(NoChannel::BadName);
         }
         if let Some(other) = self.by_name.get(&*name.to_lowercase()) {

@@ -10,11 +10,11 @@ use super::subscribe::terms;
 use super::{Group, Home, HomeContext, Member, Quiet, Recipient, stream_config};
 use crate::clock::{Clock, Time};
 use crate::compact::Interner;
+use crate::config::streaming::Options;
 use crate::jetstream::KnownConsumer;
 use crate::log::{Incarnation, LogId, Waiting};
 use crate::persistence::start::CannotStart;
 use crate::store::{ConsumerKey, Store};
-use crate::streaming::Options;
 use crate::streaming::records::{
     CHANNEL, CLIENT, ChannelRecord, ClientRecord, GroupRecord, IDENTITY, MEMBER, MemberRecord, ServiceIdentity,
     group_of, member_key,

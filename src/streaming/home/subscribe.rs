@@ -59,7 +59,7 @@ pub(in crate::streaming) fn check(request: &SubscriptionRequest) -> Result<(), &
     if StartPosition::try_from(request.start_position).is_err() {
         return Err(errors::INVALID_START);
     }
-    if !crate::streaming::channel_name_is_valid(&request.subject) {
+    if !crate::subject::channel::channel_name_is_valid(&request.subject) {
         return Err(errors::INVALID_SUBJECT);
     }
     Ok(())

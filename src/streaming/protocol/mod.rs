@@ -1,6 +1,5 @@
 //! The protocol of NATS Streaming.
 
 pub(crate) mod errors;
-pub(crate) mod names;
 pub(crate) mod pb;
 pub(crate) mod wire;

@@ -17,13 +17,13 @@ use crate::config::links::ServerUrl;
 use crate::config::listeners::tls::{Certificate, TlsOptions};
 use crate::config::options::DEFAULT_PORT;
 use crate::config::streaming::outer::{OuterOptions, OuterUrl};
-use crate::config::{Options, Secret};
+use crate::config::{Options, Secret, streaming};
 use crate::io::net::tls::handshakes::describe;
 use crate::tls::ClientContext;
 use crate::topology::credentials::Signer;
 use crate::topology::dial;
+use crate::version;
 use crate::wire::cluster::line;
-use crate::{streaming, version};
 
 /// From the look-up of the name to the answer to CONNECT.
 const LOGIN_TIME: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! Names of channels.
+//! Names of the channels of NATS Streaming, whose grammar is close to that of subjects.
 
 use crate::subject::{ONE, REST, tokens};
 

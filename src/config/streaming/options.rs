@@ -1,4 +1,4 @@
-//! The settings of the service as plain data, with the reference's defaults.
+//! The settings of NATS Streaming as plain data, with the reference's defaults.
 //!
 //! Settings of the reference that would change nothing here are read and checked, and not kept: those of its files
 //! (the log checks, cleans, recovers and bounds its files by itself) and of its SQL stores.
@@ -241,7 +241,7 @@ impl Cipher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::streaming::ChannelOverride;
+    use crate::config::streaming::ChannelOverride;
 
     /// The defaults can be run, and each rule that is broken is reported.
     #[test]

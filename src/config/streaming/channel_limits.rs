@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::channel_pattern_is_valid;
+use crate::subject::channel::channel_pattern_is_valid;
 use crate::subject::{self, ONE, PatternMap, REST};
 
 /// Limits of the service as a whole and of its channels.
