@@ -2,12 +2,12 @@
 //!
 //! If the `leafnodes` block names users, only those get in. Otherwise a leafnode logs in as a client does.
 
-use super::access_table::{AccessTable, AccountNo, DEFAULT_ACCOUNT, Door};
+use super::access_table::{AccessTable, AccountNo, Door};
 use super::grant::{Grant, Reason};
 use super::judge::{Client, LoginVerdict};
 use super::review::Review;
-use crate::config::Options;
 use crate::config::access::authorization::{ConnectionType, User};
+use crate::config::{DEFAULT_ACCOUNT, Options};
 use crate::wire::connect::Connect;
 
 /// What an [`AccessTable`] knows of leafnodes.

@@ -29,6 +29,7 @@ mod tests;
 mod unsupported;
 pub(crate) mod values;
 
+pub(crate) use access::accounts::DEFAULT_ACCOUNT;
 pub use keys::Diagnostic;
 pub use listeners::address::{ListenAddress, host_and_port};
 pub use load::{ConfigError, Loaded, load, load_with_streaming};

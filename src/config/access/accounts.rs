@@ -83,7 +83,7 @@ pub(crate) struct AccountLimits {
 }
 
 /// The account that belongs to whoever names no other.
-const DEFAULT_ACCOUNT: &str = "$G";
+pub(crate) const DEFAULT_ACCOUNT: &str = "$G";
 /// The system account, if no other one is named.
 const SYSTEM_ACCOUNT: &str = "$SYS";
 

@@ -3,10 +3,9 @@
 use std::borrow::Cow;
 
 use super::check_account;
-use crate::auth::access_table::DEFAULT_ACCOUNT;
-use crate::config::Options;
 use crate::config::access::accounts::Account;
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
+use crate::config::{DEFAULT_ACCOUNT, Options};
 use crate::subject::is_valid_literal;
 
 /// The subjects of JetStream's clients, and what stands for each behind `$JS.<domain>.API.`.

@@ -10,7 +10,6 @@ use std::time::Duration;
 use nkeys::KeyPairType;
 
 use self::remote::Remote;
-use super::Secret;
 use super::access::accounts::Access;
 use super::access::authorization::{self, Identity};
 use super::compression::{self, Compression, Mode};
@@ -18,7 +17,7 @@ use super::grammar::{Map, Value};
 use super::keys::{Item, Key, KeyDescription, KeyReader, read, rows};
 use super::links::{self, LinkOptions};
 use super::listeners::tls::{self, TlsOptions, TlsPeers};
-use crate::auth::access_table::DEFAULT_ACCOUNT;
+use super::{DEFAULT_ACCOUNT, Secret};
 
 /// The default of each pause and timeout of dialling.
 const DEFAULT_TIME: Duration = Duration::from_secs(1);

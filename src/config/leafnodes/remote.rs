@@ -7,13 +7,12 @@ use std::time::Duration;
 use nkeys::{KeyPair, KeyPairType};
 
 use super::{DEFAULT_TIME, given, set_text};
-use crate::auth::access_table::DEFAULT_ACCOUNT;
-use crate::config::Secret;
 use crate::config::compression::{self, Compression, Mode};
 use crate::config::grammar::Value;
 use crate::config::keys::{Item, Key, read, rows};
 use crate::config::links::{self, ServerUrl};
 use crate::config::listeners::tls::{self, TlsOptions, TlsPeers};
+use crate::config::{DEFAULT_ACCOUNT, Secret};
 use crate::websocket::client::Extensions;
 
 /// Port of a hub whose URL has none, whatever its scheme.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Context, Home, StreamEntry};
-use crate::auth::access_table::DEFAULT_ACCOUNT;
+use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::channels::{ChannelChange, config_of};
 use crate::jetstream::directory::{ChannelNews, DIRECTORY};

@@ -6,7 +6,7 @@ use super::positions::Positions;
 use super::publish::schedules::{self, Schedules};
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
-use crate::auth::access_table::DEFAULT_ACCOUNT;
+use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::start::KnownChannel;
 use crate::log::{Incarnation, LogId};

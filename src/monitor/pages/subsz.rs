@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde::Serialize;
 
 use super::connz_params::DEFAULT_LIMIT;
-use crate::auth::access_table::DEFAULT_ACCOUNT;
+use crate::config::DEFAULT_ACCOUNT;
 use crate::monitor::http::query::Query;
 use crate::monitor::text::timestamp;
 use crate::monitor::{

@@ -26,9 +26,9 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::outbound::Outbound;
-use crate::auth::access_table::DEFAULT_ACCOUNT;
 use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence};
 use crate::clock::{Moment, Tick};
+use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::authorization::ConnectionType;
 use crate::monitor::ConnKind;
 use crate::shard::links::masks::PeerMask;

@@ -16,8 +16,7 @@ use serde_json::{Map, Value, json};
 
 use super::super::directory::key_for;
 use super::client::Client;
-use crate::auth::access_table::DEFAULT_ACCOUNT;
-use crate::config::Secret;
+use crate::config::{DEFAULT_ACCOUNT, Secret};
 use crate::host::sys;
 use crate::jetstream::api::archive::BODY_BYTES_MAX;
 

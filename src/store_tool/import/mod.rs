@@ -43,7 +43,7 @@ use self::found::Found;
 use self::stream::{Damages, Stored};
 use super::describe::count;
 use super::directory::{StoreDirectory, Unusable};
-use crate::auth::access_table::DEFAULT_ACCOUNT;
+use crate::config::DEFAULT_ACCOUNT;
 
 /// Chunks that wait for their way.
 const CHUNKS_WAITING: usize = 8;

@@ -19,8 +19,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
 use super::{Shards, dial};
-use crate::auth::access_table::DEFAULT_ACCOUNT;
-use crate::config::Options;
+use crate::config::{DEFAULT_ACCOUNT, Options};
 use crate::io::driver::Order;
 use crate::io::net::sockets::Link;
 use crate::shard::neighbours::terms::{Established, Event, Role, RouteAccounts, RouteTerms, Terms};
