@@ -205,7 +205,7 @@
 //!
 //! | Module | Is about |
 //! |---|---|
-//! | [`clock`], [`version`], `compact` | monotonic time and timestamps; version numbers; small collections |
+//! | [`clock`], [`version`], `compact`, `text` | monotonic time and timestamps; version numbers; small collections; text files |
 //! | [`subject`] | tokens, wildcards, the subscription index |
 //! | [`wire`] | the protocols of clients and between servers: bytes to values and back; CONNECT and INFO; error texts |
 //! | `s2` | the framing of S2, for connections between servers and for snapshots |
@@ -274,6 +274,7 @@ pub mod stream;
 mod streaming;
 pub mod subject;
 mod system;
+mod text;
 mod tls;
 mod topology;
 pub mod verify;

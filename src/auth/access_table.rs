@@ -25,10 +25,9 @@ use crate::config::access::mappings::Mapping;
 use crate::config::access::permissions as config;
 use crate::config::jetstream::{StorageLimits, Tiers};
 use crate::config::leafnodes::domains;
-use crate::config::listeners::tls::TlsOptions;
 use crate::config::{DEFAULT_ACCOUNT, Options, Secret};
 use crate::jwt::{moment, unix_seconds};
-use crate::tls::{Subject, SubjectKey};
+use crate::tls::{Subject, SubjectKey, TlsOptions};
 
 /// An account, by its place in the [`AccessTable`]: what connections, interest and messages between shards carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

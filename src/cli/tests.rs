@@ -2,8 +2,8 @@
 
 use super::flags::{self, Effect};
 use super::{CliError, Command, help, parse};
-use crate::config::listeners::tls::{Certificate, TlsOptions};
 use crate::config::{IoMethod, Options, PortSpec, Secret};
+use crate::tls::{Certificate, TlsOptions};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;

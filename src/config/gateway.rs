@@ -3,7 +3,8 @@
 use super::grammar::{Map, Value};
 use super::keys::{Item, Key, KeyDescription, KeyReader, rows};
 use super::links::{self, LinkOptions, ServerUrl};
-use super::listeners::tls::{self, TlsOptions, TlsPeers};
+use super::listeners::tls::{self, TlsPeers};
+use crate::tls::TlsOptions;
 
 /// Port of other clusters where an address has none.
 const DEFAULT_PORT: u16 = 7222;

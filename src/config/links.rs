@@ -7,8 +7,9 @@ use super::access::authorization::{self, AuthorizationBlock};
 use super::grammar::{Map, Node};
 use super::keys::{Item, Key, KeyReader, read};
 use super::listeners::address;
-use super::listeners::tls::{self, TlsOptions, TlsPeers};
+use super::listeners::tls::{self, TlsPeers};
 use super::{PortSpec, Secret, host_and_port, options};
+use crate::tls::TlsOptions;
 
 /// Settings of connections to other servers.
 #[derive(Clone, Debug, Default, PartialEq)]

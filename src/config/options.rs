@@ -12,12 +12,12 @@ use crate::config::cluster::ClusterOptions;
 use crate::config::gateway::GatewayOptions;
 use crate::config::leafnodes::{LeafnodeOptions, domains};
 use crate::config::listeners::address::{ListenAddress, advertised};
-use crate::config::listeners::tls::TlsOptions;
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::reload::LogValue as _;
 use crate::config::values::{self, duration};
 use crate::config::{jetstream, streaming};
 use crate::host::cpus;
+use crate::tls::TlsOptions;
 
 /// Login timeout if the options do not say, and none of it is for a TLS handshake.
 const AUTH_TIME: Duration = Duration::from_secs(2);

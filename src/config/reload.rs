@@ -9,11 +9,11 @@ use std::time::Duration;
 use crate::config::access::authorization::{Identity, User};
 use crate::config::gateway::GatewayOptions;
 use crate::config::keys::{KeyChange, Reload};
-use crate::config::listeners::tls::{HandshakeFirst, TlsOptions};
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::server;
 use crate::config::values::duration;
 use crate::config::{ListenAddress, Options, PortSpec, host_and_port, streaming};
+use crate::tls::{HandshakeFirst, TlsOptions};
 
 /// A change that has been or can be applied, as the log line says it.
 #[derive(Clone, Debug, PartialEq, Eq)]

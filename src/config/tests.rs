@@ -13,9 +13,9 @@ use crate::config::access::mappings::TransformToken;
 use crate::config::access::permissions::{Permissions, ResponsePermission, SubjectRule, SubjectRules};
 use crate::config::grammar::{self, Sources};
 use crate::config::keys::{KeyDescription, Status};
-use crate::config::listeners::tls::{Certificate, HandshakeFirst, TlsVersion};
 use crate::config::server::SECTIONS;
 use crate::config::{ConfigError, IoMethod, Loaded, Options, PortSpec, Secret, diff, load, sample};
+use crate::tls::{Certificate, HandshakeFirst, TlsVersion};
 
 /// One file, whatever its name.
 pub(super) struct Text(pub(super) String);

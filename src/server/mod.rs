@@ -18,14 +18,13 @@ use tokio::sync::watch;
 use crate::auth::AccessTable;
 use crate::clock::Moment;
 use crate::config::Options;
-use crate::config::listeners::tls::{HandshakeFirst, TlsOptions};
 use crate::io::doorbell::Doorbell;
 use crate::io::driver::Order;
 use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
 use crate::io::net::upgrades::Upgrades;
 use crate::monitor::{ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
-use crate::tls::{Context, Current, LoadError};
+use crate::tls::{Context, Current, HandshakeFirst, LoadError, TlsOptions};
 use crate::topology::{Certificates, Outer, Overview, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
 

@@ -11,12 +11,10 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::LoadError;
 use super::algorithms::{self, check_key, provider};
 use super::chain::{Link, Verifier};
 use super::names::Subject;
-use crate::config::listeners::pem;
-use crate::config::listeners::tls::Certificate;
+use super::{Certificate, LoadError, pem};
 use crate::jwt::unix_seconds;
 
 /// Makes a pair that every version and client can use.

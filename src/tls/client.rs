@@ -11,10 +11,10 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::prelude::GeneralName;
 
+use super::TlsOptions;
 use super::certificate::{self, Chain};
 use super::chain::{Link, Purpose, Verifier, refusal};
 use super::context::{LoadError, provider, versions};
-use crate::config::listeners::tls::TlsOptions;
 
 /// Everything that a handshake as a client needs.
 #[derive(Debug)]

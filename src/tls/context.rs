@@ -10,9 +10,8 @@ use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, NamedGroup, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
-use super::algorithms;
 use super::certificate::{self, Chain};
-use crate::config::listeners::tls::{TlsOptions, TlsVersion};
+use super::{TlsOptions, TlsVersion, algorithms};
 
 /// Everything that a handshake needs. Replaced as a whole when certificates are read anew; handshakes that have begun
 /// go on with what they began with.

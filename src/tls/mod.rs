@@ -16,6 +16,8 @@ mod constraints;
 mod context;
 mod facts;
 mod names;
+mod options;
+mod pem;
 mod policies;
 
 pub(crate) use certificate::{load_authorities, load_certificate};
@@ -25,6 +27,7 @@ pub(crate) use context::{Context, Current, LoadError};
 pub(crate) use facts::{PeerCertificate, PeerNames, TlsFacts};
 pub(crate) use names::Subject;
 pub(crate) use names::SubjectKey;
+pub(crate) use options::{Certificate, HandshakeFirst, TlsOptions, TlsVersion};
 
 /// The first byte of every TLS handshake, and of no command or request.
 pub(crate) const HANDSHAKE_BYTE: u8 = 0x16;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use crate::auth::AccessTable;
 use crate::config::Options;
 use crate::config::links::LinkOptions;
-use crate::config::listeners::tls::TlsOptions;
-use crate::tls::{ClientContext, Context, LoadError};
+use crate::tls::{ClientContext, Context, LoadError, TlsOptions};
 use crate::wire::info::ServerInfo;
 
 /// The options in force, and what has been made of them.

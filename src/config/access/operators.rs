@@ -9,9 +9,9 @@ use crate::config::access::accounts::Access;
 use crate::config::grammar::Value;
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyReader};
-use crate::config::values::text::without_mark;
 use crate::jwt::claims::{Account, Operator, User};
 use crate::jwt::{Token, is_key};
+use crate::text::without_mark;
 use crate::version::COMPATIBLE_WITH;
 
 /// Operators and accounts. Without operators and trusted keys, tokens of clients do not count.

@@ -16,8 +16,9 @@ use super::compression::{self, Compression, Mode};
 use super::grammar::{Map, Value};
 use super::keys::{Item, Key, KeyDescription, KeyReader, read, rows};
 use super::links::{self, LinkOptions};
-use super::listeners::tls::{self, TlsOptions, TlsPeers};
+use super::listeners::tls::{self, TlsPeers};
 use super::{DEFAULT_ACCOUNT, Secret};
+use crate::tls::TlsOptions;
 
 /// The default of each pause and timeout of dialling.
 const DEFAULT_TIME: Duration = Duration::from_secs(1);

@@ -11,8 +11,9 @@ use crate::config::compression::{self, Compression, Mode};
 use crate::config::grammar::Value;
 use crate::config::keys::{Item, Key, read, rows};
 use crate::config::links::{self, ServerUrl};
-use crate::config::listeners::tls::{self, TlsOptions, TlsPeers};
+use crate::config::listeners::tls::{self, TlsPeers};
 use crate::config::{DEFAULT_ACCOUNT, Secret};
+use crate::tls::TlsOptions;
 use crate::websocket::client::Extensions;
 
 /// Port of a hub whose URL has none, whatever its scheme.

@@ -1,6 +1,5 @@
 //! Addresses to listen on, TLS, and WebSocket.
 
 pub(crate) mod address;
-pub(crate) mod pem;
 pub(crate) mod tls;
 pub(crate) mod websocket;

@@ -6,8 +6,9 @@ use crate::config::access::accounts::Access;
 use crate::config::grammar::{Map, Value};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
-use crate::config::listeners::tls::{self, TlsOptions, TlsPeers};
+use crate::config::listeners::tls::{self, TlsPeers};
 use crate::config::{PortSpec, Secret};
+use crate::tls::TlsOptions;
 
 /// A listener for NATS over WebSocket.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -3,7 +3,6 @@
 //! Every function returns either a value in range or a phrase that completes "unusable value …: …".
 
 pub(crate) mod duration;
-pub(crate) mod text;
 
 use crate::config::{IoMethod, PortSpec};
 

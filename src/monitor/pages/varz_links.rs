@@ -3,9 +3,9 @@
 use serde::Serialize;
 
 use crate::config::links::{LinkOptions, ServerUrl};
-use crate::config::listeners::tls::TlsOptions;
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
+use crate::tls::TlsOptions;
 
 #[derive(Default, Serialize)]
 pub(super) struct Cluster<'a> {

@@ -28,7 +28,6 @@ use tokio::sync::watch;
 
 use crate::auth::AccessTable;
 use crate::clock::Moment;
-use crate::config::listeners::tls::HandshakeFirst;
 use crate::config::{Options, host_and_port};
 use crate::host::{self, Prepared, Problem};
 use crate::io::net::listen;
@@ -39,7 +38,7 @@ use crate::monitor::{self, Facts, MonitorServer, Readiness, Reporter, ShardSnaps
 use crate::server::{MonitorHandle, Server};
 use crate::shard::ServerState;
 use crate::system::{Announcement, SystemThread};
-use crate::tls::{Context, Current};
+use crate::tls::{Context, Current, HandshakeFirst};
 use crate::topology::{Outer, Overview};
 use crate::version;
 use crate::wire::info::ServerInfo;

@@ -14,12 +14,11 @@ use tokio_rustls::TlsConnector;
 
 use super::translate::{Commands, refusal, unexpected};
 use crate::config::links::ServerUrl;
-use crate::config::listeners::tls::{Certificate, TlsOptions};
 use crate::config::options::DEFAULT_PORT;
 use crate::config::streaming::outer::{OuterOptions, OuterUrl};
 use crate::config::{Options, Secret, streaming};
 use crate::io::net::tls::handshakes::describe;
-use crate::tls::ClientContext;
+use crate::tls::{Certificate, ClientContext, TlsOptions};
 use crate::topology::credentials::Signer;
 use crate::topology::dial;
 use crate::version;

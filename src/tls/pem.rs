@@ -8,7 +8,7 @@ use std::path::Path;
 use rustls_pki_types::pem::{Error, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::config::values::text::without_mark;
+use crate::text::without_mark;
 
 /// The certificates in a file: at least one.
 ///
