@@ -6,15 +6,14 @@ use std::ffi::OsString;
 
 use crate::cli::{self, CliError, Command};
 use crate::config::Options;
-use crate::host;
 use crate::logging::{LogConfig, Logging};
 use crate::server::control;
-use crate::store_tool;
+use crate::{host, store_tool, sys};
 
 /// Runs the broker, or whatever else `arguments` (without the program's name) ask for.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    host::sys::survive_large_files();
+    sys::survive_large_files();
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     // Where it cannot be hidden it is as with passwords, of which the manual warns.
     let _ = host::hide_values_of("encryption_key");

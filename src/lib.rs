@@ -206,6 +206,7 @@
 //! | Module | Is about |
 //! |---|---|
 //! | [`clock`], [`version`], `compact`, `text` | monotonic time and timestamps; version numbers; small collections; text files |
+//! | `sys` | safe wrappers of system calls |
 //! | [`subject`] | tokens, wildcards, the subscription index |
 //! | [`wire`] | the protocols of clients and between servers: bytes to values and back; CONNECT and INFO; error texts |
 //! | `s2` | the framing of S2, for connections between servers and for snapshots |
@@ -273,6 +274,7 @@ pub mod store_tool;
 pub mod stream;
 mod streaming;
 pub mod subject;
+mod sys;
 mod system;
 mod text;
 mod tls;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::host::sys;
+use crate::sys;
 
 /// The signals of the command, in the order of the help text.
 const SIGNALS: &[(&str, i32)] = &[

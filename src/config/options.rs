@@ -16,7 +16,7 @@ use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::reload::LogValue as _;
 use crate::config::values::{self, duration};
 use crate::config::{jetstream, streaming};
-use crate::host::cpus;
+use crate::sys;
 use crate::tls::TlsOptions;
 
 /// Login timeout if the options do not say, and none of it is for a TLS handshake.
@@ -313,7 +313,7 @@ impl Default for Options {
             store_dir: None,
             config_file: None,
             config_digest: String::new(),
-            cores: cpus::allowed().into_iter().take(values::SHARDS_MAX).collect(),
+            cores: sys::allowed_processors().into_iter().take(values::SHARDS_MAX).collect(),
             cores_are_given: false,
             cores_are_pinned: true,
             io: None,

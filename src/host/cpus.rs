@@ -1,15 +1,7 @@
 //! How many shards there are, and on which processors.
 
-use super::{Problem, sys};
+use super::Problem;
 use crate::config::{Options, values};
-
-/// The processors this process may run on, ascending; processor 0 if the kernel does not say.
-pub(crate) fn allowed() -> Vec<usize> {
-    match sys::affinity() {
-        Ok(cpus) if !cpus.is_empty() => cpus,
-        _ => vec![0],
-    }
-}
 
 /// Refuses processors that shards could not be pinned to.
 pub(crate) fn check(wanted: &[usize], allowed: &[usize]) -> Result<(), Problem> {
@@ -73,7 +65,7 @@ mod tests {
         let problem = check(&[0, 9, 8, 9], &[0, 1, 2]).unwrap_err();
         assert_eq!(problem.what, "this process may not run on processor 8-9");
         assert!(problem.remedy.starts_with("choose --cores from 0-2 "));
-        assert!(!allowed().is_empty());
+        assert!(!crate::sys::allowed_processors().is_empty());
     }
 
     /// Half a processor gets one shard, and a part beside whole ones gets none.

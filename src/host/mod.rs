@@ -4,14 +4,13 @@
 //! any other thread exists (the log's included); it may raise this process's own limits and reduce the number of
 //! shards, and changes nothing else. Nothing here runs on a shard or after start.
 
-pub(crate) mod cpus;
+mod cpus;
 mod kernel;
 mod limits;
 mod pid_file;
 mod process_list;
 mod quota;
 mod sandbox;
-pub(crate) mod sys;
 
 pub use kernel::explain_shard;
 pub use kernel::{check_io_uring, usable_io};
@@ -25,6 +24,7 @@ pub(crate) use sandbox::may_wait_precisely;
 use std::fmt;
 
 use crate::config::{IoMethod, Options};
+use crate::sys;
 use cpus::Reason;
 
 /// Something about the machine that prevents or harms a run, and how to mend it.
@@ -64,7 +64,7 @@ pub(crate) struct Prepared {
 /// is for the caller to log: the log itself has a thread and must therefore be installed later than this.
 pub(crate) fn prepare(options: &mut Options) -> Result<Prepared, Problem> {
     let mut problems = Vec::new();
-    let allowed = cpus::allowed();
+    let allowed = sys::allowed_processors();
     cpus::check(&options.cores, &allowed)?;
     let mut reason = if options.cores_are_given { Reason::Configured } else { Reason::Allowed };
     if !options.cores_are_given

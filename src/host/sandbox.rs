@@ -7,7 +7,8 @@
 use std::io;
 use std::sync::OnceLock;
 
-use super::{Problem, sys};
+use super::Problem;
+use crate::sys;
 
 /// Whether a thread may choose its processor (`sched_setaffinity`).
 pub(super) fn may_pin() -> bool {

@@ -16,8 +16,8 @@ use super::doorbell::Doorbell;
 use super::poller::{EVENTS, Event, HANGUP, Token};
 use crate::disk::file_threads::FileThreads;
 use crate::disk::operations::Finished;
-use crate::host;
 use crate::log::aligned::AlignedBuf;
+use crate::{host, sys};
 
 /// Events taken at once. The kernel keeps the others for the next call.
 const BATCH: usize = 256;
@@ -37,7 +37,7 @@ impl Epoll {
     /// # Errors
     /// When the process has no descriptors left.
     pub(crate) fn new() -> io::Result<Self> {
-        let epoll = host::sys::epoll()?;
+        let epoll = sys::epoll()?;
         let bell = Arc::new(Doorbell::new()?);
         let batch = Box::new([libc::epoll_event { events: 0, u64: 0 }; BATCH]);
         let mut this =
@@ -80,7 +80,7 @@ impl Epoll {
 
     fn wait_precisely(&mut self, time: Duration) -> io::Result<usize> {
         if self.is_precise {
-            return host::sys::epoll_pwait2(&self.epoll, &mut self.batch[..], time);
+            return sys::epoll_pwait2(&self.epoll, &mut self.batch[..], time);
         }
         // Rounded up: a wait that is too short would be repeated until the time has come.
         let millis = time.as_nanos().div_ceil(1_000_000);

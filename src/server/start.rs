@@ -14,7 +14,6 @@ use crate::auth::AccessTable;
 use crate::clock::{self, Moment};
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::{IoMethod, ListenAddress, Options, PortSpec, host_and_port, jetstream};
-use crate::host;
 use crate::io::doorbell::Doorbell;
 use crate::io::driver::{self, Order, Plan, ServicePlan};
 use crate::io::net::listen;
@@ -22,16 +21,15 @@ use crate::io::net::logins::Logins;
 use crate::io::net::tls::handshakes::Handshakes;
 use crate::io::net::upgrades::{self, Upgrades};
 use crate::io::patience::UNTIL_GONE;
-use crate::log;
 use crate::log::segments::Sizes;
 use crate::persistence::start::{self, CannotStart, Protocols};
 use crate::shard::links::peers;
 use crate::shard::{ServerState, Shard};
-use crate::store;
 use crate::tls::LoadError;
 use crate::topology::{Certificates, Listeners, Outer, Settings, Shards, Topology};
 use crate::websocket::{self, Rules};
 use crate::wire::info::{ServerInfo, TlsNotice};
+use crate::{host, log, store, sys};
 
 /// How long the request for a WebSocket may take.
 const UPGRADE_TIME: Duration = Duration::from_secs(2);
@@ -199,7 +197,7 @@ impl Server {
         let io = options.io.unwrap_or_else(host::usable_io);
         if io == IoMethod::Uring {
             // An executor panics if there is no memory for its first ring. Later ones give errors.
-            let probe = host::sys::probe_io_uring();
+            let probe = sys::probe_io_uring();
             probe.map_err(|error| StartError::Executor(host::explain_shard(io, &error)))?;
         }
         let shards = parts.len();
@@ -220,7 +218,7 @@ impl Server {
             let (is_pinned, memory) = (options.cores_are_pinned, (options.ring_depth, options.io_memory));
             let done = started.clone();
             let work = move || {
-                if is_pinned && let Err(error) = host::sys::pin(cpu) {
+                if is_pinned && let Err(error) = sys::pin(cpu) {
                     tracing::warn!("Shard {id} runs on any processor: it cannot be bound to {cpu} ({error})");
                 }
                 let shard = Shard::new(config, shared.clone(), links, cpu, fastrand::u64(..));

@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use crate::host::FILES_KEPT_BACK;
-use crate::host::sys::{self, Resource};
+use crate::sys::{self, Resource};
 
 /// Pause after a failed accept: 10 ms doubling to 1 s, as the reference server has it.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);

@@ -17,8 +17,8 @@ use serde_json::{Map, Value, json};
 use super::super::directory::key_for;
 use super::client::Client;
 use crate::config::{DEFAULT_ACCOUNT, Secret};
-use crate::host::sys;
 use crate::jetstream::api::archive::BODY_BYTES_MAX;
+use crate::sys;
 
 /// How often it is looked whether the server is ready.
 const LOOK_EVERY: Duration = Duration::from_millis(5);

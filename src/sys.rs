@@ -120,8 +120,15 @@ impl Drop for LockTrial {
     }
 }
 
-/// The processors this process may run on, ascending.
-pub(crate) fn affinity() -> io::Result<Vec<usize>> {
+/// The processors this process may run on, ascending; processor 0 if the kernel does not say.
+pub(crate) fn allowed_processors() -> Vec<usize> {
+    match affinity() {
+        Ok(cpus) if !cpus.is_empty() => cpus,
+        _ => vec![0],
+    }
+}
+
+fn affinity() -> io::Result<Vec<usize>> {
     let set = affinity_mask()?;
     // SAFETY: CPU_ISSET reads one bit of `set`; every index is below CPU_SETSIZE, the number of bits.
     let listed = |cpu: &usize| unsafe { libc::CPU_ISSET(*cpu, &set) };
