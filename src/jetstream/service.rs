@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use super::account_purge::{self, AccountPurges};
 use super::api::errors;
-use super::api::headers;
 use super::api::subjects::{ACCOUNT_INFO, ACK, API, AckSubject, Call, FLOW_CONTROL, number};
 use super::audit::{self, Audits};
 use super::directory::{Command, DIRECTORY, Directory, Office, closed, place_key};
@@ -24,6 +23,7 @@ use crate::persistence::places::Places;
 use crate::shard;
 use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
 use crate::store::{Barrier, ConsumerKey};
+use crate::wire::headers::header_value;
 
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
 pub(crate) const TAGS: u64 = 1 << 60;
@@ -429,7 +429,7 @@ impl JetStream {
         let asker = Asker::of(account, reply, &call);
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
         let Some(log) = logs.get_mut(place) else { return };
-        let level = headers::value(headers, "Nats-Required-Api-Level");
+        let level = header_value(headers, "Nats-Required-Api-Level");
         let is_too_new = level.is_some_and(|level| number(level).is_none_or(|level| level > API_LEVEL.into()));
         if let Some(known) = self.server.accounts.get(account).filter(|_| !is_for_messages) {
             known.usage.requests.fetch_add(1, Ordering::Relaxed);

@@ -12,13 +12,13 @@ use super::System;
 use super::documents::{Origin, UserDocument, text};
 use super::options::{Body, HEALTHZ, PageOptions};
 use super::subjects::{Service, Topic, token};
-use crate::jetstream::api::headers;
 use crate::monitor::go_json::Layout;
 use crate::monitor::pages::accstatz::{self, accstatz};
 use crate::monitor::pages::healthz::HealthzParams;
 use crate::monitor::{ConnKind, ConnSnapshot, Unmade, Want};
 use crate::shard::system::{Mail, Mailbox, Task};
 use crate::wire::errors::CloseReason;
+use crate::wire::headers::header_value;
 
 /// Index of the token that names the account in `$SYS.REQ.ACCOUNT.<account>.…`.
 const ACCOUNT_TOKEN: usize = 3;
@@ -98,7 +98,7 @@ impl System {
             Ok(Outcome::Done) => (None, None),
             Err(failure) => (None, Some(failure)),
         };
-        let accepted = headers::value(&mail.headers, "Accept-Encoding").filter(|_| error.is_none());
+        let accepted = header_value(&mail.headers, "Accept-Encoding").filter(|_| error.is_none());
         let data = data.as_deref().and_then(|data| serde_json::from_slice(data).ok());
         let answer = text(&Answer { server: self.origin(), data, error });
         match accepted {

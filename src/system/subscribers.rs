@@ -10,11 +10,11 @@ use super::System;
 use super::documents::text;
 use super::subjects::{COUNT_SUBSCRIBERS, poll_inbox, token};
 use crate::auth::AccountNo;
-use crate::jetstream::api::headers;
 use crate::monitor::pages::subsz::visit_subscriptions;
 use crate::monitor::{ListedSubscription, Want};
 use crate::shard::system::Mail;
 use crate::subject;
+use crate::wire::headers::header_value;
 
 /// How long other servers are waited for.
 const POLL_TIME: Duration = Duration::from_millis(500);
@@ -73,8 +73,7 @@ impl System {
     /// A client asks about its own account, with a subject and perhaps a queue group behind it.
     pub(super) fn begin_poll(&mut self, mail: &Mail) {
         let Some(client) = self.sender(mail) else { return };
-        let asker =
-            headers::value(&mail.headers, "Nats-Request-Info").and_then(|said| serde_json::from_slice(said).ok());
+        let asker = header_value(&mail.headers, "Nats-Request-Info").and_then(|said| serde_json::from_slice(said).ok());
         let payload = String::from_utf8_lossy(&mail.payload);
         let mut words = payload.split_ascii_whitespace();
         let question = Question {

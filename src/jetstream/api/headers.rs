@@ -6,34 +6,12 @@ use super::time::WireTime;
 use crate::clock::Time;
 use crate::config::values::duration;
 use crate::stream::NEVER;
+use crate::wire::headers::header_fields;
 
 /// Begins a block of headers.
 pub(crate) const BEGIN: &[u8] = b"NATS/1.0\r\n";
 /// The largest block that a stream stores.
 const HEADERS_MAX: usize = 65_535;
-
-/// Value of a field: that of the first one with exactly this name.
-pub(crate) fn value<'a>(headers: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    fields(headers).find(|(known, _)| *known == name.as_bytes()).map(|(_, value)| value)
-}
-
-/// Names and values, in order.
-pub(crate) fn fields(headers: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let mut rest = headers;
-    let lines = std::iter::from_fn(move || {
-        let end = memchr::memchr(b'\n', rest)? + 1;
-        let line;
-        (line, rest) = rest.split_at(end);
-        Some(&line[..end - 1])
-    });
-    lines.skip(1).filter_map(|line| {
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let at = memchr::memchr(b':', line)?;
-        let value = &line[at + 1..];
-        let begin = value.iter().position(|byte| *byte != b' ').unwrap_or(value.len());
-        Some((&line[..at], &value[begin..]))
-    })
-}
 
 /// How long a message is to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +82,7 @@ impl<'a> PublishHeaders<'a> {
             is_to_be_cleaned: !headers.starts_with(BEGIN),
             ..Self::default()
         };
-        for (name, value) in fields(headers) {
+        for (name, value) in header_fields(headers) {
             if name == b"Nats-Batch-Commit" {
                 parsed.batch_commit.get_or_insert(value);
             }
@@ -279,6 +257,7 @@ pub(crate) fn copied(headers: &[u8], more: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::headers::header_value;
 
     #[test]
     fn fields_of_a_publish() {
@@ -289,7 +268,7 @@ mod tests {
         assert_eq!(parsed.expected_last_seq, Some(NO_NUMBER));
         assert_eq!(parsed.rollup(), Ok(Some(RollupWish::Subject)));
         assert_eq!(parsed.ttl(), Ok(Some(Ttl::Seconds(60))));
-        assert_eq!(value(headers, "Other"), Some(&b"1"[..]));
+        assert_eq!(header_value(headers, "Other"), Some(&b"1"[..]));
     }
 
     #[test]

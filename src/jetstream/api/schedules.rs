@@ -4,10 +4,11 @@ use jiff::tz::TimeZone;
 
 use super::cron::Cron;
 use super::errors::{self, ApiError};
-use super::headers::{self, Ttl};
+use super::headers::Ttl;
 use crate::clock::Time;
 use crate::config::values::duration;
 use crate::subject::{has_wildcard, is_valid_subscription, matches};
+use crate::wire::headers::header_value;
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -84,7 +85,7 @@ impl<'a> Schedule<'a> {
     /// # Errors
     /// What of it makes no sense.
     pub(crate) fn read(block: &'a [u8]) -> Result<Option<Self>, ApiError> {
-        let field = |name: &str| headers::value(block, name);
+        let field = |name: &str| header_value(block, name);
         let Some(pattern) = field("Nats-Schedule").filter(|text| !text.is_empty()) else { return Ok(None) };
         let ttl = field("Nats-Schedule-TTL").filter(|text| !text.is_empty());
         let rollup = field("Nats-Schedule-Rollup").filter(|text| !text.is_empty());

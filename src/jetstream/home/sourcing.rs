@@ -39,6 +39,7 @@ use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
 use crate::store::{Got, Messages, ReadError};
 use crate::stream::{Inbound, Lookup, Numbering, RefusalReason, Rollup, SUBJECT_BYTES_MAX, Stamp};
+use crate::wire::headers::header_value;
 
 /// Longest silence of an origin.
 const PATIENCE_NS: i64 = 10_000_000_000;
@@ -673,7 +674,7 @@ fn search(context: &mut Context<'_>, of: Incarnation, sourcer: &mut Sourcer, upt
         }
         let mut found = None;
         let take = |message: &Message<'_>| {
-            let value = headers::value(message.headers, "Nats-Stream-Source");
+            let value = header_value(message.headers, "Nats-Stream-Source");
             let mut words = value.and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default().split(' ');
             let (name, number, filter) = (words.next(), words.next(), words.next().unwrap_or(">"));
             let is_its = name == Some(&sourcer.origin.full_name()) && sourcer.origin.way().0 == filter;

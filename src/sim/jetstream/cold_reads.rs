@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::world::{API, SECOND, Served, World, error_of};
-use crate::jetstream::api::headers;
+use crate::wire::headers::header_value;
 
 /// The general error of a stream.
 const READ_FAILED: u64 = 10051;
@@ -28,7 +28,7 @@ fn direct(world: &mut World, request: &Value) -> String {
     world.publish(0, &format!("{API}DIRECT.GET.S"), &reply, request.to_string().as_bytes());
     world.settle();
     let answers = world.take(&reply);
-    let words = answers.iter().map(|got| headers::value(&got.headers, "Nats-Sequence").unwrap_or(&got.headers[9..12]));
+    let words = answers.iter().map(|got| header_value(&got.headers, "Nats-Sequence").unwrap_or(&got.headers[9..12]));
     words.map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ")
 }
 

@@ -10,11 +10,11 @@ use super::pull::{last_delivery, status};
 use crate::clock::Tick;
 use crate::consumer::MemberId;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
-use crate::jetstream::api::headers;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Timer};
 use crate::shard::service::{Letter, Surroundings};
 use crate::store::ConsumerKey;
+use crate::wire::headers::header_value;
 
 /// Bytes under way at first, and at most.
 const WINDOW_MIN: u64 = 2 << 20;
@@ -211,7 +211,7 @@ impl Home {
             return;
         }
         if let Some((waiting, _)) = &mut flow.unacknowledged {
-            let last = headers::value(headers, "Nats-Last-Stream").and_then(number).filter(|seq| *seq > 0);
+            let last = header_value(headers, "Nats-Last-Stream").and_then(number).filter(|seq| *seq > 0);
             if let Some(last) = last {
                 context.store.with_consumer(key, |consumer| consumer.ack(context.now.tick(), last));
             }

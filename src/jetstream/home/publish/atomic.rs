@@ -17,6 +17,7 @@ use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
 use crate::log::{Incarnation, Pending};
 use crate::stream::Admitted;
+use crate::wire::headers::header_value;
 
 /// Longest id.
 const ID_BYTES_MAX: usize = 64;
@@ -26,8 +27,7 @@ const REQUIRED_LEVEL: &str = "Nats-Required-Api-Level";
 
 /// Whether a message asks for a level of the API that this server does not have.
 pub(super) fn needs_other_level(block: &[u8]) -> bool {
-    headers::value(block, REQUIRED_LEVEL)
-        .is_some_and(|level| number(level).is_none_or(|level| level > API_LEVEL.into()))
+    header_value(block, REQUIRED_LEVEL).is_some_and(|level| number(level).is_none_or(|level| level > API_LEVEL.into()))
 }
 
 /// The batches of a stream that are not complete.

@@ -12,6 +12,7 @@ use crate::jetstream::api::headers;
 use crate::jetstream::home::Context;
 use crate::log::{Incarnation, Message};
 use crate::store::Got;
+use crate::wire::headers::header_value;
 
 /// Values that are remembered. Others are read when they are needed.
 const KNOWN_MAX: usize = 16 << 10;
@@ -58,7 +59,7 @@ fn value_of(payload: &[u8]) -> Option<Decimal> {
 
 impl Counter {
     fn read(message: &Message<'_>) -> Option<Self> {
-        let sources = headers::value(message.headers, SOURCES).and_then(|text| serde_json::from_slice(text).ok());
+        let sources = header_value(message.headers, SOURCES).and_then(|text| serde_json::from_slice(text).ok());
         Some(Self { seq: message.seq, value: value_of(message.payload)?, sources: sources.unwrap_or_default() })
     }
 

@@ -16,6 +16,7 @@ use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Timer};
 use crate::log::{Incarnation, Pending};
+use crate::wire::headers::header_value;
 
 /// Ends the reply subjects of such messages.
 pub(super) const SUFFIX: &[u8] = b".$FI";
@@ -148,7 +149,7 @@ impl Home {
         } else if part.operation == Operation::End {
             (batch.last, is_over) = (part.number - 1, true);
         } else {
-            let block = match headers::value(publish.headers, "Nats-Batch-Id") {
+            let block = match header_value(publish.headers, "Nats-Batch-Id") {
                 Some(_) => Cow::Owned(headers::without_field(publish.headers, "Nats-Batch-Id")),
                 None => Cow::Borrowed(publish.headers),
             };

@@ -22,6 +22,7 @@ use crate::log::{Incarnation, Pending};
 use crate::shard::service::{ServiceMessage, Source};
 use crate::store::Messages;
 use crate::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
+use crate::wire::headers::header_value;
 
 /// How long a publisher is not read when the log has as much to write as it takes, milliseconds.
 const STALL_MS: u8 = 5;
@@ -351,7 +352,7 @@ fn last_id(context: &mut Context<'_>, of: Incarnation) -> Option<Vec<u8>> {
     let last = context.store.draft(of)?.last_seq();
     let mut id = None;
     let take = |message: &crate::log::Message<'_>| {
-        id = headers::value(message.headers, "Nats-Msg-Id").map(Into::into);
+        id = header_value(message.headers, "Nats-Msg-Id").map(Into::into);
     };
     context.store.get(of, last, take).ok()?;
     id
