@@ -224,6 +224,7 @@
 //! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |
 //! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
 //! | [`store`] | log, streams and consumers together: all that a service sees of storage |
+//! | [`shared`] | what both protocols share of the stores: the logs of a shard, and which of them has a stream |
 //! | [`io`] | the loop of a shard: readiness, doorbells, the driver; and connections, from a port to bytes of the protocol |
 //! | [`disk`] | the files of a store: names, owners, reads, writes and flushes |
 //! | [`streaming`] | NATS Streaming, on a shard's stores |
@@ -267,6 +268,7 @@ pub mod ring;
 mod s2;
 pub mod server;
 pub mod shard;
+mod shared;
 #[cfg(test)]
 mod sim;
 pub mod store;

@@ -15,8 +15,8 @@ use super::relay::{Passed, RelayMessage};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::log::Pending;
-use crate::persistence::SharedLog;
 use crate::shard::service::{Outbox, Source};
+use crate::shared::SharedLog;
 
 /// Follows the prefix of the API in the subject of a request.
 pub(super) const PATTERN: &[u8] = b"ACCOUNT.PURGE.*";

@@ -5,7 +5,6 @@
 //! where it is at home. Its only subject is the channel's name; where another stream takes that already, it has none.
 //! Its limits are those of the channel.
 
-use crate::clock::Time;
 use crate::stream;
 
 use super::api::config::stream::{StorageType, StreamConfig};
@@ -68,14 +67,6 @@ pub(super) fn config_of(channel: &str, engine: &stream::Config) -> StreamConfig 
         metadata: [(CHANNEL.to_owned(), channel.to_owned())].into(),
         ..StreamConfig::default()
     }
-}
-
-/// That a channel has come, or gone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ChannelChange {
-    /// The stream that it is.
-    Made(crate::log::Incarnation, Time),
-    Deleted(crate::log::Incarnation),
 }
 
 #[cfg(test)]

@@ -29,8 +29,8 @@ use crate::auth::AccountNo;
 use crate::clock::Time;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::{Options, StorageLimits, TIER};
-use crate::persistence::places::Places;
 use crate::shard::service::{Outbox, Source};
+use crate::shared::Places;
 use crate::subject::{OverlapSet, is_valid_subscription, overlaps};
 
 /// The shard of the directory.

@@ -14,7 +14,7 @@
 //!                store
 //! ```
 //!
-//! - A stream with its consumers is at home in one log, and so on one shard (`persistence::places`), which listens to
+//! - A stream with its consumers is at home in one log, and so on one shard (`shared::Places`), which listens to
 //!   the stream's subjects as a client would: a publish takes one hop.
 //! - Which streams there are is decided by the *directory* on the shard of log 0: names, overlaps and reservations
 //!   concern all of them. It tells the homes what to do, and those answer.
@@ -39,9 +39,8 @@ mod uncommitted;
 use std::sync::Arc;
 
 use accounts::Accounts;
-pub(crate) use channels::ChannelChange;
 pub(crate) use home::Outlet;
-pub(crate) use records::{KnownConsumer, KnownStream};
+pub(crate) use records::KnownStream;
 pub(crate) use service::{JetStream, TAGS};
 pub(crate) use start::{Instances, known_streams};
 

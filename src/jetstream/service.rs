@@ -13,16 +13,15 @@ use super::relay::{Passed, RelayMessage};
 use super::snapshot::{JetStreamSnapshot, JetStreamWant};
 use super::start::KnownChannel;
 use super::uncommitted::{Change, Uncommitted};
-use super::{API_LEVEL, ChannelChange, Server};
+use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
 use crate::consumer::Consumer;
 use crate::log::{Incarnation, LogId, Pending};
-use crate::persistence::SharedLog;
-use crate::persistence::places::Places;
 use crate::shard;
 use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
 use crate::store::{Barrier, ConsumerKey};
+use crate::shared::{ChannelChange, Places, SharedLog};
 use crate::wire::headers::header_value;
 
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.

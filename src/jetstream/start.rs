@@ -12,8 +12,7 @@ use crate::clock::Time;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::Options;
 use crate::log::{Incarnation, LogId};
-use crate::persistence::SharedLog;
-use crate::persistence::places::Places;
+use crate::shared::{Places, SharedLog};
 use crate::streaming;
 use crate::subject::OverlapSet;
 

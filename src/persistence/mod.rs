@@ -12,14 +12,12 @@
 //!   +--------------------------------+
 //! ```
 //!
-//! A protocol has no store of its own. It gets the shard's logs with each call ([`SharedLog`]), knows its streams by
-//! what it has stored with them, and leaves the others alone. So one flush acknowledges what clients of all protocols
-//! have published.
+//! A protocol has no store of its own. It gets the shard's logs with each call ([`crate::shared`]), knows its streams
+//! by what it has stored with them, and leaves the others alone. So one flush acknowledges what clients of all
+//! protocols have published.
 
-mod log;
-pub(crate) mod places;
+mod outlet;
 mod service;
 pub(crate) mod start;
 
-pub(crate) use log::SharedLog;
 pub(crate) use start::{KEY_OF_STREAMING, key_in_environment, store_of_reference};

@@ -1,6 +1,6 @@
 //! The service in one shard: gives what has arrived to the protocol that it is for, and lets the stores work.
 
-use super::SharedLog;
+use super::outlet;
 use crate::auth::AccountNo;
 use crate::clock::Clock;
 use crate::jetstream::{self, JetStream};
@@ -8,6 +8,7 @@ use crate::log::{LogId, Outcome, Request, RequestId};
 use crate::monitor::{ServiceSnapshot, ServiceWant};
 use crate::shard::Config;
 use crate::shard::service::{Due, Joined, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shared::SharedLog;
 use crate::streaming::Streaming;
 
 /// One shard's instance.
@@ -103,7 +104,7 @@ impl Service for Persistence {
         for (index, log) in self.logs.iter_mut().enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
-            let next = log.turn(now, around, streaming, jetstream, out);
+            let next = outlet::turn(log, now, around, streaming, jetstream, out);
             due.again |= next.again;
             due.deadline = [due.deadline, next.deadline].into_iter().flatten().min();
         }
@@ -116,7 +117,7 @@ impl Service for Persistence {
 
     fn completed(&mut self, now: &Clock, log: LogId, id: RequestId, outcome: Outcome, free: Option<u64>) {
         if let Some(log) = self.logs.iter_mut().find(|known| known.id == log) {
-            log.completed(now, id, outcome, free);
+            outlet::completed(log, now, id, outcome, free);
         }
     }
 

@@ -6,8 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::SharedLog;
-use super::places::Places;
 use super::service::Persistence;
 use crate::clock::Clock;
 use crate::config::streaming::StoreType;
@@ -25,6 +23,7 @@ use crate::log::recovery::Refusal;
 use crate::log::segments::Sizes;
 use crate::log::{LogId, StoreId};
 use crate::shard::service::Service;
+use crate::shared::{Places, SharedLog};
 use crate::store::{self, Opened, Store};
 use crate::streaming::{self, report};
 
@@ -43,8 +42,8 @@ pub enum CannotStart {
     NoKey,
     /// One of its logs.
     Log(PathBuf, Refusal),
-    /// It belongs to a service of another name: the one that is wanted, and the one in the store.
-    OtherCluster(String, String),
+    /// It belongs to a service of another name.
+    OtherCluster(streaming::OtherCluster),
     /// The limits of this process.
     Limit(Problem),
     /// Threads, or randomness.
@@ -79,9 +78,7 @@ impl fmt::Display for CannotStart {
                 "encryption is asked for without a key; set {KEY_OF_STREAMING} in the environment, or encryption_key"
             ),
             Self::Log(path, error) => write!(f, "{}: {error}", path.display()),
-            Self::OtherCluster(wanted, found) => {
-                write!(f, "cluster ID {wanted:?} does not match recovered value of {found:?}")
-            }
+            Self::OtherCluster(error) => error.fmt(f),
             Self::Limit(problem) => problem.fmt(f),
             Self::Io(error) => error.fmt(f),
             Self::Ending => f.write_str("the recovery was ended by a signal"),
@@ -226,7 +223,7 @@ pub(crate) fn assemble(
 ) -> Result<Vec<Assembled>, CannotStart> {
     let mut logs = stores.into_iter().map(|(log, store)| SharedLog::new(log, store)).collect::<Vec<_>>();
     let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs));
-    let recovered = recovered.transpose()?;
+    let recovered = recovered.transpose().map_err(CannotStart::OtherCluster)?;
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
     let channels = recovered.iter().flat_map(streaming::Recovered::channels);
     let known = channels.chain(streams.iter().map(|known| (known.key.as_str(), known.log)));

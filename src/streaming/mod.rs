@@ -58,4 +58,4 @@ pub(crate) use home::{
     ImportedGroup, ImportedMember, Importer, Outlet, channel_of, created_at, stored_at, stored_subject,
 };
 pub(crate) use service::Streaming;
-pub(crate) use start::Recovered;
+pub(crate) use start::{OtherCluster, Recovered};

@@ -24,13 +24,11 @@ use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
 use crate::config::streaming::Options;
 use crate::consumer::Presence;
-use crate::jetstream::ChannelChange;
 use crate::log::LogId;
 use crate::monitor::{StreamingClient, StreamingSnapshot};
-use crate::persistence::SharedLog;
-use crate::persistence::places::Places;
 use crate::shard::Config;
 use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, Source, Subscription};
+use crate::shared::{ChannelChange, Places, SharedLog};
 use crate::subject::channel::channel_name_is_valid;
 
 /// The shard of the client manager.

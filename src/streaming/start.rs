@@ -1,5 +1,6 @@
 //! From the logs of a store to an instance for each shard.
 
+use std::fmt;
 use std::sync::Arc;
 
 use super::home::{Home, SharedCounters};
@@ -8,9 +9,20 @@ use super::service::Streaming;
 use crate::clock::Clock;
 use crate::config::streaming::{Options, StoreType};
 use crate::log::LogId;
-use crate::persistence::SharedLog;
-use crate::persistence::places::Places;
-use crate::persistence::start::CannotStart;
+use crate::shared::{Places, SharedLog};
+
+/// The store belongs to a service of another name.
+#[derive(Debug)]
+pub struct OtherCluster {
+    pub(super) wanted: String,
+    pub(super) found: String,
+}
+
+impl fmt::Display for OtherCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cluster ID {:?} does not match recovered value of {:?}", self.wanted, self.found)
+    }
+}
 
 /// What all logs hold of the service.
 pub(crate) struct Recovered {
@@ -32,7 +44,7 @@ impl Recovered {
     ///
     /// # Errors
     /// The store belongs to a service of another name.
-    pub(crate) fn new(now: &Clock, options: &Options, logs: &mut [SharedLog]) -> Result<Self, CannotStart> {
+    pub(crate) fn new(now: &Clock, options: &Options, logs: &mut [SharedLog]) -> Result<Self, OtherCluster> {
         let is_memory = options.store == StoreType::Memory;
         let homes = logs.iter_mut().map(|log| Home::open(now, log.id, &mut log.store, options, is_memory));
         let homes = homes.collect::<Result<Vec<_>, _>>()?;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use super::{Context, Home, StreamEntry};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::channels::{ChannelChange, config_of};
+use crate::jetstream::channels::config_of;
 use crate::jetstream::directory::{ChannelNews, DIRECTORY};
 use crate::jetstream::relay::RelayMessage;
 use crate::log::Incarnation;
 use crate::shard::service::Source;
+use crate::shared::ChannelChange;
 use crate::store::{ConsumerKey, Store};
 
 /// What clients of JetStream see of a channel; `None` if the stream is none.

@@ -12,8 +12,8 @@ use crate::config::streaming::{ChannelLimits, Options, StoreType};
 use crate::consumer::progress::{Progress, Unacknowledged};
 use crate::consumer::{Invalid, Pair};
 use crate::log::{Incarnation, LogId, Urgency};
-use crate::persistence::start::CannotStart;
 use crate::store::Store;
+use crate::streaming::OtherCluster;
 use crate::streaming::protocol::errors;
 use crate::streaming::records::{ClientRecord, GroupRecord, MemberRecord, client_key, member_key};
 
@@ -56,7 +56,7 @@ impl Importer {
     ///
     /// # Errors
     /// The store belongs to a service of another name.
-    pub(crate) fn open(now: &Clock, log: LogId, store: &mut Store, cluster_id: &str) -> Result<Self, CannotStart> {
+    pub(crate) fn open(now: &Clock, log: LogId, store: &mut Store, cluster_id: &str) -> Result<Self, OtherCluster> {
         let options = Options { cluster_id: cluster_id.to_owned(), store: StoreType::File, ..Options::default() };
         let home = Home::open(now, log, store, &options, false)?;
         Ok(Self { home, options })

@@ -11,10 +11,10 @@ use super::{Group, Home, HomeContext, Member, Quiet, Recipient, stream_config};
 use crate::clock::{Clock, Time};
 use crate::compact::Interner;
 use crate::config::streaming::Options;
-use crate::jetstream::KnownConsumer;
 use crate::log::{Incarnation, LogId, Waiting};
-use crate::persistence::start::CannotStart;
+use crate::shared::is_jetstream_consumer;
 use crate::store::{ConsumerKey, Store};
+use crate::streaming::OtherCluster;
 use crate::streaming::records::{
     CHANNEL, CLIENT, ChannelRecord, ClientRecord, GroupRecord, IDENTITY, MEMBER, MemberRecord, ServiceIdentity,
     group_of, member_key,
@@ -56,7 +56,7 @@ impl Home {
         store: &mut Store,
         options: &Options,
         is_memory: bool,
-    ) -> Result<Self, CannotStart> {
+    ) -> Result<Self, OtherCluster> {
         let own = store.sets().find_map(|set| {
             let (_, value) = store.values(set).find(|(key, _)| *key == IDENTITY)?;
             Some((set, ServiceIdentity::decode(value).ok()?))
@@ -69,7 +69,7 @@ impl Home {
                 (set, identity.ack_tag)
             }
             Some((_, identity)) if identity.cluster_id != options.cluster_id => {
-                return Err(CannotStart::OtherCluster(options.cluster_id.clone(), identity.cluster_id));
+                return Err(OtherCluster { wanted: options.cluster_id.clone(), found: identity.cluster_id });
             }
             Some((set, identity)) => (set, identity.ack_tag),
             None => {
@@ -140,8 +140,7 @@ impl Home {
             }
             for key in store.consumers(stream).collect::<Vec<ConsumerKey>>() {
                 let meta = store.consumer_meta(key);
-                if meta.is_some_and(|meta| KnownConsumer::decode(meta).is_some()) {
-                    // It is one of JetStream.
+                if meta.is_some_and(is_jetstream_consumer) {
                     continue;
                 }
                 let what = meta.and_then(|meta| GroupRecord::decode(meta).ok());

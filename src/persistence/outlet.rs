@@ -1,26 +1,15 @@
-//! One log of a shard, with the store that all protocols share.
+//! Lets a store work, and hands what comes of it to the protocol that it concerns.
 
 use crate::auth::AccountNo;
 use crate::clock::Clock;
 use crate::consumer::{Delivery, Event, Target};
 use crate::jetstream;
-use crate::log::{Durable, Incarnation, LogId, Message, Outcome, Request, RequestId};
+use crate::log::{Durable, Incarnation, Message, Outcome, RequestId};
 use crate::shard::service::{Interest, Outbox, Surroundings};
-use crate::store::{self, ConsumerKey, Next, Notice, Store, Takes};
+use crate::shared::SharedLog;
+use crate::store::{self, ConsumerKey, Next, Notice, Takes};
 use crate::stream::Marked;
 use crate::streaming;
-
-/// One log.
-#[derive(Debug)]
-pub(crate) struct SharedLog {
-    pub(crate) id: LogId,
-    pub(crate) store: Store,
-    /// How far it is flushed.
-    pub(crate) proof: Option<Durable>,
-    /// What is wrong with it.
-    faults: Vec<String>,
-    requests: Vec<Request>,
-}
 
 /// Where the results of a store go: to the protocol that a consumer belongs to.
 struct Outlet<'a> {
@@ -32,51 +21,32 @@ struct Outlet<'a> {
     out: &'a mut Outbox,
 }
 
-impl SharedLog {
-    pub(crate) fn new(id: LogId, store: Store) -> Self {
-        Self { id, store, proof: None, faults: Vec::new(), requests: Vec::new() }
-    }
+/// Lets consumers deliver, and asks for what the log needs.
+pub(super) fn turn(
+    log: &mut SharedLog,
+    now: &Clock,
+    around: &mut Surroundings<'_>,
+    streaming: Option<streaming::Outlet<'_>>,
+    jetstream: Option<jetstream::Outlet<'_>>,
+    out: &mut Outbox,
+) -> Next {
+    log.store.set_delivering(around.may_deliver);
+    let SharedLog { store, proof, faults, requests, .. } = log;
+    let interest = &mut *around.interest;
+    store.turn(now, &mut Outlet { streaming, jetstream, interest, proof, faults, out }, requests)
+}
 
-    /// Lets consumers deliver, and asks for what the log needs.
-    pub(super) fn turn(
-        &mut self,
-        now: &Clock,
-        around: &mut Surroundings<'_>,
-        streaming: Option<streaming::Outlet<'_>>,
-        jetstream: Option<jetstream::Outlet<'_>>,
-        out: &mut Outbox,
-    ) -> Next {
-        self.store.set_delivering(around.may_deliver);
-        let Self { store, proof, faults, requests, .. } = self;
-        let interest = &mut *around.interest;
-        store.turn(now, &mut Outlet { streaming, jetstream, interest, proof, faults, out }, requests)
+/// Tells the store how a request for a file has ended.
+pub(super) fn completed(log: &mut SharedLog, now: &Clock, id: RequestId, outcome: Outcome, free: Option<u64>) {
+    if let Some(free) = free {
+        log.store.set_free_space(free);
     }
-
-    pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: Outcome, free: Option<u64>) {
-        if let Some(free) = free {
-            self.store.set_free_space(free);
-        }
-        let Self { store, proof, faults, .. } = self;
-        // Deliveries are of the turn.
-        let out = &mut Outbox::default();
-        let (streaming, jetstream, interest) = (None, None, &mut Nobody);
-        store.completed(now, id, outcome, &mut Outlet { streaming, jetstream, interest, proof, faults, out });
-        debug_assert!(out.is_empty(), "nothing is delivered here");
-    }
-
-    pub(super) fn take_requests(&mut self, requests: &mut Vec<(LogId, Request)>) {
-        requests.extend(self.requests.drain(..).map(|request| (self.id, request)));
-    }
-
-    pub(super) fn is_stopped(&self) -> bool {
-        self.store.is_stopped() || self.store.log().fault().is_some()
-    }
-
-    /// What is wrong with it, for people.
-    pub(super) fn faults(&self) -> impl Iterator<Item = String> {
-        let full = self.store.log().is_full().then(|| Notice::Space { full: true }.to_string());
-        self.faults.iter().cloned().chain(full).map(|fault| format!("log {}: {fault}", self.id.0))
-    }
+    let SharedLog { store, proof, faults, .. } = log;
+    // Deliveries are of the turn.
+    let out = &mut Outbox::default();
+    let (streaming, jetstream, interest) = (None, None, &mut Nobody);
+    store.completed(now, id, outcome, &mut Outlet { streaming, jetstream, interest, proof, faults, out });
+    debug_assert!(out.is_empty(), "nothing is delivered here");
 }
 
 /// Nobody is asked while a request for a file ends.

@@ -1,0 +1,10 @@
+//! What JetStream and NATS Streaming share: the logs of a shard ([`SharedLog`]), the rule that says in which log a
+//! stream or channel is at home ([`Places`]), and what each must know of the other's use of a channel.
+
+mod channels;
+mod log;
+mod places;
+
+pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
+pub(crate) use log::SharedLog;
+pub(crate) use places::Places;
