@@ -11,6 +11,7 @@
 #[cfg(test)]
 mod audit;
 pub(crate) mod connection;
+pub(crate) mod fair_queue;
 #[cfg(test)]
 pub(crate) mod fake;
 pub mod io;

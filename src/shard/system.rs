@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::Shard;
 use super::connection::conn::Sub;
+use super::fair_queue::FairQueue;
 use super::io::Io;
 use super::service::interest::{carried, imports_service};
 use super::service::{Outbox, ServiceAction, Source};
@@ -20,13 +21,13 @@ use super::slots::{ConnSlot, SubSlot};
 use crate::auth::AccountNo;
 use crate::clock::Moment;
 use crate::monitor::{ConnKind, ConnSnapshot, Want};
-use crate::system::fair_queue::FairQueue;
-use crate::system::subjects::COUNT_SUBSCRIBERS;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
 
 /// Where the accounts hear of their own clients that are refused for their credentials.
 const REFUSED: &str = "$SYS.ACCOUNT.CLIENT.AUTH.ERR";
+/// Where servers are asked how many subscriptions they have to a subject.
+pub(crate) const COUNT_SUBSCRIBERS: &str = "$SYS.REQ.ACCOUNT.NSUBS";
 /// Memory of what waits in one [`Queue`].
 pub(crate) const QUEUE_BYTES_MAX: usize = 8 << 20;
 

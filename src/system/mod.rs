@@ -6,12 +6,11 @@
 //! no timer while the system account has neither clients nor other servers, and exports no stream.
 
 mod documents;
-pub(crate) mod fair_queue;
 mod options;
 mod reports;
 mod requests;
 mod servers;
-pub(crate) mod subjects;
+mod subjects;
 mod subscribers;
 
 use std::io;
@@ -22,13 +21,13 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, TryRecvError
 use serde::Serialize;
 
 use self::documents::{ConnDocument, Origin};
-use self::fair_queue::FairQueue;
 use self::reports::Schedule;
 use self::servers::Servers;
 use self::subjects::Topic;
 use self::subscribers::Polls;
 use crate::auth::AccountNo;
 use crate::monitor::{Facts, Reporter};
+use crate::shard::fair_queue::FairQueue;
 use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::shard::system::{ConnEvent, Mailbox, QUEUE_BYTES_MAX, Queue, Task};
 

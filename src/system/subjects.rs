@@ -1,10 +1,7 @@
 //! The subjects that a server listens to in the system account.
 
 use super::options::{self, PageOptions};
-use crate::shard::system::{Senders, counts_subjects};
-
-/// Where servers are asked how many subscriptions they have to a subject.
-pub(crate) const COUNT_SUBSCRIBERS: &str = "$SYS.REQ.ACCOUNT.NSUBS";
+use crate::shard::system::{COUNT_SUBSCRIBERS, Senders, counts_subjects};
 
 /// What a subscription is for.
 #[derive(Clone, Copy)]

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::System;
 use super::documents::text;
-use super::subjects::{COUNT_SUBSCRIBERS, poll_inbox, token};
+use super::subjects::{poll_inbox, token};
 use crate::auth::AccountNo;
 use crate::monitor::pages::subsz::visit_subscriptions;
 use crate::monitor::{ListedSubscription, Want};
-use crate::shard::system::Mail;
+use crate::shard::system::{COUNT_SUBSCRIBERS, Mail};
 use crate::subject;
 use crate::wire::headers::header_value;
 

@@ -33,7 +33,7 @@ struct Lane<T> {
 }
 
 impl<T> FairQueue<T> {
-    pub(super) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         let state = State { lanes: BTreeMap::new(), served_last: String::new(), free_bytes: bytes_max, dropped: 0 };
         Self { state: Mutex::new(state), ready: bounded(1) }
     }
@@ -55,7 +55,7 @@ impl<T> FairQueue<T> {
     }
 
     /// The oldest item of the next account.
-    pub(super) fn pop(&self) -> Option<T> {
+    pub(crate) fn pop(&self) -> Option<T> {
         let State { lanes, served_last, free_bytes, .. } = &mut *self.lock();
         let later = lanes.range::<String, _>((Excluded(&*served_last), Unbounded)).next();
         served_last.clone_from(later.or(lanes.first_key_value())?.0);
@@ -73,16 +73,16 @@ impl<T> FairQueue<T> {
     }
 
     /// Ready while there are items. Only to wait for, not to receive from.
-    pub(super) fn ready(&self) -> &Receiver<()> {
+    pub(crate) fn ready(&self) -> &Receiver<()> {
         &self.ready.1
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.lock().lanes.values().map(|lane| lane.items.len()).sum()
     }
 
     /// Items that found no room since the last call.
-    pub(super) fn take_dropped(&self) -> u64 {
+    pub(crate) fn take_dropped(&self) -> u64 {
         std::mem::take(&mut self.lock().dropped)
     }
 
