@@ -8,6 +8,7 @@ mod cpus;
 mod kernel;
 mod limits;
 mod pid_file;
+pub(crate) mod ports;
 mod process_list;
 mod quota;
 mod sandbox;

@@ -9,7 +9,6 @@
 mod fake;
 mod http;
 pub(crate) mod pages;
-pub(crate) mod ports;
 mod process;
 mod reporter;
 mod snapshot;
