@@ -131,6 +131,11 @@ pub(crate) fn calendar() -> Time {
     Time::try_from(since.as_nanos()).unwrap_or(Time::MAX)
 }
 
+/// RFC 3339 in UTC with as many fractional digits as are needed, like Go's `RFC3339Nano`.
+pub(crate) fn timestamp(time: SystemTime) -> String {
+    jiff::Timestamp::try_from(time).unwrap_or(jiff::Timestamp::MAX).to_string()
+}
+
 /// Both clocks, as they were read last.
 #[derive(Clone, Debug)]
 pub struct Clock {

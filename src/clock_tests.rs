@@ -123,3 +123,16 @@ fn appointments_are_on_the_calendar() {
     let calendar = rig.ahead + (rig.now - Tick::default());
     assert_eq!(rig.clock.appointment(calendar + SECOND), rig.now + SECOND);
 }
+
+#[test]
+fn timestamps() {
+    let cases = [
+        (1_795_486_318_224_943_880, "2026-11-24T02:11:58.22494388Z"),
+        (1_795_486_318_000_000_000, "2026-11-24T02:11:58Z"),
+        (1_795_486_318_000_000_001, "2026-11-24T02:11:58.000000001Z"),
+        (0, "1970-01-01T00:00:00Z"),
+    ];
+    for (nanos, text) in cases {
+        assert_eq!(timestamp(UNIX_EPOCH + Duration::from_nanos(nanos)), text);
+    }
+}

@@ -13,7 +13,7 @@ mod process;
 mod reporter;
 mod snapshot;
 mod streaming;
-pub(crate) mod text;
+mod text;
 mod traffic;
 
 pub(crate) use http::query::Query;

@@ -1,9 +1,6 @@
-//! Times and durations as monitoring shows them.
+//! Durations as monitoring shows them.
 
 use std::time::Duration;
-use std::time::SystemTime;
-
-use jiff::Timestamp;
 
 use crate::clock::Moment;
 use crate::config::values::duration;
@@ -12,11 +9,6 @@ const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 const YEAR: u64 = 365 * DAY;
-
-/// RFC 3339 in UTC with as many fractional digits as are needed, like Go's `RFC3339Nano`.
-pub(crate) fn timestamp(time: SystemTime) -> String {
-    Timestamp::try_from(time).unwrap_or(Timestamp::MAX).to_string()
-}
 
 /// Time from `earlier` to `later` such as `1y2d3h4m5s`, beginning with the largest unit that is not zero.
 pub(super) fn elapsed(later: Moment, earlier: Moment) -> String {
@@ -47,23 +39,10 @@ pub(super) fn rtt(nanos: u64) -> String {
 mod tests {
     use super::*;
     use crate::clock::Tick;
-    use std::time::Duration;
+    use std::time::SystemTime;
 
     fn at(nanos: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)
-    }
-
-    #[test]
-    fn timestamps() {
-        let cases = [
-            (1_795_486_318_224_943_880, "2026-11-24T02:11:58.22494388Z"),
-            (1_795_486_318_000_000_000, "2026-11-24T02:11:58Z"),
-            (1_795_486_318_000_000_001, "2026-11-24T02:11:58.000000001Z"),
-            (0, "1970-01-01T00:00:00Z"),
-        ];
-        for (nanos, text) in cases {
-            assert_eq!(timestamp(at(nanos)), text);
-        }
     }
 
     /// Leading zero units are left out, inner ones are shown, as the reference does after eight minutes: `8m0s`. What

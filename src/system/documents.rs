@@ -6,11 +6,11 @@ use std::time::SystemTime;
 use serde::Serialize;
 
 use crate::auth::rights::permissions::Permissions;
+use crate::clock::timestamp;
 use crate::jetstream::advisories::new_id;
 use crate::monitor::go_json::{self, is_default};
 use crate::monitor::pages::accstatz::{AccountStat, Amount};
 use crate::monitor::pages::routez::Rules;
-use crate::monitor::text::timestamp;
 use crate::monitor::{ConnSnapshot, Facts};
 use crate::version::COMPATIBLE_WITH;
 

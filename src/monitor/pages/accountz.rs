@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use super::accstatz;
 use super::subsz::IndexStats;
+use crate::clock::timestamp;
 use crate::config::access::exports::{self, ExportKind, ImportKind, ResponseType};
 use crate::config::access::mappings::Mapping;
 use crate::jwt::{moment, unix_seconds};
 use crate::monitor::go_json::is_default;
-use crate::monitor::text::timestamp;
 use crate::monitor::{Facts, ShardSnapshot, Want};
 
 #[derive(Serialize)]

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
-use crate::monitor::text::timestamp;
+use crate::clock::timestamp;
 use crate::monitor::{AccountSnapshot, Facts, Flow, ShardSnapshot, Want};
 
 #[derive(Serialize)]

@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use super::connz_params::{ConnzParams, SortBy, State, Subs};
-use crate::clock::Moment;
+use crate::clock::{Moment, timestamp};
 use crate::monitor::go_json::is_default;
-use crate::monitor::text::{elapsed, rtt, timestamp};
+use crate::monitor::text::{elapsed, rtt};
 use crate::monitor::{ConnSnapshot, Facts, ShardSnapshot, SubSnapshot};
 use crate::tls;
 

@@ -7,9 +7,8 @@ use serde::Serialize;
 use super::connz::{Connection, Lists, describe};
 use super::connz_params::{Subs, subs};
 use super::routez::links;
-use crate::clock::Moment;
+use crate::clock::{Moment, timestamp};
 use crate::monitor::go_json::is_default;
-use crate::monitor::text::timestamp;
 use crate::monitor::{ConnKind, Facts, InterestMode, InterestSnapshot, Query, ShardSnapshot};
 use crate::shard::neighbours::terms::Role;
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde::Serialize;
 
+use crate::clock::timestamp;
 use crate::config::jetstream::StorageLimits;
 use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::Account;
@@ -17,7 +18,6 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::snapshot::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
 use crate::log::{Incarnation, LogId};
 use crate::monitor::http::query::Query;
-use crate::monitor::text::timestamp;
 use crate::monitor::{Facts, ServiceWant, ShardSnapshot, Want};
 
 /// Accounts in one answer, if nothing else is said.

@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::connz_params::Subs;
 use super::routez::{Link, links};
+use crate::clock::timestamp;
 use crate::monitor::go_json::is_default;
-use crate::monitor::text::timestamp;
 use crate::monitor::{ConnKind, Facts, NeighbourSnapshot, Query, ShardSnapshot};
 use crate::shard::neighbours::terms::Role;
 

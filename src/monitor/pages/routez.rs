@@ -4,10 +4,10 @@ use serde::Serialize;
 
 use super::connz::Lists;
 use super::connz_params::Subs;
-use crate::clock::Moment;
+use crate::clock::{Moment, timestamp};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::monitor::go_json::is_default;
-use crate::monitor::text::{elapsed, rtt, timestamp};
+use crate::monitor::text::{elapsed, rtt};
 use crate::monitor::{ConnKind, Facts, Flow, NeighbourSnapshot, ShardSnapshot};
 use crate::shard::neighbours::terms::{Role, RouteAccounts, RouteTerms};
 

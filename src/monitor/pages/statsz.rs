@@ -6,8 +6,8 @@ use super::accstatz::Amount;
 use super::jsz::Overview;
 use super::routez::links;
 use super::varz::{Surroundings, client_flow, processors, total};
+use crate::clock::timestamp;
 use crate::monitor::go_json::is_default;
-use crate::monitor::text::timestamp;
 use crate::monitor::{ConnKind, Facts, NeighbourSnapshot, PerKind, ShardSnapshot};
 use crate::shard::neighbours::terms::Role;
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant, SystemTime};
 use serde::Serialize;
 
 use super::connz_params::DEFAULT_LIMIT;
+use crate::clock::timestamp;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::monitor::http::query::Query;
-use crate::monitor::text::timestamp;
 use crate::monitor::{
     Facts, IndexSnapshot, ListedSubscription, PLACES_AT_ONCE, ServiceWant, ShardSnapshot, SubSnapshot, Want,
 };

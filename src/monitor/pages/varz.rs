@@ -8,10 +8,10 @@ use serde::Serialize;
 use super::jsz::{self, Overview};
 use super::routez::links;
 use super::varz_links::{Cluster, Gateway, Leaf, cluster, gateway, leaf, tls_timeout};
-use crate::clock::Moment;
+use crate::clock::{Moment, timestamp};
 use crate::config::IoMethod;
 use crate::monitor::go_json::is_default;
-use crate::monitor::text::{elapsed, timestamp};
+use crate::monitor::text::elapsed;
 use crate::monitor::{ConnKind, Counters, Facts, Flow, PerKind, ShardSnapshot, Want};
 use crate::version::{COMPATIBLE_WITH, VERSION};
 

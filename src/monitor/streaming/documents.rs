@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::clock::Moment;
+use crate::clock::{Moment, timestamp};
 use crate::config::streaming::{ChannelLimits, Options, StoreLimits};
 use crate::monitor::http::query::Query;
 use crate::monitor::process::Descriptors;
-use crate::monitor::text::{elapsed, timestamp};
+use crate::monitor::text::elapsed;
 use crate::monitor::{ChannelSnapshot, Facts, ShardSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
 use crate::version::VERSION;
 
