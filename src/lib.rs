@@ -159,7 +159,7 @@
 //! followed by a ring of the doorbell; a shard obeys between two turns. Drain and lame duck mode are sequences of such
 //! orders ([`server::Server::drain`]).
 //!
-//! *Monitoring* has one more thread, with an HTTP server. It asks for a [`monitor::ShardSnapshot`] by order, gets plain
+//! *Monitoring* has one more thread, with an HTTP server. It asks for a [`shard::snapshot`] by order, gets plain
 //! values back, and makes JSON of them where no message waits for it. *Log lines* are queued for a thread that writes
 //! them; when that queue is full lines are dropped and counted, and nobody waits ([`logging`]).
 //!
@@ -218,7 +218,7 @@
 //! | [`jwt`] | signed tokens of operators, accounts and users |
 //! | [`auth`] | who may connect, and what they may do |
 //! | [`logging`] | log lines in the reference's format |
-//! | [`monitor`] | the values that shards report, and the HTTP endpoints made of them |
+//! | [`monitor`] | the HTTP endpoints, made of the values that shards report |
 //! | [`log`] | the segmented log of stored messages: format, group commit, faults, checkpoints, cleaning, recovery |
 //! | [`shard`] | one core's share: turns, connections, routes, delivery, links to other shards, neighbours, the service inside |
 //! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |

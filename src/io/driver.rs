@@ -23,11 +23,11 @@ use crate::config::IoMethod;
 use crate::disk::log_directory::LogDirectory;
 use crate::disk::store_directory::StoreDirectory;
 use crate::log::LogId;
-use crate::monitor::{ShardSnapshot, Want};
 use crate::shard::connection::secure::{Failure, Severity};
 use crate::shard::neighbours::terms::{ClusterNotice, Established, Instruction};
 use crate::shard::service::Service;
 use crate::shard::slots::ConnSlot;
+use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::shard::{Config, Next, ServerState, Shard};
 
 /// What other threads ask of a shard. Followed by a ring of its doorbell.

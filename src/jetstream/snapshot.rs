@@ -53,7 +53,7 @@ pub(crate) struct Place {
 
 /// One shard's part of JetStream.
 #[derive(Clone, Debug, Default)]
-pub struct JetStreamSnapshot {
+pub(crate) struct JetStreamSnapshot {
     /// All accounts of the server, whatever shard is asked.
     pub(crate) accounts: Arc<[Account]>,
     /// Bytes that all streams have reserved in memory and on disk; told by one of the shards only.

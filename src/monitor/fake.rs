@@ -7,13 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 
-use super::{
-    ConnKind, ConnSnapshot, Counters, Facts, MonitorServer, PLACES_AT_ONCE, Readiness, Reporter, ShardSnapshot, Source,
-    SubSnapshot, Want, serve,
-};
+use super::{Facts, MonitorServer, Readiness, Reporter, ServiceReport, ServiceWant, Source, serve};
 use crate::auth::AccessTable;
 use crate::clock::{Moment, Tick};
 use crate::config::Options;
+use crate::shard::snapshot::{ConnKind, ConnSnapshot, Counters, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
 
 /// A server over a real socket.
 pub(super) struct FakeServer {
@@ -72,10 +70,8 @@ impl Source for FakeSource {
             shard.connections.retain(|conn| {
                 want.cid.is_none_or(|cid| conn.cid == cid) && if conn.stop.is_some() { want.closed } else { want.open }
             });
-            if !want.service.streaming
-                && let Some(service) = &mut shard.service
-            {
-                service.streaming = None;
+            if !want.service.get::<ServiceWant>().is_some_and(|want| want.streaming) {
+                ServiceReport::take(shard);
             }
             shard.listed = match want.places_from {
                 Some(from) => std::mem::take(&mut shard.listed).into_iter().skip(from).take(PLACES_AT_ONCE).collect(),

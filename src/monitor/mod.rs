@@ -11,21 +11,14 @@ mod http;
 pub(crate) mod pages;
 mod process;
 mod reporter;
-mod snapshot;
+mod services;
 mod streaming;
 mod text;
-mod traffic;
 
 pub(crate) use http::query::Query;
 pub(crate) use http::{MonitorServer, go_json, serve};
 pub(crate) use reporter::{Page, Reporter, Unmade};
-pub use snapshot::{
-    ChannelSnapshot, ConnSnapshot, Counters, IndexSnapshot, ListedSubscription, NeighbourSnapshot, PLACES_AT_ONCE,
-    ServiceSnapshot, ServiceWant, ShardSnapshot, StreamingClient, StreamingSnapshot, SubSnapshot, SubscriptionSnapshot,
-    Want,
-};
-pub(crate) use snapshot::{InterestMode, InterestSnapshot};
-pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
+pub(crate) use services::{ServiceReport, ServiceWant};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,6 +27,7 @@ use std::time::SystemTime;
 use crate::auth::AccessTable;
 use crate::clock::Moment;
 use crate::config::Options;
+use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::topology::Overview;
 
 /// Where the numbers come from: the broker, or a test.

@@ -5,9 +5,10 @@ use crate::auth::AccountNo;
 use crate::clock::Clock;
 use crate::jetstream::{self, JetStream};
 use crate::log::{LogId, Outcome, Request, RequestId};
-use crate::monitor::{ServiceSnapshot, ServiceWant};
+use crate::monitor::{ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::service::{Due, Joined, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::shared::SharedLog;
 use crate::streaming::Streaming;
 
@@ -153,10 +154,6 @@ impl Service for Persistence {
         let streaming = self.streaming.as_ref().filter(|_| want.streaming);
         let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());
         let jetstream = jetstream.map(|(jetstream, want)| jetstream.snapshot(now, &mut self.logs, want));
-        ServiceSnapshot {
-            faults: self.logs.iter().flat_map(SharedLog::faults).collect(),
-            streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)),
-            jetstream,
-        }
+        ServiceReport { streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)), jetstream }
     }
 }

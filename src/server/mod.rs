@@ -22,7 +22,7 @@ use crate::io::doorbell::Doorbell;
 use crate::io::driver::Order;
 use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
 use crate::io::net::upgrades::Upgrades;
-use crate::monitor::{ShardSnapshot, Want};
+use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
 use crate::tls::{Context, Current, HandshakeFirst, LoadError, TlsOptions};
 use crate::topology::{Certificates, Outer, Overview, Settings, Topology};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::connection::conn::{Conn, Traffic};
+use super::snapshot::{AccountSnapshot, Closed, ConnKind, Flow};
 use crate::auth::AccountNo;
-use crate::monitor::{AccountSnapshot, Closed, ConnKind, Flow};
 use crate::wire::errors::CloseReason;
 
 /// The sums of a shard's closed connections.

@@ -23,7 +23,7 @@ pub(crate) mod routing;
 pub(crate) mod rules;
 pub mod service;
 pub mod slots;
-mod snapshot;
+pub mod snapshot;
 pub(crate) mod system;
 mod turn;
 
@@ -53,10 +53,10 @@ use self::routing::inquiries::Inquiries;
 use self::service::hosted::Hosted;
 use self::service::intake::Intake;
 use self::slots::{ConnSlot, Slots, SubSlot};
+use self::snapshot::{ConnSnapshot, Counters};
 use crate::auth::{AccessTable, Grant, Looks};
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
-use crate::monitor::{ConnSnapshot, Counters};
 use crate::wire::errors::CloseReason;
 use crate::wire::info::ServerInfo;
 

@@ -18,9 +18,9 @@ use super::io::Io;
 use super::service::interest::{carried, imports_service};
 use super::service::{Outbox, ServiceAction, Source};
 use super::slots::{ConnSlot, SubSlot};
+use super::snapshot::{ConnKind, ConnSnapshot, Want};
 use crate::auth::AccountNo;
 use crate::clock::Moment;
-use crate::monitor::{ConnKind, ConnSnapshot, Want};
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
 

@@ -10,7 +10,7 @@ use crate::clock::{Clock, Tick, Time};
 use crate::config::jetstream;
 use crate::config::streaming::{Options, StoreType};
 use crate::log::{LogId, StoreId};
-use crate::monitor::{ServiceSnapshot, ServiceWant};
+use crate::monitor::{ServiceReport, ServiceWant};
 use crate::persistence::start::{CannotStart, Protocols, assemble};
 use crate::shard;
 use crate::shard::service::{
@@ -495,8 +495,9 @@ impl World {
     }
 
     /// What the instances tell for monitoring.
-    pub(in crate::sim) fn snapshots(&mut self) -> Vec<ServiceSnapshot> {
-        let want = ServiceWant { streaming: self.served != Served::JetStream, jetstream: None };
-        self.instances.iter_mut().map(|instance| instance.service.snapshot(&self.clock, &want)).collect()
+    pub(in crate::sim) fn snapshots(&mut self) -> Vec<ServiceReport> {
+        let want = ServiceWant { streaming: self.served != Served::JetStream, jetstream: None }.into();
+        let snapshots = self.instances.iter_mut().map(|instance| instance.service.snapshot(&self.clock, &want));
+        snapshots.map(|snapshot| snapshot.details.into_inner().expect("was wanted")).collect()
     }
 }

@@ -52,6 +52,7 @@ mod registry;
 mod relay;
 pub(crate) mod report;
 mod service;
+pub(crate) mod snapshot;
 mod start;
 
 pub(crate) use home::{

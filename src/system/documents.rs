@@ -8,10 +8,11 @@ use serde::Serialize;
 use crate::auth::rights::permissions::Permissions;
 use crate::clock::timestamp;
 use crate::jetstream::advisories::new_id;
+use crate::monitor::Facts;
 use crate::monitor::go_json::{self, is_default};
 use crate::monitor::pages::accstatz::{AccountStat, Amount};
 use crate::monitor::pages::routez::Rules;
-use crate::monitor::{ConnSnapshot, Facts};
+use crate::shard::snapshot::ConnSnapshot;
 use crate::version::COMPATIBLE_WITH;
 
 /// A document on one line.

@@ -14,7 +14,7 @@ use crate::auth::AccountNo;
 use crate::auth::access_table::Attendance;
 use crate::monitor::pages::accstatz::{self, AccountStat};
 use crate::monitor::pages::statsz::Statsz;
-use crate::monitor::{AccountSnapshot, ConnKind, Want};
+use crate::shard::snapshot::{AccountSnapshot, ConnKind, Want};
 use crate::shard::system::counts_subjects;
 use crate::wire::errors::CloseReason;
 

@@ -11,7 +11,7 @@ use super::documents::text;
 use super::subjects::{poll_inbox, token};
 use crate::auth::AccountNo;
 use crate::monitor::pages::subsz::visit_subscriptions;
-use crate::monitor::{ListedSubscription, Want};
+use crate::shard::snapshot::{ListedSubscription, Want};
 use crate::shard::system::{COUNT_SUBSCRIBERS, Mail};
 use crate::subject;
 use crate::wire::headers::header_value;

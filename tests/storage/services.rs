@@ -14,9 +14,9 @@ use leat::disk::log_directory::LogReader;
 use leat::disk::store_directory::{StoreDirectory, Unusable};
 use leat::io::driver::ServicePlan;
 use leat::log::{Durable, Incarnation, LogId, Message, Outcome, Request, RequestId, Waiting};
-use leat::monitor::{ServiceSnapshot, ServiceWant};
 use leat::server::{Server, store_options};
 use leat::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
+use leat::shard::snapshot::{Opaque, ServiceSnapshot};
 use leat::store::{ConsumerKey, Notice, Outlet, Store};
 use leat::stream::{self, Inbound};
 use serde_json::json;
@@ -123,7 +123,7 @@ impl Service for Keeper {
         self.store.is_stopped()
     }
 
-    fn snapshot(&mut self, _: &Clock, _: &ServiceWant) -> ServiceSnapshot {
+    fn snapshot(&mut self, _: &Clock, _: &Opaque) -> ServiceSnapshot {
         let faults = self.face.notices.lock().expect("nobody panics with it").clone();
         ServiceSnapshot { faults, ..ServiceSnapshot::default() }
     }

@@ -3,7 +3,8 @@
 use super::*;
 use crate::clock::Moment;
 use crate::monitor::fake::{FakeServer, conn, facts, shard, sub};
-use crate::monitor::{Facts, Readiness, ServiceSnapshot};
+use crate::monitor::{Facts, Readiness};
+use crate::shard::snapshot::ServiceSnapshot;
 use serde_json::{Map, Value};
 use std::io::Write as _;
 use std::net::TcpStream;

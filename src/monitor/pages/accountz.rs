@@ -12,8 +12,9 @@ use crate::clock::timestamp;
 use crate::config::access::exports::{self, ExportKind, ImportKind, ResponseType};
 use crate::config::access::mappings::Mapping;
 use crate::jwt::{moment, unix_seconds};
+use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
-use crate::monitor::{Facts, ShardSnapshot, Want};
+use crate::shard::snapshot::{ShardSnapshot, Want};
 
 #[derive(Serialize)]
 pub(crate) struct Accountz<'a> {

@@ -8,7 +8,8 @@ use serde::Serialize;
 use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
 use crate::clock::timestamp;
-use crate::monitor::{AccountSnapshot, Facts, Flow, ShardSnapshot, Want};
+use crate::monitor::Facts;
+use crate::shard::snapshot::{AccountSnapshot, Flow, ShardSnapshot, Want};
 
 #[derive(Serialize)]
 pub(crate) struct Accstatz<'a> {

@@ -6,9 +6,10 @@ use serde::Serialize;
 
 use super::connz_params::{ConnzParams, SortBy, State, Subs};
 use crate::clock::{Moment, timestamp};
+use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, rtt};
-use crate::monitor::{ConnSnapshot, Facts, ShardSnapshot, SubSnapshot};
+use crate::shard::snapshot::{ConnSnapshot, ShardSnapshot, SubSnapshot};
 use crate::tls;
 
 /// The account of clients that no configuration puts elsewhere. It is not named in answers.

@@ -1,7 +1,7 @@
 //! The parameters of `/connz`.
 
-use crate::monitor::Want;
 use crate::monitor::http::query::Query;
+use crate::shard::snapshot::Want;
 
 /// Connections on a page if no limit is given.
 pub(crate) const DEFAULT_LIMIT: usize = 1024;

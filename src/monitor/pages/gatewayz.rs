@@ -9,8 +9,9 @@ use super::connz_params::{Subs, subs};
 use super::routez::links;
 use crate::clock::{Moment, timestamp};
 use crate::monitor::go_json::is_default;
-use crate::monitor::{ConnKind, Facts, InterestMode, InterestSnapshot, Query, ShardSnapshot};
+use crate::monitor::{Facts, Query};
 use crate::shard::neighbours::terms::Role;
+use crate::shard::snapshot::{ConnKind, InterestMode, InterestSnapshot, ShardSnapshot};
 
 /// Refused subjects after which the reference switches an account to interest-only mode.
 const INTEREST_ONLY_THRESHOLD: u32 = 1000;

@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::jetstream::snapshot::{JetStreamSnapshot, JetStreamWant, Sought};
 use crate::monitor::http::query::Query;
-use crate::monitor::{Readiness, ServiceWant, ShardSnapshot, Want};
+use crate::monitor::{Readiness, ServiceReport, ServiceWant};
+use crate::shard::snapshot::{ShardSnapshot, Want};
 
 /// Parameters of `/healthz`. Those about JetStream change nothing while there is none, but bad ones are refused.
 #[derive(Debug)]
@@ -104,12 +105,12 @@ impl HealthzParams {
             return None;
         }
         let jetstream = Some(JetStreamWant::Find(self.sought.clone()));
-        Some(Want { service: ServiceWant { streaming: false, jetstream }, ..Want::default() })
+        Some(Want { service: ServiceWant { streaming: false, jetstream }.into(), ..Want::default() })
     }
 
     /// What is not there, by the answers to [`HealthzParams::want`].
     pub(crate) fn missing(&self, shards: &[ShardSnapshot]) -> Option<Missing> {
-        let parts = || shards.iter().filter_map(|shard| shard.service.as_ref()?.jetstream.as_ref());
+        let parts = || shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
         let is_account = |part: &JetStreamSnapshot| {
             part.accounts.iter().any(|account| *account.name == *self.sought.account && account.limits.is_some())
         };

@@ -18,7 +18,8 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::snapshot::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
 use crate::log::{Incarnation, LogId};
 use crate::monitor::http::query::Query;
-use crate::monitor::{Facts, ServiceWant, ShardSnapshot, Want};
+use crate::monitor::{Facts, ServiceReport, ServiceWant};
+use crate::shard::snapshot::{ShardSnapshot, Want};
 
 /// Accounts in one answer, if nothing else is said.
 const ACCOUNTS_PER_PAGE: i64 = 1024;
@@ -281,7 +282,10 @@ fn served(accounts: &[Account]) -> Vec<&Account> {
 
 /// What shards say of JetStream for `/varz`.
 pub(crate) fn want() -> Want {
-    Want { service: ServiceWant { streaming: false, jetstream: Some(JetStreamWant::Accounts) }, ..Want::default() }
+    Want {
+        service: ServiceWant { streaming: false, jetstream: Some(JetStreamWant::Accounts) }.into(),
+        ..Want::default()
+    }
 }
 
 /// The part of `/varz` about JetStream; without it an object without members.
@@ -325,7 +329,7 @@ pub(crate) struct Everything {
 
 impl Everything {
     fn take_accounts(&mut self, shards: &[ShardSnapshot]) {
-        let parts = shards.iter().filter_map(|shard| shard.service.as_ref()?.jetstream.as_ref());
+        let parts = shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
         for part in parts {
             self.accounts = part.accounts.clone();
             self.reserved = part.reserved.unwrap_or(self.reserved);
@@ -347,14 +351,17 @@ impl Everything {
         };
         let (start, mut count) = (Instant::now(), 0);
         loop {
-            let service = ServiceWant { streaming: false, jetstream: Some(JetStreamWant::List(want.clone())) };
+            let service = ServiceWant { streaming: false, jetstream: Some(JetStreamWant::List(want.clone())) }.into();
             let shards = ask(Want { service, ..Want::default() });
             if shards.len() < count || start.elapsed() >= LISTING_TIME {
                 return None;
             }
             count = shards.len();
             all.take_accounts(&shards);
-            let parts = shards.into_iter().filter_map(|shard| shard.service?.jetstream).collect::<Vec<_>>();
+            let parts = shards
+                .into_iter()
+                .filter_map(|mut shard| ServiceReport::take(&mut shard)?.jetstream)
+                .collect::<Vec<_>>();
             if parts.iter().any(|part| !part.is_exact()) && start.elapsed() < READING_TIME {
                 thread::sleep(PAUSE);
                 continue;

@@ -8,8 +8,9 @@ use super::connz_params::Subs;
 use super::routez::{Link, links};
 use crate::clock::timestamp;
 use crate::monitor::go_json::is_default;
-use crate::monitor::{ConnKind, Facts, NeighbourSnapshot, Query, ShardSnapshot};
+use crate::monitor::{Facts, Query};
 use crate::shard::neighbours::terms::Role;
+use crate::shard::snapshot::{ConnKind, NeighbourSnapshot, ShardSnapshot};
 
 pub(crate) struct LeafzParams {
     pub(crate) subs: Subs,

@@ -6,10 +6,11 @@ use super::connz::Lists;
 use super::connz_params::Subs;
 use crate::clock::{Moment, timestamp};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
+use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, rtt};
-use crate::monitor::{ConnKind, Facts, Flow, NeighbourSnapshot, ShardSnapshot};
 use crate::shard::neighbours::terms::{Role, RouteAccounts, RouteTerms};
+use crate::shard::snapshot::{ConnKind, Flow, NeighbourSnapshot, ShardSnapshot};
 
 #[derive(Serialize)]
 pub(crate) struct Routez<'a> {

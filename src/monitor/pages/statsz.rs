@@ -7,9 +7,10 @@ use super::jsz::Overview;
 use super::routez::links;
 use super::varz::{Surroundings, client_flow, processors, total};
 use crate::clock::timestamp;
+use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
-use crate::monitor::{ConnKind, Facts, NeighbourSnapshot, PerKind, ShardSnapshot};
 use crate::shard::neighbours::terms::Role;
+use crate::shard::snapshot::{ConnKind, NeighbourSnapshot, PerKind, ShardSnapshot};
 
 #[derive(Serialize)]
 pub(crate) struct Statsz {

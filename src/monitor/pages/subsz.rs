@@ -11,9 +11,8 @@ use super::connz_params::DEFAULT_LIMIT;
 use crate::clock::timestamp;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::monitor::http::query::Query;
-use crate::monitor::{
-    Facts, IndexSnapshot, ListedSubscription, PLACES_AT_ONCE, ServiceWant, ShardSnapshot, SubSnapshot, Want,
-};
+use crate::monitor::{Facts, ServiceReport, ServiceWant};
+use crate::shard::snapshot::{IndexSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
 use crate::subject;
 
 /// How long the shards may be asked for further subscriptions.
@@ -140,7 +139,7 @@ impl From<ListedSubscription> for Subscription {
 
 /// Answers a request with what `ask` gets from the shards. `None` if they do not tell all in time.
 pub(crate) fn subsz(facts: &Facts, params: &SubszParams, ask: impl Fn(Want) -> Vec<ShardSnapshot>) -> Option<Subsz> {
-    let service = ServiceWant { streaming: facts.options.streaming.is_some(), ..ServiceWant::default() };
+    let service = ServiceWant { streaming: facts.options.streaming.is_some(), ..ServiceWant::default() }.into();
     let mut first = ask(Want { indexes: true, places_from: params.lists.then_some(0), service, ..Want::default() });
     add_streaming(&mut first);
     let stats = IndexStats::new(
@@ -163,7 +162,7 @@ pub(crate) fn subsz(facts: &Facts, params: &SubszParams, ask: impl Fn(Want) -> V
 fn add_streaming(shards: &mut [ShardSnapshot]) {
     let (account, mut sids) = (Arc::<str>::from(DEFAULT_ACCOUNT), 1_u64..);
     for shard in shards {
-        let Some(streaming) = shard.service.take().and_then(|service| service.streaming) else { continue };
+        let Some(streaming) = ServiceReport::take(shard).and_then(|service| service.streaming) else { continue };
         let subscriptions = streaming.channels.into_iter().flat_map(|channel| channel.subscriptions);
         let inboxes = subscriptions.filter(|subscription| !subscription.is_offline).map(|active| active.ack_inbox);
         let mut index = IndexSnapshot { account: account.to_string(), ..IndexSnapshot::default() };

@@ -10,9 +10,10 @@ use super::routez::links;
 use super::varz_links::{Cluster, Gateway, Leaf, cluster, gateway, leaf, tls_timeout};
 use crate::clock::{Moment, timestamp};
 use crate::config::IoMethod;
+use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::elapsed;
-use crate::monitor::{ConnKind, Counters, Facts, Flow, PerKind, ShardSnapshot, Want};
+use crate::shard::snapshot::{ConnKind, Counters, Flow, PerKind, ShardSnapshot, Want};
 use crate::version::{COMPATIBLE_WITH, VERSION};
 
 /// What `/varz` needs to know about this process and its HTTP requests.

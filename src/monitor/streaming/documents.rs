@@ -9,7 +9,9 @@ use crate::config::streaming::{ChannelLimits, Options, StoreLimits};
 use crate::monitor::http::query::Query;
 use crate::monitor::process::Descriptors;
 use crate::monitor::text::elapsed;
-use crate::monitor::{ChannelSnapshot, Facts, ShardSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
+use crate::monitor::{Facts, ServiceReport};
+use crate::shard::snapshot::ShardSnapshot;
+use crate::streaming::snapshot::{ChannelSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
 use crate::version::VERSION;
 
 /// Clients or channels on a page if no limit is given.
@@ -190,7 +192,7 @@ struct Subscription<'a> {
 impl<'a> Service<'a> {
     /// `None` unless every shard has told its part: of what is missing it could be said only that it does not exist.
     pub(super) fn new(facts: &'a Facts, shards: &'a [ShardSnapshot], now: Moment) -> Option<Self> {
-        let part = |shard: &'a ShardSnapshot| shard.service.as_ref()?.streaming.as_ref();
+        let part = |shard: &'a ShardSnapshot| ServiceReport::of(shard)?.streaming.as_ref();
         let parts: Vec<_> = shards.iter().filter_map(part).collect();
         let options = facts.options.streaming.as_ref()?;
         (parts.len() == facts.options.cores.len()).then_some(Self { facts, options, parts, now })

@@ -13,28 +13,15 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 
+use super::ServiceWant;
 use super::Unmade;
 use super::http::query::Query;
 use super::http::{Made, Shared, SharedState, from_shards, made};
 use super::pages::index;
 use super::process::Descriptors;
-use super::{ServiceWant, Want};
 use crate::clock::Moment;
+use crate::shard::snapshot::Want;
 use documents::{ListParams, Service};
-
-const WANT: Want = Want {
-    open: false,
-    closed: false,
-    subscriptions: false,
-    neighbour_subscriptions: false,
-    neighbours: false,
-    cid: None,
-    account: None,
-    accounts: false,
-    indexes: false,
-    places_from: None,
-    service: ServiceWant { streaming: true, jetstream: None },
-};
 
 const JAVASCRIPT: HeaderValue = HeaderValue::from_static("application/javascript");
 
@@ -103,7 +90,8 @@ async fn document(
     let query = Query::parse(&query.unwrap_or_default());
     from_shards(shared, move |shared| {
         let facts = shared.reporter.source.facts();
-        let shards = shared.reporter.source.shards(WANT);
+        let service = ServiceWant { streaming: true, jetstream: None }.into();
+        let shards = shared.reporter.source.shards(Want { service, ..Want::default() });
         let service = Service::new(&facts, &shards, Moment::now()).ok_or(Unmade::Failed)?;
         let document = make(&service, &query)?;
         Ok(match query.get("callback") {

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use crate::config;
 use crate::config::streaming::{ChannelOverride, Options};
 use crate::monitor::fake::{FakeServer, facts, shard};
-use crate::monitor::{
-    ChannelSnapshot, Facts, ServiceSnapshot, ShardSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot,
-};
+use crate::monitor::{Facts, ServiceReport};
+use crate::shard::snapshot::{ServiceSnapshot, ShardSnapshot};
+use crate::streaming::snapshot::{ChannelSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
 
 fn subscription(client_id: &str, number: u32) -> SubscriptionSnapshot {
     SubscriptionSnapshot {
@@ -49,7 +49,8 @@ fn shards() -> Vec<ShardSnapshot> {
             channels,
             ..Default::default()
         };
-        Some(ServiceSnapshot { faults: Vec::new(), streaming: Some(streaming), ..Default::default() })
+        let details = ServiceReport { streaming: Some(streaming), jetstream: None }.into();
+        Some(ServiceSnapshot { faults: Vec::new(), details })
     };
     let mut shards = vec![shard(0, 0, Vec::new()), shard(1, 0, Vec::new())];
     shards[0].service = part(vec![client("c2"), client("c0"), client("c1")], vec![channel("b", of_b)]);

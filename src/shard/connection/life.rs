@@ -9,11 +9,11 @@ use super::secure::{Arrival, Greeting};
 use super::timers::Timer;
 use crate::clock::Moment;
 use crate::config::access::authorization::ConnectionType;
-use crate::monitor::Want;
 use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};
 use crate::shard::neighbours::terms::ClusterNotice;
 use crate::shard::slots::ConnSlot;
+use crate::shard::snapshot::Want;
 use crate::wire::errors::CloseReason;
 use crate::wire::info::{self, ClientFacts};
 

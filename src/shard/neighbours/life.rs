@@ -7,12 +7,12 @@ use super::card::{Address, Card};
 use super::filter::Filter;
 use super::terms::{Established, Event, Instruction, Role, Terms};
 use super::{Neighbour, dialect};
-use crate::monitor::{NeighbourSnapshot, Want};
 use crate::shard::connection::conn::{ClientOptions, Conn, Stage};
 use crate::shard::connection::timers::Timer;
 use crate::shard::io::Io;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
+use crate::shard::snapshot::{NeighbourSnapshot, Want};
 use crate::shard::{Shard, nanos};
 use crate::wire::errors::CloseReason;
 

@@ -54,8 +54,8 @@ use self::replies::Replies;
 use self::telling::Audience;
 use self::terms::{Event, Role, RouteAccounts};
 use super::slots::ConnSlot;
+use super::snapshot::{ConnKind, ConnSnapshot};
 use crate::auth::AccountNo;
-use crate::monitor::{ConnKind, ConnSnapshot};
 use crate::wire::cluster::{Dialect, LINE_BYTES_MAX};
 use crate::wire::errors::Quoted;
 

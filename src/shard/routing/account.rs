@@ -15,9 +15,9 @@ use smallvec::SmallVec;
 
 use crate::auth::PermissionsId;
 use crate::auth::access_table::AccountFacts;
-use crate::monitor::IndexSnapshot;
 use crate::shard::links::masks::{PeerMask, PeerPos};
 use crate::shard::slots::SubSlot;
+use crate::shard::snapshot::IndexSnapshot;
 use crate::subject::{self, Index, Matches};
 
 use crate::shard::rules::{Rule, broken};

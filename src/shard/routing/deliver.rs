@@ -7,7 +7,6 @@ use smallvec::SmallVec;
 
 use super::account::{QueueRoute, Route};
 use crate::auth::{AccountNo, PermissionsId};
-use crate::monitor::Counters;
 use crate::shard::connection::buffers::RunPart;
 use crate::shard::connection::conn::{Conn, Sid};
 use crate::shard::connection::permission::Permission;
@@ -19,6 +18,7 @@ use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Purpose;
 use crate::shard::slots::{ConnSlot, SubSlot};
+use crate::shard::snapshot::Counters;
 use crate::shard::{Local, Shard};
 use crate::subject::is_same;
 use crate::wire::message::{Message, Tail};

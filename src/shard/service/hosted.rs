@@ -19,7 +19,6 @@ use super::{Due, Letter, Outbox, Service, ServiceAction, Source, Subscription, S
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
 use crate::log::{Answer, LogId, Request, RequestId};
-use crate::monitor::{ServiceSnapshot, ServiceWant};
 use crate::shard::Shard;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
@@ -30,6 +29,7 @@ use crate::shard::reload::know_account;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
+use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::wire::message::{self, Message, Tail};
 
 /// A service that always has something more to say to itself goes on in the next turn after so many rounds.
@@ -172,7 +172,7 @@ impl Shard {
         self.service.as_ref().is_none_or(|hosted| hosted.is_stopping && hosted.service.is_stopped())
     }
 
-    pub(crate) fn service_snapshot<I: Io>(&mut self, io: &mut I, want: &ServiceWant) -> Option<ServiceSnapshot> {
+    pub(crate) fn service_snapshot<I: Io>(&mut self, io: &mut I, want: &Opaque) -> Option<ServiceSnapshot> {
         let hosted = self.service.as_mut()?;
         hosted.read_clocks(io);
         Some(hosted.service.snapshot(&hosted.clock, want))

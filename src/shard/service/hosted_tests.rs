@@ -11,9 +11,9 @@ use crate::clock::{Clock, Tick};
 use crate::config::Options;
 use crate::config::access::accounts::Account;
 use crate::log::{Answer, LogId, Outcome, Request, RequestId, Slot};
-use crate::monitor::{ServiceSnapshot, ServiceWant, Want};
 use crate::shard::fake::{self, EPOCH, Place, World};
 use crate::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shard::snapshot::{Opaque, ServiceSnapshot, Want};
 use crate::shard::{Next, Shard};
 
 /// What the service of one shard has seen and is to do.
@@ -104,7 +104,7 @@ impl Service for Echo {
         state.is_stopping && state.log.last().is_some_and(|last| last == "turn")
     }
 
-    fn snapshot(&mut self, _: &Clock, _: &ServiceWant) -> ServiceSnapshot {
+    fn snapshot(&mut self, _: &Clock, _: &Opaque) -> ServiceSnapshot {
         ServiceSnapshot { faults: vec!["it is tired".into()], ..ServiceSnapshot::default() }
     }
 }

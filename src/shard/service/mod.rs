@@ -56,10 +56,10 @@ pub(crate) use return_path::{ReturnPath, UsedImport};
 use crate::auth::AccountNo;
 use crate::clock::{Clock, Tick};
 use crate::log::{LogId, Outcome, Request, RequestId};
-use crate::monitor::{ServiceSnapshot, ServiceWant};
 use crate::shard::Config;
 use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::ConnSlot;
+use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 
 /// The sender of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -246,5 +246,5 @@ pub trait Service {
     }
 
     /// Figures for monitoring.
-    fn snapshot(&mut self, now: &Clock, want: &ServiceWant) -> ServiceSnapshot;
+    fn snapshot(&mut self, now: &Clock, want: &Opaque) -> ServiceSnapshot;
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::layout::{Ends, Layout};
-use crate::monitor::Want;
 use crate::shard::fake::{Rig, Socket, World};
 use crate::shard::neighbours::terms::{Established, Event, Instruction, Terms};
 use crate::shard::slots::ConnSlot;
+use crate::shard::snapshot::Want;
 use crate::shard::{Next, Shard};
 use crate::sim::scenarios::access::options;
 use crate::wire::errors::CloseReason;

@@ -2,9 +2,9 @@
 
 use prost::Message;
 
-use crate::monitor::{ChannelSnapshot, StreamingSnapshot, SubscriptionSnapshot};
 pub(super) use crate::sim::persistence::{HOUR, SECOND, World};
 use crate::streaming::protocol::pb;
+use crate::streaming::snapshot::{ChannelSnapshot, StreamingSnapshot, SubscriptionSnapshot};
 
 impl World {
     /// With a log for each of so many shards, the client `me` and so many messages in the channel `foo`.

@@ -1,9 +1,9 @@
 //! What monitoring wants to know of a log's channels.
 
 use super::{Group, Home};
-use crate::monitor::{ChannelSnapshot, SubscriptionSnapshot};
 use crate::store::{ConsumerKey, Store};
 use crate::streaming::records::MemberRecord;
+use crate::streaming::snapshot::{ChannelSnapshot, SubscriptionSnapshot};
 
 impl Home {
     /// All channels.

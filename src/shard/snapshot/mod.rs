@@ -2,15 +2,19 @@
 //!
 //! A shard never formats JSON and never waits: it copies these values out between two turns.
 
+mod copy;
+mod traffic;
+
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::{AccountSnapshot, Closed, ConnKind, Flow};
+pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
+
 use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccountNo, TokenUser};
 use crate::clock::Moment;
-use crate::jetstream::snapshot::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::neighbours::terms::Terms;
 use crate::tls::TlsFacts;
 
@@ -38,21 +42,12 @@ pub struct Want {
     /// Include the subscriptions in [`PLACES_AT_ONCE`] places of the shard's list from this one on.
     pub(crate) places_from: Option<usize>,
     /// What to tell of the services inside the shard.
-    pub(crate) service: ServiceWant,
+    pub(crate) service: Opaque,
 }
 
 /// Places of a shard's list of subscriptions that one snapshot shows: copying them out holds up messages for well under
 /// a millisecond.
 pub const PLACES_AT_ONCE: usize = 1024;
-
-/// What a monitoring request needs of the services inside a shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServiceWant {
-    /// NATS Streaming: clients, channels and subscriptions.
-    pub(crate) streaming: bool,
-    /// JetStream.
-    pub(crate) jetstream: Option<JetStreamWant>,
-}
 
 /// Counters of one shard since start. Sums over shards give `/varz`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -181,90 +176,49 @@ pub struct ListedSubscription {
     pub(crate) subscription: SubSnapshot,
 }
 
-/// The services inside a shard.
+/// The service inside a shard.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceSnapshot {
     /// What is wrong with the shard's logs at the moment, for people. While there is anything, health is red.
     pub faults: Vec<String>,
-    /// NATS Streaming, if wanted.
-    pub streaming: Option<StreamingSnapshot>,
-    /// JetStream, if wanted.
-    pub jetstream: Option<JetStreamSnapshot>,
+    /// What else was asked of it.
+    pub details: Opaque,
 }
 
-/// One shard's part of the NATS Streaming service.
+/// A question of monitoring to a service, or the answer. The shard between them passes it on unread, and so need not
+/// know the protocols that it hosts. Empty by default.
 #[derive(Clone, Debug, Default)]
-pub struct StreamingSnapshot {
-    /// Messages received from publishers since start.
-    pub(crate) in_msgs: u64,
-    /// Bytes of the requests with them.
-    pub(crate) in_bytes: u64,
-    /// Messages sent to subscribers since start.
-    pub(crate) out_msgs: u64,
-    /// Bytes of the deliveries with them.
-    pub(crate) out_bytes: u64,
-    /// The subjects on which the service takes requests; reported by one of the shards only.
-    pub(crate) request_subjects: Vec<String>,
-    /// All clients of the service; told by one of the shards only, in no order.
-    pub(crate) clients: Vec<StreamingClient>,
-    /// The channels that this shard is home to, in no order.
-    pub(crate) channels: Vec<ChannelSnapshot>,
+pub struct Opaque(Option<Arc<dyn Any + Send + Sync>>);
+
+impl Opaque {
+    pub(crate) fn new(value: impl Any + Send + Sync) -> Self {
+        Self(Some(Arc::new(value)))
+    }
+
+    /// # Panics
+    /// If it holds another type.
+    pub(crate) fn get<T: Any>(&self) -> Option<&T> {
+        self.0.as_deref().map(|value| value.downcast_ref().expect("both ends use the same type"))
+    }
+
+    /// Copies the value only if a clone still shares it.
+    ///
+    /// # Panics
+    /// If it holds another type.
+    pub(crate) fn into_inner<T: Any + Clone + Send + Sync>(self) -> Option<T> {
+        self.0.map(|value| Arc::unwrap_or_clone(value.downcast().expect("both ends use the same type")))
+    }
 }
 
-/// A client of the NATS Streaming service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamingClient {
-    /// Client id.
-    pub(crate) id: String,
-    /// Its heartbeat inbox.
-    pub(crate) hb_inbox: String,
+/// Values that cannot be read are equal only if one is a clone of the other.
+impl PartialEq for Opaque {
+    fn eq(&self, other: &Self) -> bool {
+        let address = |opaque: &Self| opaque.0.as_ref().map(|value| Arc::as_ptr(value).addr());
+        address(self) == address(other)
+    }
 }
 
-/// A channel.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ChannelSnapshot {
-    /// Its name.
-    pub(crate) name: String,
-    /// Messages that it keeps.
-    pub(crate) msgs: u64,
-    /// Their bytes, as its limits count them.
-    pub(crate) bytes: u64,
-    /// Sequence number of the first message; `last_seq + 1` where there is none.
-    pub(crate) first_seq: u64,
-    /// Sequence number of the last message that was stored.
-    pub(crate) last_seq: u64,
-    /// Its subscriptions, members of queue groups, offline durables and offline groups.
-    pub(crate) subscriptions: Vec<SubscriptionSnapshot>,
-}
-
-/// A subscription to a channel, as `/streaming/channelsz?subs=1` shows it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SubscriptionSnapshot {
-    /// Client id.
-    pub(crate) client_id: String,
-    /// Where messages go.
-    pub(crate) inbox: String,
-    /// Where acknowledgements go.
-    pub(crate) ack_inbox: String,
-    /// Name of the durable subscription; empty for others and for durable groups.
-    pub(crate) durable_name: String,
-    /// Name of the group; `durable:group` for durable ones; empty for plain subscriptions.
-    pub(crate) queue_name: String,
-    /// It outlives its client.
-    pub(crate) is_durable: bool,
-    /// Nobody is there for it.
-    pub(crate) is_offline: bool,
-    /// Most unacknowledged messages.
-    pub(crate) max_inflight: u32,
-    /// How long an acknowledgement may take, seconds.
-    pub(crate) ack_wait: u32,
-    /// The last message sent to it or its group.
-    pub(crate) last_sent: u64,
-    /// Unacknowledged messages.
-    pub(crate) pending_count: u64,
-    /// It has as many unacknowledged messages as it may have.
-    pub(crate) is_stalled: bool,
-}
+impl Eq for Opaque {}
 
 /// One connection, live or closed.
 #[derive(Clone, Debug)]

@@ -1,11 +1,11 @@
 //! Copies out what monitoring asks for.
 
-use super::Shard;
-use super::connection::conn::{Conn, Sub};
-use super::io::Io;
 use crate::clock::Tick;
-use crate::monitor::{ConnSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
+use crate::shard::Shard;
+use crate::shard::connection::conn::{Conn, Sub};
+use crate::shard::io::Io;
 use crate::shard::slots::{ConnSlot, SlotKey, SubSlot};
+use crate::shard::snapshot::{ConnSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
 
 /// Routes whose receivers are counted for one snapshot.
 const ROUTES_MAX: usize = 4096;
@@ -70,7 +70,7 @@ impl Shard {
         listed.collect()
     }
 
-    pub(super) fn conn_snapshot(&self, slot: ConnSlot, want: &Want) -> ConnSnapshot {
+    pub(in crate::shard) fn conn_snapshot(&self, slot: ConnSlot, want: &Want) -> ConnSnapshot {
         let conn: &Conn = &self.local.conns[slot];
         let identity = conn.identity.as_deref().cloned().unwrap_or_default();
         let subscriptions = if want.subscriptions {

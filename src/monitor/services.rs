@@ -1,0 +1,47 @@
+//! What monitoring asks of JetStream and NATS Streaming, and what they answer. Both pass the shard as [`Opaque`].
+
+use crate::jetstream::snapshot::{JetStreamSnapshot, JetStreamWant};
+use crate::shard::snapshot::{Opaque, ShardSnapshot};
+use crate::streaming::snapshot::StreamingSnapshot;
+
+/// What a monitoring request needs of the services inside a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ServiceWant {
+    /// NATS Streaming: clients, channels and subscriptions.
+    pub(crate) streaming: bool,
+    /// JetStream.
+    pub(crate) jetstream: Option<JetStreamWant>,
+}
+
+/// What the services inside a shard answer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ServiceReport {
+    /// NATS Streaming, if wanted.
+    pub(crate) streaming: Option<StreamingSnapshot>,
+    /// JetStream, if wanted.
+    pub(crate) jetstream: Option<JetStreamSnapshot>,
+}
+
+impl From<ServiceWant> for Opaque {
+    fn from(want: ServiceWant) -> Self {
+        Self::new(want)
+    }
+}
+
+impl From<ServiceReport> for Opaque {
+    fn from(report: ServiceReport) -> Self {
+        Self::new(report)
+    }
+}
+
+impl ServiceReport {
+    /// `None` if the shard has no services, or they were not asked.
+    pub(super) fn of(shard: &ShardSnapshot) -> Option<&Self> {
+        shard.service.as_ref()?.details.get()
+    }
+
+    /// Like [`ServiceReport::of`], but leaves the snapshot without it.
+    pub(super) fn take(shard: &mut ShardSnapshot) -> Option<Self> {
+        std::mem::take(&mut shard.service.as_mut()?.details).into_inner()
+    }
+}
