@@ -97,7 +97,7 @@
 //!
 //! `PUB orders.new 5\r\nhello\r\n` arrives at shard 0. One subscriber is there too, one is on shard 1.
 //!
-//! 1. The socket becomes readable, and the poller names its connection (`io/poller.rs`, `io/net/sockets.rs`). The
+//! 1. The socket becomes readable, and the poller names its connection (`poller/mod.rs`, `io/net/sockets.rs`). The
 //!    driver calls [`shard::Shard::turn`].
 //! 2. `serve` and `read` (`shard/connection/input.rs`) receive into the shard's one read buffer, after what was left
 //!    over from the last time ([`shard::io::Io::recv`]), then `look` at the rings, then call `run`.
@@ -134,8 +134,8 @@
 //!    batch. The result is a [`Pending`](log::Pending): a position that is not on disk yet. The answer waits under it.
 //! 4. The store's turn ends with one [`Request::Commit`](log::Request) for all that was appended. `disk/files.rs`
 //!    passes it on, and the shard goes on with other turns. **This is where a publish is flushed:** a write and an
-//!    `fdatasync` linked to it in `disk/operations.rs`, or the same two calls in `disk/file_threads.rs` where epoll is
-//!    used.
+//!    `fdatasync` linked to it in `poller/operations.rs`, or the same two calls in `poller/file_threads.rs` where epoll
+//!    is used.
 //! 5. When the flush has ended, the next turn tells the log (`begin_service_turn` in `shard/service/hosted.rs`,
 //!    `Log::completed`). Only there a [`Durable`](log::Durable) is made, and only a `Durable` releases
 //!    acknowledgements: those of the positions it covers.
@@ -155,7 +155,7 @@
 //! The *control thread* is the main thread of the process ([`server::control::run`]). It starts everything, then waits
 //! for signals, which a thread of their own turns into values ([`server::control::signals`]). A start waits a little
 //! for the ports and the store of a predecessor that is ending, unless a signal ends the server meanwhile
-//! ([`io::patience`]). The control thread talks to shards by [orders](io::driver::Order) through a channel, each
+//! ([`host::patience`]). The control thread talks to shards by [orders](io::driver::Order) through a channel, each
 //! followed by a ring of the doorbell; a shard obeys between two turns. Drain and lame duck mode are sequences of such
 //! orders ([`server::Server::drain`]).
 //!
@@ -196,12 +196,7 @@
 //!
 //! # Modules
 //!
-//! From the bottom up. The layers are not strict; these modules import each other:
-//!
-//! - `config` with `auth`, `host`, `tls`, `jetstream` and `streaming`, and `auth` with `jetstream`, for their options;
-//! - `monitor` with `shard`, `topology` and `streaming`, for the values that they report;
-//! - `persistence`, `jetstream` and `streaming`, which share the stores;
-//! - `io` and `disk`, which wait on one poller.
+//! From the bottom up: a module imports only those before it.
 //!
 //! | Module | Is about |
 //! |---|---|
@@ -212,31 +207,32 @@
 //! | `s2` | the framing of S2, for connections between servers and for snapshots |
 //! | [`websocket`] | the request that becomes a WebSocket, and frames |
 //! | [`ring`] | single-producer single-consumer rings and the agreement on doorbells |
-//! | [`config`] | options as plain values, their notations, rules and defaults; the configuration file |
-//! | [`tls`] | certificates and what a handshake needs; what it found out |
-//! | [`host`] | what the machine must offer, and the remedy where it does not |
 //! | [`jwt`] | signed tokens of operators, accounts and users |
-//! | [`auth`] | who may connect, and what they may do |
+//! | [`tls`] | certificates and what a handshake needs; what it found out |
+//! | [`config`] | options as plain values, their notations, rules and defaults; the configuration file |
+//! | [`host`] | what the machine must offer, and the remedy where it does not |
 //! | [`logging`] | log lines in the reference's format |
-//! | [`monitor`] | the HTTP endpoints, made of the values that shards report |
+//! | [`auth`] | who may connect, and what they may do |
 //! | [`log`] | the segmented log of stored messages: format, group commit, faults, checkpoints, cleaning, recovery |
-//! | [`shard`] | one core's share: turns, connections, routes, delivery, links to other shards, neighbours, the service inside |
 //! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |
 //! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
 //! | [`store`] | log, streams and consumers together: all that a service sees of storage |
 //! | [`shared`] | what both protocols share of the stores: the logs of a shard, and which of them has a stream |
-//! | [`io`] | the loop of a shard: readiness, doorbells, the driver; and connections, from a port to bytes of the protocol |
+//! | [`shard`] | one core's share: turns, connections, routes, delivery, links to other shards, neighbours, the service inside |
+//! | [`poller`] | what a shard waits for: readiness, operations on files, doorbells; by io_uring or epoll |
 //! | [`disk`] | the files of a store: names, owners, reads, writes and flushes |
+//! | [`io`] | the loop of a shard: the driver; and connections, from a port to bytes of the protocol |
 //! | [`streaming`] | NATS Streaming, on a shard's stores |
 //! | [`jetstream`] | JetStream, likewise |
-//! | [`persistence`] | the service in each shard that has the stores, and the protocols that share them |
 //! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes |
+//! | [`monitor`] | the HTTP endpoints, made of the values that shards report |
 //! | [`system`] | events and services of the system account |
+//! | [`persistence`] | the service in each shard that has the stores, and the protocols that share them |
 //! | [`server`] | shards on their threads, and the handle to steer them |
 //! | [`server::control`] | start, signals, drain, lame duck, reload |
+//! | [`manual`] | the pages for those who run a broker, as `leat manual` prints them |
 //! | [`cli`] | arguments and file to options: the table of flags, help |
 //! | [`store_tool`] | looking at a stopped store: inspect, verify, dump; import from nats-server |
-//! | [`manual`] | the pages for those who run a broker, as `leat manual` prints them |
 //! | [`launch`] | from arguments to exit code |
 //! | [`verify`] | histories of what clients saw, and the checks that `leat-bench verify` and the simulator apply to them |
 //! | `sim` | simulated clocks, sockets, networks and disks, under which tests run shards and stores |
@@ -264,6 +260,7 @@ mod logging;
 pub mod manual;
 pub mod monitor;
 mod persistence;
+mod poller;
 pub mod ring;
 mod s2;
 pub mod server;

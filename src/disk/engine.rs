@@ -14,10 +14,10 @@ use super::log_directory::LogReader;
 use super::store_directory::{StoreDirectory, Unusable};
 use crate::clock::{Clock, Tick};
 use crate::host;
-use crate::io::doorbell::Doorbell;
-use crate::io::poller::{Event, Poller, Token};
 use crate::log::recovery::Refusal;
 use crate::log::{Answer, LogId, Request};
+use crate::poller::doorbell::Doorbell;
+use crate::poller::{Event, Poller, Token};
 use crate::store::{Next, Opened, Options, Outlet, Report, Store};
 
 /// The poller's name for the bell that the thread with the chores rings.

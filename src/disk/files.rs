@@ -1,6 +1,6 @@
 //! The files of a shard's logs: carries out what [`crate::log`] asks for.
 //!
-//! Commits and reads go through the shard's own poller ([`crate::io::poller`]), the one that tells readiness of its
+//! Commits and reads go through the shard's own poller ([`crate::poller`]), the one that tells readiness of its
 //! sockets, so that a shard waits for both at one place. (glommio has rings of its own for files; waiting for those and
 //! for the poller at once would cost a system call more per turn, and its probe for polled I/O can spin a core.) A
 //! commit is a write and an `fdatasync` behind it, without a wake-up between the two.
@@ -17,10 +17,10 @@ use std::thread::JoinHandle;
 use crossbeam_channel::{Receiver, Sender};
 
 use super::log_directory::{Access, LogDirectory};
-use super::operations::{Ended, Finished};
-use crate::io::poller::Poller;
 use crate::log::aligned::AlignedBuf;
 use crate::log::{Answer, DiskFault, LogId, Outcome, Request, RequestId, Slot};
+use crate::poller::Poller;
+use crate::poller::operations::{Ended, Finished};
 
 /// Files of one log that are kept open.
 const OPEN_FILES_MAX: usize = 256;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::log_directory::Access;
-use crate::io::doorbell::Doorbell;
-use crate::io::poller::{Event, Token, both_ways};
+use crate::poller::doorbell::Doorbell;
+use crate::poller::{Event, Token, both_ways};
 use bytes::Bytes;
 
 use super::*;

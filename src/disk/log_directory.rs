@@ -15,7 +15,7 @@ use super::in_place::{Overwrites, stay_in_place};
 use super::layout::{NOTE, PROBE, file_of, slot_named};
 use super::regular_file;
 use super::regular_file::{NoFile, flush_directory};
-use crate::io::patience;
+use crate::host::patience;
 use crate::log::aligned::AlignedBuf;
 use crate::log::recovery::Files;
 use crate::log::request::DiskFault;

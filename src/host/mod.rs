@@ -7,6 +7,7 @@
 mod cpus;
 mod kernel;
 mod limits;
+pub(crate) mod patience;
 mod pid_file;
 pub(crate) mod ports;
 mod process_list;

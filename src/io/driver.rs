@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 
-use super::doorbell::Doorbell;
 use super::net::acceptor::Acceptor;
 use super::net::logins::Logins;
 use super::net::sockets::{Link, ListenerNumber, Sockets};
@@ -23,6 +22,7 @@ use crate::config::IoMethod;
 use crate::disk::log_directory::LogDirectory;
 use crate::disk::store_directory::StoreDirectory;
 use crate::log::LogId;
+use crate::poller::doorbell::Doorbell;
 use crate::shard::connection::secure::{Failure, Severity};
 use crate::shard::neighbours::terms::{ClusterNotice, Established, Instruction};
 use crate::shard::service::Service;

@@ -12,11 +12,11 @@ use super::leafnodes::Entrances;
 use crate::config::links::LinkOptions;
 use crate::config::listeners::address;
 use crate::config::{Options, PortSpec, host_and_port};
+use crate::host::patience::UNTIL_DRAINED;
 use crate::host::ports;
 use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::listen;
 use crate::io::net::upgrades::Upgraded;
-use crate::io::patience::UNTIL_DRAINED;
 
 /// Handshakes that one listener has under way. A further connection evicts one of them.
 pub(super) const HANDSHAKES_MAX: usize = 512;

@@ -9,8 +9,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::overview::Overview;
 use super::settings::Settings;
 use super::transport::Finished;
-use crate::io::doorbell::Doorbell;
 use crate::io::driver::Order;
+use crate::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
 use crate::shard::neighbours::terms::{ClusterNotice, Established, Event, Instruction, Terms};
 

@@ -21,7 +21,7 @@ use crate::disk::layout::{self, IDENTITY, KEY, LOCK, NOTE, directory_of, log_nam
 use crate::disk::log_directory::LogDirectory;
 use crate::disk::regular_file;
 use crate::disk::regular_file::flush_directory;
-use crate::io::patience::{UNTIL_DRAINED, tried_while};
+use crate::host::patience::{UNTIL_DRAINED, tried_while};
 use crate::log::{LogId, StoreId};
 
 /// Only the owner has access to the directories of a store.

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::time::Duration;
 
-use crate::io::patience::tried_while;
+use crate::host::patience::tried_while;
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Connections that the kernel queues per listener until they are accepted.

@@ -12,7 +12,8 @@
 //! drains its ring input, also while it waits for room itself; so some shard can always go on, and lists become empty.
 //!
 //! A shard that sleeps has said so through its [`crate::ring::Sleeper`]. A producer that finds it asleep after
-//! publishing rings its doorbell, an eventfd ([`crate::io::doorbell::Doorbell`]); nobody rings a shard that is awake.
+//! publishing rings its doorbell, an eventfd ([`crate::poller::doorbell::Doorbell`]); nobody rings a shard that is
+//! awake.
 
 pub(crate) mod batch;
 pub(crate) mod masks;

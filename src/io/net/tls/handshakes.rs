@@ -19,9 +19,9 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::rate::{self, Admission, Rate};
-use crate::io::doorbell::Doorbell;
 use crate::io::driver::Order;
 use crate::io::net::proxy;
+use crate::poller::doorbell::Doorbell;
 use crate::shard::connection::secure::{Failure, Severity};
 use crate::shard::slots::ConnSlot;
 use crate::tls::{Context, Current, HANDSHAKE_BYTE, TlsFacts, refusal_reason};

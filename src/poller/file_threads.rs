@@ -15,8 +15,8 @@ use std::thread::JoinHandle;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use smallvec::SmallVec;
 
+use super::doorbell::Doorbell;
 use super::operations::{Ended, Finished, Pool, read_ended};
-use crate::io::doorbell::Doorbell;
 use crate::log::aligned::AlignedBuf;
 
 /// Work for one of the threads.

@@ -1,10 +1,22 @@
 //! What a shard waits for: readiness of its descriptors, and the ends of what it has asked of its files.
 //!
-//! There are two ways, with the same events: an io_uring (`uring`), and epoll with threads for files (`epoll`) where
-//! io_uring is forbidden or missing. Every descriptor is watched once, until it is forgotten.
+//! The poller is an io_uring of the shard's own in which every socket is polled once and for all (`uring`), and which
+//! also carries out `operations` on files. `perf/core.md` says what that saves beside the reactor of glommio, which
+//! runs the shards' threads.
+//!
+//! Containers forbid io_uring by default. There, and where `--io epoll` asks for it, the poller is an `epoll` with the
+//! same events, files are read and written by `file_threads` beside the shard, and the shards' threads are plain ones.
+//! Nothing above this module knows which of the two it is. Every descriptor is watched once, until it is forgotten. A
+//! [`doorbell`] is how another thread wakes a shard.
 //!
 //! Readiness is edge-triggered: it is told when something has changed, and whoever does not read or write until the
 //! kernel says "nothing there" or "no room" has to remember that by itself.
+
+pub(crate) mod doorbell;
+mod epoll;
+mod file_threads;
+pub(crate) mod operations;
+mod uring;
 
 use std::fs::File;
 use std::io;
@@ -12,10 +24,10 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::epoll::Epoll;
-use super::uring::Uring;
+use self::epoll::Epoll;
+use self::operations::Finished;
+use self::uring::Uring;
 use crate::config::IoMethod;
-use crate::disk::operations::Finished;
 use crate::log::aligned::AlignedBuf;
 
 /// Names a watched descriptor in its events.

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use super::*;
-use crate::disk::operations::Ended;
+use crate::poller::operations::Ended;
 
 /// More events at once than the completion queue holds: none is lost.
 #[test]

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::doorbell::Doorbell;
-use super::poller::{EVENTS, Event, HANGUP, Token};
-use crate::disk::file_threads::FileThreads;
-use crate::disk::operations::Finished;
+use super::file_threads::FileThreads;
+use super::operations::Finished;
+use super::{EVENTS, Event, HANGUP, Token};
 use crate::log::aligned::AlignedBuf;
 use crate::{host, sys};
 

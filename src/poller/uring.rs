@@ -16,8 +16,8 @@ use std::time::Duration;
 use io_uring::types::{Fd, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
-use super::poller::{EVENTS, Event, HANGUP, Token};
-use crate::disk::operations::{Finished, Operations};
+use super::operations::{Finished, Operations};
+use super::{EVENTS, Event, HANGUP, Token};
 use crate::log::aligned::AlignedBuf;
 
 /// There is urgent data, at whose mark reads end short. The kernel wakes for any data with `POLLPRI` but without
