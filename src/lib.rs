@@ -89,9 +89,9 @@
 //! # Other servers
 //!
 //! Routes, gateways and leafnode connections are made on a thread of their own ([`topology`]): it listens, dials,
-//! shakes hands and gossips, and hands each finished connection to a shard with the *terms* that were agreed on. There
-//! the other server is a *neighbour* ([`shard::neighbours`]), a connection with the same buffers and stall gate as a
-//! client's.
+//! shakes hands and gossips, and hands each finished connection to a shard with the settings that were agreed on.
+//! There the other server is a *neighbour* ([`shard::neighbours`]), a connection with the same buffers and stall gate
+//! as a client's.
 //!
 //! # One publish, from byte to byte
 //!

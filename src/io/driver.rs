@@ -24,7 +24,7 @@ use crate::disk::store_directory::StoreDirectory;
 use crate::log::LogId;
 use crate::poller::doorbell::Doorbell;
 use crate::shard::connection::secure::{Failure, Severity};
-use crate::shard::neighbours::terms::{ClusterNotice, Established, Instruction};
+use crate::shard::neighbours::handover::{ClusterNotice, Established, Instruction};
 use crate::shard::service::Service;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{ShardSnapshot, Want};

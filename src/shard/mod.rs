@@ -45,8 +45,8 @@ use self::links::batch::Origin;
 use self::links::peers::{Links, Peers};
 use self::neighbours::Neighbours;
 use self::neighbours::delivery::PENDING_FACTOR;
+use self::neighbours::handover::ClusterNotice;
 use self::neighbours::replies::Directory;
-use self::neighbours::terms::ClusterNotice;
 use self::routing::account::Account;
 use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
@@ -143,7 +143,7 @@ impl Config {
 
     /// Time for them to be written.
     fn write_deadline(&self, conn: &Conn) -> u64 {
-        conn.neighbour.as_ref().map_or(self.write_deadline, |neighbour| nanos(neighbour.card.terms.write_deadline))
+        conn.neighbour.as_ref().map_or(self.write_deadline, |neighbour| nanos(neighbour.card.settings.write_deadline))
     }
 
     /// Time between pings of a connection of this kind.

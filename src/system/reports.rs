@@ -129,7 +129,7 @@ impl System {
         let account = self.facts.access.account(number);
         let links: BTreeMap<_, _> = (shards.iter().flat_map(|shard| &shard.neighbours))
             .filter(|link| !link.connection.kind.has_account() || *link.connection.account == *account.name)
-            .map(|link| (link.connection.cid, (link.connection.kind, link.terms.server_id.clone())))
+            .map(|link| (link.connection.cid, (link.connection.kind, link.settings.server_id.clone())))
             .collect();
         // The clients of a server that has failed come here, and must not find their own places taken.
         let linked: HashSet<_> = links.values().collect();

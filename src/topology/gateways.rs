@@ -26,7 +26,7 @@ use super::settings::Settings;
 use crate::config::gateway::{GatewayOptions, gateway_url};
 use crate::config::host_and_port;
 use crate::config::links::{LinkOptions, ServerUrl};
-use crate::shard::neighbours::terms::{Event, Instruction, Role, Terms};
+use crate::shard::neighbours::handover::{Event, Instruction, LinkSettings, Role};
 use crate::tls::ClientContext;
 use crate::wire::errors::CloseReason;
 
@@ -290,8 +290,9 @@ impl Gateways {
     async fn attend(self: &Rc<Self>, greeting: Greeting, mut agreed: Agreed, remote: &Remote) {
         let node = &self.node;
         let (mut reloads, mut changes) = (node.reloads(), node.changes());
-        let mut terms = self.terms(&agreed);
-        let (connection, mut events) = node.adopt(greeting.id, greeting.finish(), terms.clone(), node.next_shard());
+        let mut link_settings = self.link_settings(&agreed);
+        let (connection, mut events) =
+            node.adopt(greeting.id, greeting.finish(), link_settings.clone(), node.next_shard());
         if !agreed.is_outbound {
             for other in self.remotes.borrow().values().filter(|other| other.name != remote.name) {
                 let word = Info::of_gateway(agreed.own.server_id.clone(), &other.name, other.addresses());
@@ -302,18 +303,18 @@ impl Gateways {
             if let Some(reason) = self.review(&mut agreed, remote).await {
                 node.instruct(connection, Instruction::Close(reason));
             }
-            let (own, now) = (self.info(&agreed.made_by), self.terms(&agreed));
+            let (own, now) = (self.info(&agreed.made_by), self.link_settings(&agreed));
             if !agreed.is_outbound && own.gateway_urls != agreed.own.gateway_urls {
                 node.instruct(connection, Instruction::Say(own.line()));
             }
-            if now != terms {
+            if now != link_settings {
                 node.instruct(connection, Instruction::Renew(Box::new(now.clone())));
             }
-            (agreed.own, terms) = (own, now);
+            (agreed.own, link_settings) = (own, now);
             tokio::select! {
                 event = events.recv() => match event {
                     Some(Event::Info(document)) if agreed.is_outbound => {
-                        match Info::reported(&document, &terms.server_id) {
+                        match Info::reported(&document, &link_settings.server_id) {
                             Some(info) => self.hear_from(remote, &info),
                             None => node.instruct(connection, Instruction::Close(CloseReason::ParseError)),
                         }
@@ -372,7 +373,7 @@ impl Gateways {
         }
     }
 
-    fn terms(&self, agreed: &Agreed) -> Terms {
+    fn link_settings(&self, agreed: &Agreed) -> LinkSettings {
         let Agreed { own, theirs, is_outbound, made_by, .. } = agreed;
         let (link, options, cluster) = (&self.options.link, &made_by.options, theirs.gateway.clone());
         let (role, kept_here) = if *is_outbound {
@@ -381,7 +382,7 @@ impl Gateways {
         } else {
             (Role::InboundGateway { cluster }, None)
         };
-        Terms {
+        LinkSettings {
             server_id: theirs.server_id.clone(),
             server_name: theirs.server_name.clone(),
             role,

@@ -1,9 +1,9 @@
 //! Which other servers this one is connected to: routes, gateways and leafnodes, until they carry messages.
 //!
 //! One thread listens, dials, shakes hands and gossips. It hands each connection to a shard together with the
-//! [terms](crate::shard::neighbours::terms) that were agreed on, and hears from there what else the other server says
-//! and when the connection has ended. No message passes through it, and a server without such connections does not
-//! have it.
+//! [link settings](crate::shard::neighbours::handover) that were agreed on, and hears from there what else the other
+//! server says and when the connection has ended. No message passes through it, and a server without such connections
+//! does not have it.
 //!
 //! The control thread steers it by a [`Topology`]. Each kind of connection is a task that follows two values of the
 //! [`Node`]: the [`Settings`], which a reload replaces, and the [`Overview`], in which the kinds tell each other and

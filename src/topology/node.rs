@@ -12,7 +12,7 @@ use super::transport::Finished;
 use crate::io::driver::Order;
 use crate::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
-use crate::shard::neighbours::terms::{ClusterNotice, Established, Event, Instruction, Terms};
+use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
 
 /// Events of one connection that wait for this thread. The shard closes a connection that has more.
 const EVENTS_QUEUED: usize = 4096;
@@ -96,13 +96,13 @@ impl Node {
         &self,
         id: u64,
         connection: Finished,
-        terms: Terms,
+        link_settings: LinkSettings,
         shard: usize,
     ) -> (Adopted, mpsc::Receiver<Event>) {
         let shard = shard % self.shards.orders.len();
         let (events, heard) = mpsc::channel(EVENTS_QUEUED);
         let Finished { link, unread, tls, peer } = connection;
-        let established = Established { id, peer, tls, terms, unread, events };
+        let established = Established { id, peer, tls, settings: link_settings, unread, events };
         self.shards.order(shard, Order::AdoptNeighbour(link, Box::new(established)));
         (Adopted { id, shard }, heard)
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::listen::{Listener, Listeners, reachable};
 use super::settings::Settings;
-use crate::shard::neighbours::terms::ClusterNotice;
+use crate::shard::neighbours::handover::ClusterNotice;
 
 /// This server's place among the others. URLs are `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use super::routez::links;
 use crate::clock::{Moment, timestamp};
 use crate::monitor::go_json::is_default;
 use crate::monitor::{Facts, Query};
-use crate::shard::neighbours::terms::Role;
+use crate::shard::neighbours::handover::Role;
 use crate::shard::snapshot::{ConnKind, InterestMode, InterestSnapshot, ShardSnapshot};
 
 /// Refused subjects after which the reference switches an account to interest-only mode.
@@ -111,11 +111,11 @@ pub(crate) fn gatewayz<'a>(
     let is_listed = |account: &Account<'_>| params.with_accounts && is_chosen(&params.account, account.name);
     for link in links(shards, ConnKind::Gateway) {
         let connection = describe(&link.connection, Subs::None, false, now);
-        match &link.terms.role {
+        match &link.settings.role {
             Role::OutboundGateway { cluster, .. } if is_chosen(&params.cluster, cluster) => {
                 let heard =
                     link.interest.iter().map(|account| Account::heard(account, link.connection.cid, params.subs));
-                let (configured, accounts) = (link.terms.is_configured, heard.filter(is_listed).collect());
+                let (configured, accounts) = (link.settings.is_configured, heard.filter(is_listed).collect());
                 page.outbound_gateways.insert(cluster, Gateway { configured, connection, accounts });
             }
             Role::InboundGateway { cluster } if is_chosen(&params.cluster, cluster) => {

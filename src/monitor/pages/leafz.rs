@@ -9,7 +9,7 @@ use super::routez::{Link, links};
 use crate::clock::timestamp;
 use crate::monitor::go_json::is_default;
 use crate::monitor::{Facts, Query};
-use crate::shard::neighbours::terms::Role;
+use crate::shard::neighbours::handover::Role;
 use crate::shard::snapshot::{ConnKind, NeighbourSnapshot, ShardSnapshot};
 
 pub(crate) struct LeafzParams {
@@ -55,12 +55,12 @@ pub(crate) fn leafz<'a>(facts: &'a Facts, shards: &'a [ShardSnapshot], params: &
 }
 
 fn leaf(link: &NeighbourSnapshot, subs: Subs) -> Option<Leaf<'_>> {
-    let Role::Leafnode(terms) = &link.terms.role else { return None };
+    let Role::Leafnode(settings) = &link.settings.role else { return None };
     Some(Leaf {
         id: link.connection.cid,
-        name: &link.terms.server_name,
-        is_spoke: terms.is_spoke,
-        is_isolated: terms.is_isolated,
+        name: &link.settings.server_name,
+        is_spoke: settings.is_spoke,
+        is_isolated: settings.is_isolated,
         account: &link.connection.account,
         link: Link::new(link, subs),
     })

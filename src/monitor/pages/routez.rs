@@ -9,7 +9,7 @@ use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, rtt};
-use crate::shard::neighbours::terms::{Role, RouteAccounts, RouteTerms};
+use crate::shard::neighbours::handover::{Role, RouteAccounts, RouteSettings};
 use crate::shard::snapshot::{ConnKind, Flow, NeighbourSnapshot, ShardSnapshot};
 
 #[derive(Serialize)]
@@ -68,7 +68,7 @@ pub(super) struct Link<'a> {
 }
 
 impl<'a> Link<'a> {
-    pub(super) fn new(NeighbourSnapshot { terms, interest, connection }: &'a NeighbourSnapshot, subs: Subs) -> Self {
+    pub(super) fn new(NeighbourSnapshot { settings, interest, connection }: &'a NeighbourSnapshot, subs: Subs) -> Self {
         Self {
             ip: connection.ip(),
             port: connection.peer.port(),
@@ -76,7 +76,7 @@ impl<'a> Link<'a> {
             flow: connection.flow(),
             subscriptions: connection.subscription_count,
             lists: Lists::new(interest.iter().flat_map(|account| &account.subscriptions), connection.cid, subs),
-            compression: terms.compression,
+            compression: settings.compression,
         }
     }
 }
@@ -114,21 +114,21 @@ pub(crate) fn routez<'a>(facts: &'a Facts, shards: &'a [ShardSnapshot], subs: Su
 }
 
 fn route(neighbour: &NeighbourSnapshot, subs: Subs, now: Moment) -> Route<'_> {
-    let NeighbourSnapshot { terms, connection, .. } = neighbour;
+    let NeighbourSnapshot { settings, connection, .. } = neighbour;
     Route {
         rid: connection.cid,
-        remote_id: &terms.server_id,
-        remote_name: &terms.server_name,
-        did_solicit: terms.has_dialled,
-        is_configured: terms.is_configured,
+        remote_id: &settings.server_id,
+        remote_name: &settings.server_name,
+        did_solicit: settings.has_dialled,
+        is_configured: settings.is_configured,
         start: timestamp(connection.start.label),
         last_activity: timestamp(connection.last_activity.label),
         uptime: elapsed(now, connection.start),
         idle: elapsed(now, connection.last_activity),
         pending_size: connection.pending_bytes,
         link: Link::new(neighbour, subs),
-        account: match &terms.role {
-            Role::Route(RouteTerms { accounts: RouteAccounts::Dedicated(name), .. }) => name,
+        account: match &settings.role {
+            Role::Route(RouteSettings { accounts: RouteAccounts::Dedicated(name), .. }) => name,
             _ => "",
         },
     }

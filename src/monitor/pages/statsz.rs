@@ -9,7 +9,7 @@ use super::varz::{Surroundings, client_flow, processors, total};
 use crate::clock::timestamp;
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
-use crate::shard::neighbours::terms::Role;
+use crate::shard::neighbours::handover::Role;
 use crate::shard::snapshot::{ConnKind, NeighbourSnapshot, PerKind, ShardSnapshot};
 
 #[derive(Serialize)]
@@ -91,10 +91,10 @@ pub(crate) fn statsz(facts: &Facts, shards: &[ShardSnapshot], around: &Surroundi
     }
 }
 
-fn route(NeighbourSnapshot { terms, connection, .. }: &NeighbourSnapshot) -> Route {
+fn route(NeighbourSnapshot { settings, connection, .. }: &NeighbourSnapshot) -> Route {
     Route {
         rid: connection.cid,
-        name: terms.server_name.clone(),
+        name: settings.server_name.clone(),
         sent: Amount::sent(connection.flow()),
         received: Amount::received(connection.flow()),
         pending: connection.pending_bytes,
@@ -103,9 +103,9 @@ fn route(NeighbourSnapshot { terms, connection, .. }: &NeighbourSnapshot) -> Rou
 
 /// The cluster that an outbound connection leads to, with what comes from there over any of `all`.
 fn gateway(link: &NeighbourSnapshot, all: &[&NeighbourSnapshot]) -> Option<Gateway> {
-    let Role::OutboundGateway { cluster: name, .. } = &link.terms.role else { return None };
+    let Role::OutboundGateway { cluster: name, .. } = &link.settings.role else { return None };
     let inbound =
-        all.iter().filter(|link| matches!(&link.terms.role, Role::InboundGateway { cluster } if cluster == name));
+        all.iter().filter(|link| matches!(&link.settings.role, Role::InboundGateway { cluster } if cluster == name));
     Some(Gateway {
         gwid: link.connection.cid,
         name: name.clone(),

@@ -253,7 +253,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         connections: sum.connections,
         total_connections: facts.total_connections,
         routes: routes.len(),
-        remotes: routes.iter().map(|route| &route.terms.server_id).collect::<BTreeSet<_>>().len(),
+        remotes: routes.iter().map(|route| &route.settings.server_id).collect::<BTreeSet<_>>().len(),
         leafnodes: links(shards, ConnKind::Leafnode).len(),
         in_msgs: sum.in_msgs,
         in_bytes: sum.in_bytes,

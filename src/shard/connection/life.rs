@@ -11,7 +11,7 @@ use crate::clock::Moment;
 use crate::config::access::authorization::ConnectionType;
 use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};
-use crate::shard::neighbours::terms::ClusterNotice;
+use crate::shard::neighbours::handover::ClusterNotice;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Want;
 use crate::wire::errors::CloseReason;

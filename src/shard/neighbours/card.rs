@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::filter::Filter;
+use super::handover::{LinkSettings, Role};
 use super::replies::{NameHash, name_hash};
-use super::terms::{Role, Terms};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 
@@ -62,7 +62,7 @@ pub(crate) struct Card {
     pub(crate) shard: u16,
     pub(crate) address: Address,
     pub(crate) side: Side,
-    pub(crate) terms: Arc<Terms>,
+    pub(crate) settings: Arc<LinkSettings>,
     pub(crate) exports: Filter,
     /// Of the cluster behind a gateway, else of the server's id.
     pub(crate) hash: NameHash,
@@ -71,18 +71,18 @@ pub(crate) struct Card {
 }
 
 impl Card {
-    pub(crate) fn new(shard: u16, address: Address, terms: Terms) -> Self {
-        let hash = match &terms.role {
+    pub(crate) fn new(shard: u16, address: Address, settings: LinkSettings) -> Self {
+        let hash = match &settings.role {
             Role::OutboundGateway { cluster, .. } => name_hash(cluster),
-            _ => name_hash(&terms.server_id),
+            _ => name_hash(&settings.server_id),
         };
-        let (side, exports) = (Side::of(&terms.role), Filter::new(&terms.exports));
-        Self { shard, address, side, terms: Arc::new(terms), exports, hash, rtt: AtomicU64::new(u64::MAX) }
+        let (side, exports) = (Side::of(&settings.role), Filter::new(&settings.exports));
+        Self { shard, address, side, settings: Arc::new(settings), exports, hash, rtt: AtomicU64::new(u64::MAX) }
     }
 
     /// The cluster at the other end of a leafnode connection; empty for others.
     pub(crate) fn leaf_cluster(&self) -> &[u8] {
-        match &self.terms.role {
+        match &self.settings.role {
             // The name stands in lines of the protocol.
             Role::Leafnode(leaf) if is_token(&leaf.cluster) => leaf.cluster.as_bytes(),
             _ => b"",

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::card::{Card, Passage, Side};
 use super::delivery::GROUPS_ONLY;
+use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
-use super::terms::{Event, Role, RouteAccounts, RouteTerms};
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::connection::commands::may_be_reserved;
@@ -116,7 +116,7 @@ impl Shard {
         }
         let account = match neighbour.role() {
             Role::Leafnode(leaf) => leaf.account,
-            Role::Route(RouteTerms { accounts: RouteAccounts::Dedicated(name), .. }) => {
+            Role::Route(RouteSettings { accounts: RouteAccounts::Dedicated(name), .. }) => {
                 self.config.access.account_named(name.as_bytes())?
             }
             _ => self.config.access.account_named(name)?,

@@ -11,9 +11,9 @@ use foldhash::fast::RandomState;
 use hashbrown::{HashMap, HashSet};
 
 use super::card::{Card, Holder, Stake};
+use super::handover::{Role, RouteAccounts, RouteSettings};
 use super::sort_if_simulated;
 use super::telling::{LOOP_PREFIX, is_between_servers};
-use super::terms::{Role, RouteAccounts, RouteTerms};
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::io::Io;
@@ -66,7 +66,7 @@ impl Heard {
     /// and takes nothing back here. Nothing may be attached.
     pub(super) fn forget_moved(&mut self, old: &Role, new: &Role) {
         let [old, new] = [old, new].map(|role| match role {
-            Role::Route(RouteTerms { accounts: RouteAccounts::Pooled { dedicated, .. }, .. }) => &dedicated[..],
+            Role::Route(RouteSettings { accounts: RouteAccounts::Pooled { dedicated, .. }, .. }) => &dedicated[..],
             _ => &[],
         });
         for name in new.iter().filter(|name| !old.contains(name)) {
@@ -107,7 +107,7 @@ impl Heard {
 /// Whether a cluster gets all messages of an account until it says otherwise.
 #[inline]
 pub(super) fn is_optimistic(card: &Card) -> bool {
-    matches!(card.terms.role, Role::OutboundGateway { is_interest_only: false, .. })
+    matches!(card.settings.role, Role::OutboundGateway { is_interest_only: false, .. })
 }
 
 impl Shard {
@@ -116,7 +116,7 @@ impl Shard {
         let Interest { origin, account, subject, queue, weight } = *interest;
         let card = self.local.neighbour(slot).card.clone();
         let leaf_account;
-        let (account, origin, keys_max) = match &card.terms.role {
+        let (account, origin, keys_max) = match &card.settings.role {
             _ if !subject::is_valid_subscription(subject) => return,
             Role::InboundGateway { .. } => return,
             Role::Leafnode(leaf) => {
@@ -126,7 +126,7 @@ impl Shard {
                 leaf_account = self.accounts[leaf.account.index()].name.clone();
                 (leaf_account.as_bytes(), card.leaf_cluster(), leaf.max_subscriptions)
             }
-            Role::Route(RouteTerms { accounts, has_origins_in_unsub, .. }) => {
+            Role::Route(RouteSettings { accounts, has_origins_in_unsub, .. }) => {
                 let account = if let RouteAccounts::Dedicated(name) = accounts { name.as_bytes() } else { account };
                 // Interest has to be found again by what takes it back.
                 (account, if *has_origins_in_unsub { origin } else { b"" }, None)
@@ -199,7 +199,7 @@ impl Shard {
 
     fn change_mode(&mut self, slot: ConnSlot, account: &[u8], change: impl FnOnce(&mut AccountInterest)) {
         let card = self.local.neighbour(slot).card.clone();
-        if matches!(card.terms.role, Role::OutboundGateway { .. }) {
+        if matches!(card.settings.role, Role::OutboundGateway { .. }) {
             let mut interest = std::mem::take(self.account_interest(slot, account));
             change(&mut interest);
             self.assume(&card, &mut interest);

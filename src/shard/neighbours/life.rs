@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::card::{Address, Card};
 use super::filter::Filter;
-use super::terms::{Established, Event, Instruction, Role, Terms};
+use super::handover::{Established, Event, Instruction, LinkSettings, Role};
 use super::{Neighbour, dialect};
 use crate::shard::connection::conn::{ClientOptions, Conn, Stage};
 use crate::shard::connection::timers::Timer;
@@ -24,17 +24,17 @@ const FAREWELL_TIME: u64 = 2_000_000_000;
 impl Shard {
     /// Takes over a connection to another server.
     pub(crate) fn adopt_neighbour<I: Io>(&mut self, io: &mut I, established: Established) -> ConnSlot {
-        let Established { id, peer, tls, terms, unread, events } = established;
+        let Established { id, peer, tls, settings, unread, events } = established;
         self.now = io.now();
         self.look(io);
         let mut conn = Conn { tls, ..Conn::new(id, peer, Stage::Open, self.now) };
-        conn.options = ClientOptions { verbose: false, pedantic: false, headers: terms.headers, ..conn.options };
-        if let Role::Leafnode(leaf) = &terms.role {
+        conn.options = ClientOptions { verbose: false, pedantic: false, headers: settings.headers, ..conn.options };
+        if let Role::Leafnode(leaf) = &settings.role {
             conn.account = leaf.account;
         }
         let is_known = conn.account.index() < self.config.access.accounts().len();
-        let first_ping = FIRST_PING.min(nanos(terms.ping_interval));
-        let card = Card::new(self.id(), Address::new(id, self.next_slot()), terms);
+        let first_ping = FIRST_PING.min(nanos(settings.ping_interval));
+        let card = Card::new(self.id(), Address::new(id, self.next_slot()), settings);
         conn.neighbour = Some(Box::new(Neighbour::new(card, events)));
         let slot = self.local.conns.insert(conn);
         if !is_known {
@@ -63,21 +63,21 @@ impl Shard {
         self.now = io.now();
         match instruction {
             Instruction::Say(text) => self.say(slot, &text),
-            Instruction::Renew(terms) => self.renew_terms(slot, *terms),
+            Instruction::Renew(settings) => self.renew_settings(slot, *settings),
             Instruction::Close(reason) => self.close(io, slot, reason),
         }
     }
 
-    fn renew_terms(&mut self, slot: ConnSlot, terms: Terms) {
+    fn renew_settings(&mut self, slot: ConnSlot, settings: LinkSettings) {
         self.tell_neighbours();
         self.detach_interest(slot);
         let neighbour = self.local.neighbour(slot);
-        neighbour.heard.forget_moved(&neighbour.card.terms.role, &terms.role);
-        let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&terms.imports));
-        neighbour.dialect = dialect(&terms.role);
+        neighbour.heard.forget_moved(&neighbour.card.settings.role, &settings.role);
+        let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&settings.imports));
+        neighbour.dialect = dialect(&settings.role);
         let Card { shard, address, rtt, .. } = &*neighbour.card;
         neighbour.card =
-            Arc::new(Card { rtt: rtt.load(Ordering::Relaxed).into(), ..Card::new(*shard, *address, terms) });
+            Arc::new(Card { rtt: rtt.load(Ordering::Relaxed).into(), ..Card::new(*shard, *address, settings) });
         self.shared.directory.put(&neighbour.card);
         self.attach_interest(slot);
         self.join_audiences(slot, Some(&imports_before));
@@ -105,13 +105,13 @@ impl Shard {
 
     /// Servers are pinged whether or not they speak: a connection may be lost in one direction only.
     pub(crate) fn ping_neighbour<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let terms = self.local.neighbour(slot).card.terms.clone();
+        let settings = self.local.neighbour(slot).card.settings.clone();
         let conn = &self.local.conns[slot];
-        if conn.pings.outstanding >= terms.ping_max.max(1) {
+        if conn.pings.outstanding >= settings.ping_max.max(1) {
             self.local.counters.stale_connections += 1;
             return self.close(io, slot, CloseReason::StaleConnection);
         }
-        self.timers.set_coarse(self.now, self.now + nanos(terms.ping_interval), (slot, conn.cid, Timer::Ping));
+        self.timers.set_coarse(self.now, self.now + nanos(settings.ping_interval), (slot, conn.cid, Timer::Ping));
         self.send_ping(slot);
     }
 
@@ -133,9 +133,9 @@ impl Shard {
         let conn = &mut self.local.conns[slot];
         let Some(neighbour) = conn.neighbour.as_deref_mut() else { return false };
         let has_moved = std::mem::replace(&mut neighbour.written_at_deadline, conn.written) < conn.written;
-        let goes_on = has_moved && neighbour.card.terms.retries_writes;
+        let goes_on = has_moved && neighbour.card.settings.retries_writes;
         if goes_on {
-            conn.write_due = self.now + nanos(neighbour.card.terms.write_deadline);
+            conn.write_due = self.now + nanos(neighbour.card.settings.write_deadline);
             self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
         }
         goes_on
@@ -169,7 +169,7 @@ impl Shard {
         let (label, id, account) = (conn.label(), conn.cid, &self.config.access.account(conn.account).name);
         let neighbour = self.local.neighbour(slot);
         let (kind, text) = (neighbour.log_names().1, reason.monitor_text());
-        let remote = neighbour.card.terms.server_name.escape_debug();
+        let remote = neighbour.card.settings.server_name.escape_debug();
         let account = match neighbour.role() {
             Role::Leafnode(_) => format!(" - Account: {account}"),
             _ => String::new(),
@@ -195,12 +195,12 @@ impl Shard {
     pub(crate) fn neighbour_snapshots(&self, want: &Want) -> Vec<NeighbourSnapshot> {
         let snapshots = self.neighbours.slots.values().filter_map(|slot| {
             let neighbour = self.local.conns[*slot].neighbour.as_deref()?;
-            let mut terms = neighbour.card.terms.clone();
-            if let Some(mode) = neighbour.compression.filter(|mode| *mode != terms.compression) {
-                Arc::make_mut(&mut terms).compression = mode;
+            let mut settings = neighbour.card.settings.clone();
+            if let Some(mode) = neighbour.compression.filter(|mode| *mode != settings.compression) {
+                Arc::make_mut(&mut settings).compression = mode;
             }
             Some(NeighbourSnapshot {
-                terms,
+                settings,
                 interest: neighbour.heard.snapshots(want.neighbour_subscriptions),
                 connection: self.conn_snapshot(*slot, &Want::default()),
             })

@@ -5,7 +5,7 @@
 //!
 //! | File | Is about |
 //! |---|---|
-//! | [`terms`] | what the handshake hands over, and hears back |
+//! | [`handover`] | what the handshake hands over, and hears back |
 //! | [`card`] | what all shards know of a neighbour; who may get what from whom |
 //! | `filter` | permissions between servers |
 //! | `life` | adoption, instructions, pings, the end |
@@ -36,11 +36,11 @@ pub(crate) mod card;
 mod commands;
 pub(super) mod delivery;
 mod filter;
+pub(crate) mod handover;
 mod hearing;
 mod life;
 pub(crate) mod replies;
 mod telling;
-pub(crate) mod terms;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,10 +49,10 @@ use tokio::sync::mpsc;
 
 use self::card::Card;
 use self::filter::Filter;
+use self::handover::{Event, Role, RouteAccounts};
 use self::hearing::Heard;
 use self::replies::Replies;
 use self::telling::Audience;
-use self::terms::{Event, Role, RouteAccounts};
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};
 use crate::auth::AccountNo;
@@ -84,7 +84,7 @@ pub(crate) struct Neighbour {
     /// `None` once the end has been reported.
     events: Option<mpsc::Sender<Event>>,
     heard: Heard,
-    /// The mode of compression since the last pong, which may not be the one of the terms.
+    /// The mode of compression since the last pong, which may not be the one of the settings.
     compression: Option<&'static str>,
     /// The account of its last message, and how the next one begins if it is of the same.
     last_account: Option<(AccountNo, Arc<[u8]>)>,
@@ -97,8 +97,8 @@ pub(crate) struct Neighbour {
 impl Neighbour {
     fn new(card: Card, events: mpsc::Sender<Event>) -> Self {
         Self {
-            dialect: dialect(&card.terms.role),
-            imports: Filter::new(&card.terms.imports),
+            dialect: dialect(&card.settings.role),
+            imports: Filter::new(&card.settings.imports),
             card: Arc::new(card),
             events: Some(events),
             heard: Heard::default(),
@@ -110,7 +110,7 @@ impl Neighbour {
     }
 
     fn role(&self) -> &Role {
-        &self.card.terms.role
+        &self.card.settings.role
     }
 
     pub(crate) fn kind(&self) -> ConnKind {
@@ -123,10 +123,10 @@ impl Neighbour {
 
     /// Adds to what monitoring shows of any connection.
     pub(crate) fn describe(&self, conn: &mut ConnSnapshot, lists_subscriptions: bool) {
-        let terms = &self.card.terms;
-        (conn.name, conn.authorized_user) = match &terms.role {
-            Role::Leafnode(leaf) => (terms.server_name.clone(), leaf.user.clone()),
-            _ => (terms.server_id.clone(), None),
+        let settings = &self.card.settings;
+        (conn.name, conn.authorized_user) = match &settings.role {
+            Role::Leafnode(leaf) => (settings.server_name.clone(), leaf.user.clone()),
+            _ => (settings.server_id.clone(), None),
         };
         for interest in self.heard.snapshots(lists_subscriptions) {
             conn.subscription_count += interest.subscription_count;

@@ -16,7 +16,7 @@ use hashbrown::HashMap;
 use sha2::{Digest as _, Sha256};
 
 use super::card::{Card, Holder, Passage, Side, Stake};
-use super::terms::{Role, RouteAccounts};
+use super::handover::{Role, RouteAccounts};
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::io::Io;
@@ -82,7 +82,7 @@ impl Directory {
     }
 
     fn replace(&self, old: &Card, new: Option<Arc<Card>>) {
-        if let Role::Route(_) | Role::OutboundGateway { .. } = old.terms.role {
+        if let Role::Route(_) | Role::OutboundGateway { .. } = old.settings.role {
             let mut cards = self.cards.lock().unwrap_or_else(PoisonError::into_inner);
             cards.retain(|card| card.address != old.address);
             cards.extend(new);
@@ -213,7 +213,7 @@ impl Shard {
     fn route_to(&mut self, prefix: &[u8], account: AccountNo) -> Option<Arc<Card>> {
         let name = self.accounts[account.index()].name.clone();
         let mut find = |fits: &dyn Fn(&RouteAccounts) -> bool| {
-            let is_fit = |card: &Card| matches!(&card.terms.role, Role::Route(route) if fits(&route.accounts));
+            let is_fit = |card: &Card| matches!(&card.settings.role, Role::Route(route) if fits(&route.accounts));
             self.find_card(|card| card.hash == hashes(prefix).1 && is_fit(card))
         };
         find(&|accounts| accounts.has(&name))
@@ -228,7 +228,7 @@ impl Shard {
         let neighbour = self.local.neighbour(slot);
         match neighbour.card.side {
             Side::Spoke => false,
-            Side::Hub => neighbour.card.terms.has_dialled || neighbour.imports.lets_message(reply, None),
+            Side::Hub => neighbour.card.settings.has_dialled || neighbour.imports.lets_message(reply, None),
             Side::Own | Side::Route | Side::Gateway => true,
         }
     }

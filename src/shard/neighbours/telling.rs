@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::card::{Card, Holder, Side};
 use super::filter::Filter;
+use super::handover::{Role, RouteAccounts, pool_index};
 use super::replies::{self, name_hash};
-use super::terms::{Role, RouteAccounts, pool_index};
 use super::{log_oversized, sort_if_simulated};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::StreamImport;
@@ -43,7 +43,7 @@ enum View {
 impl View {
     /// That of a neighbour; `None` if it is told nothing of the account.
     fn of(card: &Card, account: AccountNo, name: &str) -> Option<Self> {
-        match &card.terms.role {
+        match &card.settings.role {
             Role::Route(route) if route.accounts.has(name) => {
                 Some(Self::Routes { has_origins: route.has_origins && route.has_origins_in_unsub })
             }
@@ -228,8 +228,8 @@ impl Shard {
         }
     }
 
-    /// Makes a neighbour a member of the audiences that its terms name, and of no other, and tells it the difference.
-    /// `imports_before` are the permissions by which it has been told so far, if it has others now.
+    /// Makes a neighbour a member of the audiences that its settings name, and of no other, and tells it the
+    /// difference. `imports_before` are the permissions by which it has been told so far, if it has others now.
     pub(super) fn join_audiences(&mut self, slot: ConnSlot, imports_before: Option<&Filter>) {
         self.tell_neighbours();
         let card = self.local.neighbour(slot).card.clone();

@@ -15,7 +15,7 @@ pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccountNo, TokenUser};
 use crate::clock::Moment;
-use crate::shard::neighbours::terms::Terms;
+use crate::shard::neighbours::handover::LinkSettings;
 use crate::tls::TlsFacts;
 
 /// What a monitoring request needs from every shard.
@@ -108,7 +108,7 @@ pub struct ShardSnapshot {
 /// A connection to another server.
 #[derive(Clone, Debug)]
 pub struct NeighbourSnapshot {
-    pub(crate) terms: Arc<Terms>,
+    pub(crate) settings: Arc<LinkSettings>,
     /// What it wants, by account.
     pub(crate) interest: Vec<InterestSnapshot>,
     pub(crate) connection: ConnSnapshot,

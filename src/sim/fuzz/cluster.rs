@@ -16,8 +16,10 @@ use super::notation::{bytes, words};
 use crate::auth::AccountNo;
 use crate::shard::Next;
 use crate::shard::fake::{Rig, Socket};
+use crate::shard::neighbours::handover::{
+    Established, Event, LeafSettings, LinkSettings, Role, RouteAccounts, RouteSettings,
+};
 use crate::shard::neighbours::replies::name_hash;
-use crate::shard::neighbours::terms::{Established, Event, LeafTerms, Role, RouteAccounts, RouteTerms, Terms};
 use crate::shard::slots::ConnSlot;
 use crate::sim::scenarios::access::options;
 use crate::wire::cluster::{Command, Dialect, Step, parse};
@@ -127,9 +129,9 @@ impl Server {
     }
 
     fn links(&mut self) -> Vec<Link> {
-        let route = |accounts| Role::Route(RouteTerms { accounts, has_origins: true, has_origins_in_unsub: true });
+        let route = |accounts| Role::Route(RouteSettings { accounts, has_origins: true, has_origins_in_unsub: true });
         let leaf = |cluster: &str, is_spoke| {
-            Role::Leafnode(LeafTerms {
+            Role::Leafnode(LeafSettings {
                 account: AccountNo(1),
                 cluster: cluster.to_owned(),
                 is_spoke,
@@ -153,7 +155,7 @@ impl Server {
     }
 
     fn adopt(&mut self, index: usize, name: &'static str, role: Role, dialect: Dialect) -> Link {
-        let terms = Terms {
+        let settings = LinkSettings {
             server_id: name.to_owned(),
             server_name: name.to_owned(),
             role,
@@ -172,7 +174,7 @@ impl Server {
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
         let (shard, world) = &mut self.0.shards[index];
         world.open(shard.next_slot());
-        let established = Established { id, peer, tls: None, terms, unread: Vec::new(), events: sender };
+        let established = Established { id, peer, tls: None, settings, unread: Vec::new(), events: sender };
         let place = (index, shard.adopt_neighbour(world, established));
         self.settle();
         Link { name, place, dialect, events, has_sent: false }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::auth::AccountNo;
-use crate::shard::neighbours::terms::{LeafTerms, Role, RouteAccounts, RouteTerms};
+use crate::shard::neighbours::handover::{LeafSettings, Role, RouteAccounts, RouteSettings};
 
 /// The second imports all of `s.>` from the first as `t.>`, and the [`SERVICE`]. Each has a user of its name.
 pub(super) const ACCOUNTS: [&str; 2] = ["A", "ACC"];
@@ -76,7 +76,7 @@ impl Layout {
             });
             for other in nodes.start..node {
                 for accounts in pool(rng) {
-                    let role = Role::Route(RouteTerms { accounts, has_origins: true, has_origins_in_unsub: true });
+                    let role = Role::Route(RouteSettings { accounts, has_origins: true, has_origins_in_unsub: true });
                     self.connections.push([(node, role.clone()), (other, role)]);
                 }
             }
@@ -92,7 +92,7 @@ impl Layout {
 
     fn add_leafnode(&mut self, spoke: usize, hub: usize, account: AccountNo) {
         let end = |here: usize, there: usize| {
-            let terms = LeafTerms {
+            let settings = LeafSettings {
                 account,
                 cluster: self.nodes[there].cluster.clone(),
                 is_spoke: here == spoke,
@@ -101,7 +101,7 @@ impl Layout {
                 max_payload: None,
                 max_subscriptions: None,
             };
-            (here, Role::Leafnode(terms))
+            (here, Role::Leafnode(settings))
         };
         self.connections.push([end(spoke, hub), end(hub, spoke)]);
     }

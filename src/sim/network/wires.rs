@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::layout::{Ends, Layout};
 use crate::shard::fake::{Rig, Socket, World};
-use crate::shard::neighbours::terms::{Established, Event, Instruction, Terms};
+use crate::shard::neighbours::handover::{Established, Event, Instruction, LinkSettings};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Want;
 use crate::shard::{Next, Shard};
@@ -162,7 +162,7 @@ impl Network {
     fn adopt(&mut self, number: usize, side: usize, unread: Vec<u8>) -> End {
         let planned = &self.wires[number].planned;
         let ((node, role), name) = (planned[side].clone(), format!("N{}", planned[1 - side].0));
-        let terms = Terms {
+        let settings = LinkSettings {
             server_id: name.clone(),
             server_name: name,
             role,
@@ -179,7 +179,7 @@ impl Network {
         };
         let (id, (events, heard)) = (self.nodes[node].shared.next_id(), mpsc::channel(4));
         let place = self.open(node, |shard, world, peer| {
-            shard.adopt_neighbour(world, Established { id, peer, tls: None, terms, unread, events })
+            shard.adopt_neighbour(world, Established { id, peer, tls: None, settings, unread, events })
         });
         End::Open(place, id, heard)
     }

@@ -21,7 +21,7 @@ use crate::config::leafnodes::Version;
 use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::tls::handshakes::not_pinned;
 use crate::io::net::upgrades::Upgraded;
-use crate::shard::neighbours::terms::Event;
+use crate::shard::neighbours::handover::Event;
 use crate::tls::{HandshakeFirst, TlsFacts};
 use crate::topology::documents::{Info, Rules};
 use crate::topology::greeting::{Failure, Greeting, HANDSHAKE_TIME, after};

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The accepting side has the role of the hub unless CONNECT says otherwise. Each connection has a task for as long as
-//! it lasts. It holds one of the account's `seats`, and keeps the shard's terms up to date (`peer`).
+//! it lasts. It holds one of the account's `seats`, and keeps the shard's link settings up to date (`peer`).
 
 mod dialler;
 mod hub;

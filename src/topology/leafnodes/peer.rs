@@ -1,4 +1,4 @@
-//! The other end of a leafnode connection, and the terms that follow from it and from the settings.
+//! The other end of a leafnode connection, and the link settings that follow from it and from the server's.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use crate::auth::{AccountNo, UserLimits};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
-use crate::shard::neighbours::terms::{Event, Instruction, LeafTerms, Role, Terms};
+use crate::shard::neighbours::handover::{Event, Instruction, LeafSettings, LinkSettings, Role};
 use crate::topology::documents::Info;
 use crate::topology::greeting::Greeting;
 use crate::topology::node::{Adopted, Node};
@@ -18,7 +18,7 @@ use crate::wire::errors::CloseReason;
 /// By these nats-server replicates streams in the system account.
 const REPLICATION_SUBJECTS: [&str; 2] = ["$JSC.>", "$NRG.>"];
 
-/// What the handshake has found out. Fields are as in [`Terms`] and [`LeafTerms`].
+/// What the handshake has found out. Fields are as in [`LinkSettings`] and [`LeafSettings`].
 pub(super) struct Peer {
     pub(super) server_id: String,
     pub(super) server_name: String,
@@ -54,7 +54,7 @@ pub(super) struct Joined {
     pub(super) label: String,
     node: Rc<Node>,
     adopted: Adopted,
-    terms: Terms,
+    link_settings: LinkSettings,
 }
 
 impl Peer {
@@ -70,12 +70,12 @@ impl Peer {
                  give them different domains to reach the other's"
             );
         }
-        let terms = self.terms(&settings);
-        let (adopted, events) = node.adopt(greeting.id, greeting.finish(), terms.clone(), node.next_shard());
-        Joined { peer: self, events, label, node: node.clone(), adopted, terms }
+        let link_settings = self.link_settings(&settings);
+        let (adopted, events) = node.adopt(greeting.id, greeting.finish(), link_settings.clone(), node.next_shard());
+        Joined { peer: self, events, label, node: node.clone(), adopted, link_settings }
     }
 
-    fn terms(&self, settings: &Settings) -> Terms {
+    fn link_settings(&self, settings: &Settings) -> LinkSettings {
         let options = &settings.options;
         let (link, limits) = (&options.leafnodes.link, settings.access.account(self.account).limits);
         let least = |limits: [Option<usize>; 3]| limits.into_iter().flatten().min();
@@ -88,10 +88,10 @@ impl Peer {
                 denied.iter().chain(streams).map(|subject| SubjectRule { subject: subject.clone(), queue: None });
             vec![permitted.clone(), SubjectRules { allow: None, deny: deny.collect() }]
         };
-        Terms {
+        LinkSettings {
             server_id: self.server_id.clone(),
             server_name: if self.server_name.is_empty() { &self.server_id } else { &self.server_name }.clone(),
-            role: Role::Leafnode(LeafTerms {
+            role: Role::Leafnode(LeafSettings {
                 account: self.account,
                 cluster: self.cluster.clone(),
                 is_spoke: self.is_spoke,
@@ -121,10 +121,10 @@ impl Peer {
 impl Joined {
     /// Tells the shard what has changed in the settings or in `peer`.
     pub(super) fn renew(&mut self) {
-        let terms = self.peer.terms(&self.node.settings());
-        if terms != self.terms {
-            self.terms = terms.clone();
-            self.node.instruct(self.adopted, Instruction::Renew(Box::new(terms)));
+        let link_settings = self.peer.link_settings(&self.node.settings());
+        if link_settings != self.link_settings {
+            self.link_settings = link_settings.clone();
+            self.node.instruct(self.adopted, Instruction::Renew(Box::new(link_settings)));
         }
     }
 

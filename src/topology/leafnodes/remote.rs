@@ -14,7 +14,7 @@ use crate::auth::UserLimits;
 use crate::config::access::permissions::SubjectRules;
 use crate::config::compression::Mode;
 use crate::config::leafnodes::remote::Remote;
-use crate::shard::neighbours::terms::Event;
+use crate::shard::neighbours::handover::Event;
 use crate::topology::credentials::Signer;
 use crate::topology::dial::Attempts;
 use crate::topology::documents::{self, Info, Rules};

@@ -22,7 +22,7 @@ use super::{Shards, dial};
 use crate::config::{DEFAULT_ACCOUNT, Options};
 use crate::io::driver::Order;
 use crate::io::net::sockets::Link;
-use crate::shard::neighbours::terms::{Established, Event, Role, RouteAccounts, RouteTerms, Terms};
+use crate::shard::neighbours::handover::{Established, Event, LinkSettings, Role, RouteAccounts, RouteSettings};
 use login::{Login, Session};
 use translate::News;
 
@@ -143,10 +143,10 @@ impl Bridge {
     fn route(&self, session: &Session) -> io::Result<(UnixStream, mpsc::Receiver<Event>)> {
         let options = self.options.borrow();
         let accounts = RouteAccounts::Dedicated(DEFAULT_ACCOUNT.to_owned());
-        let terms = Terms {
+        let link_settings = LinkSettings {
             server_id: session.info.server_id.clone(),
             server_name: session.info.server_name.clone(),
-            role: Role::Route(RouteTerms { accounts, has_origins: false, has_origins_in_unsub: false }),
+            role: Role::Route(RouteSettings { accounts, has_origins: false, has_origins_in_unsub: false }),
             has_dialled: true,
             is_configured: true,
             headers: false,
@@ -164,7 +164,7 @@ impl Bridge {
         // The only event is the end.
         let (events, heard) = mpsc::channel(1);
         let (id, unread) = (self.shards.state.next_id(), translate::OPENING.to_vec());
-        let established = Established { id, peer: session.peer, tls: None, terms, unread, events };
+        let established = Established { id, peer: session.peer, tls: None, settings: link_settings, unread, events };
         self.shards.order(0, Order::AdoptNeighbour(link, Box::new(established)));
         Ok((ours, heard))
     }

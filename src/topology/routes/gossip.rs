@@ -8,7 +8,7 @@ use super::dialler::Dialler;
 use super::members::Member;
 use super::{Routes, Slot};
 use crate::config::cluster::route_url;
-use crate::shard::neighbours::terms::{Instruction, pool_index};
+use crate::shard::neighbours::handover::{Instruction, pool_index};
 use crate::topology::documents::Info;
 use crate::topology::node::Adopted;
 use crate::topology::overview::Overview;

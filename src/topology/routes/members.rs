@@ -1,4 +1,4 @@
-//! The servers that this one has routes to, and the terms of each route.
+//! The servers that this one has routes to, and the link settings of each route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use super::{InForce, Routes, Slot, url};
 use crate::config::access::permissions::SubjectRules;
 use crate::config::cluster::PING_INTERVAL_MAX;
 use crate::config::compression::{Agreement, Compression, Mode};
-use crate::shard::neighbours::terms::{Event, Instruction, Role, RouteAccounts, RouteTerms, Terms};
+use crate::shard::neighbours::handover::{Event, Instruction, LinkSettings, Role, RouteAccounts, RouteSettings};
 use crate::topology::documents::{Info, Rules};
 use crate::topology::greeting::Greeting;
 use crate::topology::login::Login;
@@ -45,12 +45,12 @@ pub(super) struct Route {
     pub(super) connection: Adopted,
     pub(super) basis: Basis,
     /// What the shard works by, and what the other server was last told.
-    terms: Terms,
+    link_settings: LinkSettings,
     told: Info,
     is_closing: bool,
 }
 
-/// What the terms of a route are made of, beside the settings.
+/// What the link settings of a route are made of, beside the server's.
 pub(super) struct Basis {
     /// What the other server has said on this connection.
     pub(super) theirs: Info,
@@ -132,10 +132,10 @@ impl Routes {
         };
         let (pool_size, wanted_compression) = (made_by.cluster.pool_size, made_by.cluster.compression.clone());
         let basis = Basis { theirs, has_dialled: dialler.is_some(), compression, pool_size, wanted_compression };
-        let terms = self.terms(&slot, &basis, &member.asked);
+        let link_settings = self.link_settings(&slot, &basis, &member.asked);
         let shard = member.first_shard + place;
-        let (connection, events) = self.node.adopt(greeting.id, greeting.finish(), terms.clone(), shard);
-        member.routes.insert(slot.clone(), Route { connection, basis, terms, told: own, is_closing: false });
+        let (connection, events) = self.node.adopt(greeting.id, greeting.finish(), link_settings.clone(), shard);
+        member.routes.insert(slot.clone(), Route { connection, basis, link_settings, told: own, is_closing: false });
         drop(members);
         spawn_local(self.clone().attend((id, slot), connection, events, login, made_by));
         self.reconcile();
@@ -202,7 +202,7 @@ impl Routes {
                     route.close(&self.node, CloseReason::RouteRemoved);
                 }
                 if !route.is_closing {
-                    route.renew(&self.node, self.terms(slot, &route.basis, &member.asked));
+                    route.renew(&self.node, self.link_settings(slot, &route.basis, &member.asked));
                     let info = Info { ldm: overview.is_lame_duck && place == 0, ..own.clone() };
                     route.tell(&self.node, info, &in_force);
                 }
@@ -236,7 +236,7 @@ impl Routes {
         has_lost_slot || cluster.compression != basis.wanted_compression && !stays_plain
     }
 
-    fn terms(&self, slot: &Slot, basis: &Basis, asked: &BTreeSet<String>) -> Terms {
+    fn link_settings(&self, slot: &Slot, basis: &Basis, asked: &BTreeSet<String>) -> LinkSettings {
         let InForce { settings, cluster } = &*self.in_force();
         let (options, theirs) = (&settings.options, &basis.theirs);
         let accounts = match slot {
@@ -252,10 +252,10 @@ impl Routes {
             let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
             all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()
         };
-        Terms {
+        LinkSettings {
             server_id: theirs.server_id.clone(),
             server_name: theirs.server_name.clone(),
-            role: Role::Route(RouteTerms { accounts, has_origins: theirs.lnoc, has_origins_in_unsub: theirs.lnocu }),
+            role: Role::Route(RouteSettings { accounts, has_origins: theirs.lnoc, has_origins_in_unsub: theirs.lnocu }),
             has_dialled: basis.has_dialled,
             is_configured: self.is_configured(&theirs.server_id),
             headers: theirs.headers && settings.info.headers,
@@ -296,10 +296,10 @@ impl Route {
         }
     }
 
-    fn renew(&mut self, node: &Node, terms: Terms) {
-        if terms != self.terms {
-            node.instruct(self.connection, Instruction::Renew(Box::new(terms.clone())));
-            self.terms = terms;
+    fn renew(&mut self, node: &Node, link_settings: LinkSettings) {
+        if link_settings != self.link_settings {
+            node.instruct(self.connection, Instruction::Renew(Box::new(link_settings.clone())));
+            self.link_settings = link_settings;
         }
     }
 

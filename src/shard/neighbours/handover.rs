@@ -1,7 +1,7 @@
 //! What passes between a shard and whoever has made a connection to another server.
 //!
-//! The handshake is over before a shard sees the connection. Its outcome are the [`Terms`]. From then on the shard
-//! handles interest, messages and pings, reports everything else as an [`Event`], and takes [`Instruction`]s.
+//! The handshake is over before a shard sees the connection. Its outcome are the [`LinkSettings`]. From then on the
+//! shard handles interest, messages and pings, reports everything else as an [`Event`], and takes [`Instruction`]s.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(crate) struct Established {
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
     pub(crate) tls: Option<Arc<TlsFacts>>,
-    pub(crate) terms: Terms,
+    pub(crate) settings: LinkSettings,
     /// Protocol text that was received behind the handshake.
     pub(crate) unread: Vec<u8>,
     /// Closes when the connection has ended and its interest is withdrawn. If it is full the connection is closed.
@@ -31,7 +31,7 @@ pub(crate) struct Established {
 
 /// What two servers have agreed on.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Terms {
+pub(crate) struct LinkSettings {
     /// Id of the other server.
     pub(crate) server_id: String,
     pub(crate) server_name: String,
@@ -59,7 +59,7 @@ pub(crate) struct Terms {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// To a server of the same cluster.
-    Route(RouteTerms),
+    Route(RouteSettings),
     /// To another cluster: messages go there, interest comes from there.
     OutboundGateway {
         cluster: String,
@@ -69,12 +69,12 @@ pub(crate) enum Role {
     /// From another cluster: messages come from there, interest goes there.
     InboundGateway { cluster: String },
     /// Between a leafnode and its hub.
-    Leafnode(LeafTerms),
+    Leafnode(LeafSettings),
 }
 
 /// Of a connection to a server of the same cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RouteTerms {
+pub(crate) struct RouteSettings {
     pub(crate) accounts: RouteAccounts,
     /// It understands `LS+` and `LMSG`, which name the cluster of a leafnode (`lnoc`).
     pub(crate) has_origins: bool,
@@ -100,7 +100,7 @@ pub(crate) fn pool_index(account: &str, size: u32) -> u32 {
 
 /// Of a connection between a leafnode and its hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LeafTerms {
+pub(crate) struct LeafSettings {
     /// The account here.
     pub(crate) account: AccountNo,
     /// Cluster of the other server; empty if it names none.
@@ -132,8 +132,8 @@ pub(crate) enum Event {
 pub(crate) enum Instruction {
     /// Send these whole lines.
     Say(Vec<u8>),
-    /// Work by other terms, of the same kind of role: interest is told and taken back accordingly.
-    Renew(Box<Terms>),
+    /// Work by other settings, of the same kind of role: interest is told and taken back accordingly.
+    Renew(Box<LinkSettings>),
     Close(CloseReason),
 }
 
