@@ -64,7 +64,7 @@ fn publish(line: &str, size: usize) -> Vec<u8> {
     [line.as_bytes(), b"\r\n", &vec![b'x'; size], b"\r\n"].concat()
 }
 
-/// The subscription index with a third each of literals, `*` and `>`. Shards memoise routes in front of it, so this
+/// The subscription index with a third each of literals, `*` and `>`. Shards memoise look-ups in front of it, so this
 /// is the price of a subject that is new.
 fn matching(harness: &Harness) {
     let mut index = Index::new();

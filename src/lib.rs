@@ -105,8 +105,8 @@
 //!    subject and tail (` 5\r\nhello\r\n`) from the buffer; all else goes through [`wire::parser::parse`] and `execute`
 //!    (`shard/connection/commands.rs`). An incomplete command at the end stays for the next read, and is then parsed
 //!    from its first byte; a large one is collected in a block of its own, which subscribers will share.
-//! 4. `publish` (`shard/routing/deliver.rs`) takes the [`wire::message::Message`], asks `Account::route`
-//!    (`shard/routing/account.rs`) for the route of `orders.new`, and calls `deliver` for the subscription here. That
+//! 4. `publish` (`shard/routing/deliver.rs`) takes the [`wire::message::Message`], asks `Account::destinations`
+//!    (`shard/routing/account.rs`) where `orders.new` goes, and calls `deliver` for the subscription here. That
 //!    appends to the connection's outbound buffer: `MSG orders.new 1` (verb, subject, sid), and after it the tail as
 //!    it came.
 //! 5. For shard 1 `publish_to_groups_and_peers` appends one item to the open batch (`shard/links/batch.rs`), and notes
@@ -115,8 +115,8 @@
 //!    shard 1 is rung if it sleeps; `flush_dirty` writes the subscriber's buffer to its socket
 //!    ([`shard::io::Io::send`]). What the socket does not take waits until it is writable again.
 //! 7. Shard 1 takes a turn, or is in the middle of one and looks before it parses. `look` finds the batch, and
-//!    `receive_message` (`shard/routing/receive.rs`) does what step 4 did, with its own route and its own subscribers.
-//!    Its turn ends with the write to the second subscriber.
+//!    `receive_message` (`shard/routing/receive.rs`) does what step 4 did, with its own destinations and its own
+//!    subscribers. Its turn ends with the write to the second subscriber.
 //!
 //! Buffers, chunks and batches are reused, so that a steady flow of small messages allocates nothing per message.
 //!
@@ -189,7 +189,6 @@
 //! | abroad | remote interest |
 //! | passage | the origin of a message |
 //! | hearing, telling | interest received from and sent to another server |
-//! | route | in `shard/routing` a cached look-up; elsewhere a connection within a cluster |
 //! | door | the login rules of a listener |
 //! | patience | timeout |
 //! | asker, wish | requester, request options |
@@ -218,7 +217,7 @@
 //! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
 //! | [`store`] | log, streams and consumers together: all that a service sees of storage |
 //! | [`shared`] | what both protocols share of the stores: the logs of a shard, and which of them has a stream |
-//! | [`shard`] | one core's share: turns, connections, routes, delivery, links to other shards, neighbours, the service inside |
+//! | [`shard`] | one core's share: turns, connections, routing, delivery, links to other shards, neighbours, the service inside |
 //! | [`poller`] | what a shard waits for: readiness, operations on files, doorbells; by io_uring or epoll |
 //! | [`disk`] | the files of a store: names, owners, reads, writes and flushes |
 //! | [`io`] | the loop of a shard: the driver; and connections, from a port to bytes of the protocol |

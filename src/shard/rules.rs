@@ -45,7 +45,7 @@ pub(crate) enum Rule {
     RefusalsNotCounted,
     /// A shard without takers tells the requester so although another one has a taker.
     StatusInSpite,
-    /// A verdict that is kept with a route counts for whoever publishes, and after a reload.
+    /// A verdict that is kept with destinations counts for whoever publishes, and after a reload.
     VerdictsOfOthers,
     /// Clients keep the permissions that they have had before a reload.
     RightsNotRenewed,

@@ -1,8 +1,8 @@
 //! A shard's side of the system account: what it hands to the thread of [`crate::system`], and what it does for it.
 //!
 //! The subscriptions of that thread stand in the system account's index of every shard. Each shard takes what its own
-//! connections bring, so other shards are not told of them, and whatever else is in a route is somebody who listens.
-//! An event is handed over only if there is such a one.
+//! connections bring, so other shards are not told of them, and whatever else is among the destinations is somebody who
+//! listens. An event is handed over only if there is such a one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -315,8 +315,9 @@ impl Shard {
     /// Whether anybody but the thread itself would get a message, in the account or in one that imports it.
     fn is_heard(&mut self, account: AccountNo, subject: &[u8]) -> bool {
         let Some(Attached { slots, .. }) = &self.local.system else { return false };
-        let mut is_wanted =
-            |account: AccountNo, subject: &[u8]| self.accounts[account.index()].route(subject).is_wanted_beside(slots);
+        let mut is_wanted = |account: AccountNo, subject: &[u8]| {
+            self.accounts[account.index()].destinations(subject).is_wanted_beside(slots)
+        };
         is_wanted(account, subject)
             || imports_service(&self.config.access, account, subject)
             || carried(&self.config.access, account, subject).any(|(to, subject)| is_wanted(to, &subject))

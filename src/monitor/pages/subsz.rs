@@ -96,13 +96,13 @@ impl IndexStats {
         let ratio = |part: u64, whole: u64| if whole == 0 { 0.0 } else { part as f64 / whole as f64 };
         Self {
             num_subscriptions: sum.subscriptions,
-            num_cache: sum.routes,
+            num_cache: sum.memo_entries,
             num_inserts: sum.inserts,
             num_removes: sum.removes,
             num_matches: matches,
             cache_hit_rate: ratio(sum.hits, matches),
             max_fanout: sum.fanout_max,
-            avg_fanout: ratio(sum.fanout_sum, sum.fanout_routes),
+            avg_fanout: ratio(sum.fanout_sum, sum.fanout_entries),
         }
     }
 }
@@ -190,8 +190,8 @@ fn sum<'a>(indexes: impl Iterator<Item = &'a IndexSnapshot>) -> IndexSnapshot {
         removes: sum.removes + index.removes,
         hits: sum.hits + index.hits,
         misses: sum.misses + index.misses,
-        routes: sum.routes + index.routes,
-        fanout_routes: sum.fanout_routes + index.fanout_routes,
+        memo_entries: sum.memo_entries + index.memo_entries,
+        fanout_entries: sum.fanout_entries + index.fanout_entries,
         fanout_sum: sum.fanout_sum + index.fanout_sum,
         fanout_max: sum.fanout_max.max(index.fanout_max),
     })
@@ -260,8 +260,8 @@ mod tests {
                 removes: 3,
                 hits: 1,
                 misses: 3,
-                routes: 6,
-                fanout_routes: 4,
+                memo_entries: 6,
+                fanout_entries: 4,
                 fanout_sum: 6,
                 fanout_max: 3 + u64::from(number),
             });

@@ -175,7 +175,7 @@ impl Shard {
         let conn = &mut self.local.conns[slot];
         count_publish(conn, &mut self.local.counters, publish.size(), self.now);
         let (account, wants_503) = (conn.account, conn.options.no_responders && !publish.reply.is_empty());
-        if wants_503 && self.accounts[account.index()].route(subject).is_empty() {
+        if wants_503 && self.accounts[account.index()].destinations(subject).is_empty() {
             self.no_responders(account, slot, subject, publish.reply);
         }
     }

@@ -1,14 +1,14 @@
 //! Whether a client may publish, and where to find that.
 //!
-//! The verdict of a client's rules is kept with the route that the message needs anyway, as the id of the rules. It is
-//! void with the route, and when other rules take the place of these: those have another id.
+//! The verdict of a client's rules is kept with the destinations that the message needs anyway, as the id of the rules.
+//! It is void with them, and when other rules take the place of these: those have another id.
 
 use std::rc::Rc;
 
 use crate::auth::{AccountNo, PermissionsId};
 use crate::config::leafnodes::domains::without_domain;
 use crate::shard::Shard;
-use crate::shard::routing::account::Route;
+use crate::shard::routing::account::Destinations;
 use crate::shard::service::interest::imports_service;
 use crate::shard::service::purpose::ApiSubject;
 use crate::shard::slots::ConnSlot;
@@ -25,8 +25,9 @@ pub(crate) enum Permission {
 }
 
 impl Shard {
-    /// The route of a message, if not that of the `last` one, or if the client's rules have to be asked. Their verdict
-    /// stays with the route, for the next message. `None` if the client may not publish, which it is told.
+    /// The destinations of a message, if not those of the `last` one, or if the client's rules have to be asked. Their
+    /// verdict stays with the destinations, for the next message. `None` if the client may not publish, which it is
+    /// told.
     #[inline(never)]
     pub(crate) fn find_way(
         &mut self,
@@ -34,23 +35,23 @@ impl Shard {
         account: AccountNo,
         subject: &[u8],
         rules: Option<PermissionsId>,
-        last: Option<Rc<Route>>,
-    ) -> Option<Rc<Route>> {
+        last: Option<Rc<Destinations>>,
+    ) -> Option<Rc<Destinations>> {
         // Rules are about the subject itself.
         let known_as = if rules.is_none() { self.accounts[account.index()].common(subject) } else { subject };
-        let known = match last.or_else(|| self.accounts[account.index()].memoised_route(known_as)) {
-            Some(route) if route.is_open_to(rules) => return Some(route),
+        let known = match last.or_else(|| self.accounts[account.index()].memoised_destinations(known_as)) {
+            Some(destinations) if destinations.is_open_to(rules) => return Some(destinations),
             known => known,
         };
         let permission = if rules.is_some() { self.permission(conn_slot, subject) } else { Permission::Lasting };
         if permission == Permission::Denied {
             return None;
         }
-        let route = known.unwrap_or_else(|| self.accounts[account.index()].new_route(known_as));
+        let destinations = known.unwrap_or_else(|| self.accounts[account.index()].new_destinations(known_as));
         if permission == Permission::Lasting {
-            route.open_to(rules);
+            destinations.open_to(rules);
         }
-        Some(route)
+        Some(destinations)
     }
 
     /// Asks the client's rules about a publish. It is told if it may not.

@@ -13,7 +13,7 @@ use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::PeerPos;
-use crate::shard::routing::account::Route;
+use crate::shard::routing::account::Destinations;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
 use crate::shard::rules::{Rule, broken};
@@ -69,13 +69,13 @@ impl Shard {
     #[cold]
     pub(crate) fn pass_on(
         &mut self,
-        (account, route): (AccountNo, &Route),
+        (account, destinations): (AccountNo, &Destinations),
         name: &[u8],
         publisher: &Publisher,
         message: &Message<'_>,
         &Passage { origin, reply_prefix, .. }: &Passage<'_>,
     ) -> bool {
-        let Some(abroad) = &route.abroad else { return false };
+        let Some(abroad) = &destinations.abroad else { return false };
         let group =
             abroad.group(name).filter(|_| !self.accounts[account.index()].withholds(message.destination(), name));
         let chosen = group.and_then(|group| group.choose_heir(&abroad.plain, origin, &mut self.rng));

@@ -1,8 +1,8 @@
-//! One account on one shard: the subscription index, what other shards want, and memoised routes.
+//! One account on one shard: the subscription index, what other shards want, and memoised destinations.
 //!
 //! Own subscriptions and the interest of other shards stand in the same index, so one look-up gives a message's
-//! whole [`Route`]. A route is memoised per literal subject. A SUB or UNSUB of a literal subject touches only that
-//! subject's entry; one with wildcards moves the account's generation on, which voids all entries lazily.
+//! whole [`Destinations`]. Those are memoised per literal subject. A SUB or UNSUB of a literal subject touches only
+//! that subject's entry; one with wildcards moves the account's generation on, which voids all entries lazily.
 
 pub(crate) mod abroad;
 
@@ -40,21 +40,21 @@ pub(crate) enum Target {
 
 /// Where messages of one subject go.
 #[derive(Debug, Default)]
-pub(crate) struct Route {
+pub(crate) struct Destinations {
     generation: u64,
     /// Plain subscriptions of this shard.
     pub(crate) plain: Vec<SubSlot>,
     /// Peers with plain subscriptions.
     pub(crate) peers: PeerMask,
     /// One entry per queue group name.
-    pub(crate) queues: SmallVec<[QueueRoute; 1]>,
+    pub(crate) queues: SmallVec<[QueueMembers; 1]>,
     /// Other servers; `None` if nobody there wants it.
     pub(crate) abroad: Option<Box<Abroad>>,
     /// The rules that allowed a publish here last: the next one under the same rules needs no other look-up.
     permitted: Cell<Option<PermissionsId>>,
 }
 
-impl Route {
+impl Destinations {
     /// Whether a client that is bound by `rules`, if by any, is known to be allowed to publish here.
     #[inline(always)]
     pub(crate) fn is_open_to(&self, rules: Option<PermissionsId>) -> bool {
@@ -88,7 +88,7 @@ impl Route {
     }
 
     /// The members of a group on this server, if it has any.
-    pub(crate) fn queue(&self, name: &[u8]) -> Option<&QueueRoute> {
+    pub(crate) fn queue(&self, name: &[u8]) -> Option<&QueueMembers> {
         self.queues.iter().find(|queue| *queue.name == *name)
     }
 
@@ -100,7 +100,7 @@ impl Route {
 
 /// The members of one queue group.
 #[derive(Clone, Debug)]
-pub(crate) struct QueueRoute {
+pub(crate) struct QueueMembers {
     /// Name of the group.
     pub(crate) name: Box<[u8]>,
     /// Members on this shard.
@@ -118,9 +118,9 @@ pub(crate) struct Usage {
     pub(crate) inserts: u64,
     /// And those that have gone.
     pub(crate) removes: u64,
-    /// Routes found in the memo.
+    /// Destinations found in the memo.
     hits: u64,
-    /// Routes that had to be made.
+    /// Destinations that had to be made.
     misses: u64,
 }
 
@@ -135,9 +135,9 @@ pub(crate) struct Account {
     pub(crate) usage: Usage,
     index: Index<Target>,
     generation: u64,
-    routes: RouteMemo,
-    /// The route looked up last, good while nothing has changed since.
-    last: Option<(Box<[u8]>, Rc<Route>)>,
+    memo: DestinationMemo,
+    /// The destinations looked up last, good while nothing has changed since.
+    last: Option<(Box<[u8]>, Rc<Destinations>)>,
     matches: Matches<Target>,
     /// Own interest, as the other shards are told it; empty if there are none.
     interest: Tally,
@@ -200,7 +200,7 @@ impl Account {
             usage: Usage::default(),
             index: Index::new(),
             generation: 1,
-            routes: RouteMemo::default(),
+            memo: DestinationMemo::default(),
             last: None,
             matches: Matches::default(),
             interest: Tally::default(),
@@ -237,76 +237,80 @@ impl Account {
         // A cluster in optimistic mode does not report plain subscriptions.
         let is_assumed = |holder: &Arc<Holder>| matches!(holder.stake, Stake::Assumed) && passage.may_reach(holder);
         group.is_empty()
-            && self.route(subject).abroad.as_ref().is_some_and(|abroad| abroad.plain.iter().any(is_assumed))
+            && self.destinations(subject).abroad.as_ref().is_some_and(|abroad| abroad.plain.iter().any(is_assumed))
     }
 
     /// Where a message on `subject` goes.
     #[inline]
-    pub(crate) fn route(&mut self, subject: &[u8]) -> Rc<Route> {
-        match self.last_route(subject) {
-            Some(route) => route.clone(),
+    pub(crate) fn destinations(&mut self, subject: &[u8]) -> Rc<Destinations> {
+        match self.last_destinations(subject) {
+            Some(destinations) => destinations.clone(),
             None => self.look_up(subject),
         }
     }
 
-    /// The subject under which a route is known: one for all acknowledgements of JetStream, unless somebody chooses
-    /// among them.
+    /// The subject under which destinations are known: one for all acknowledgements of JetStream, unless somebody
+    /// chooses among them.
     #[inline]
     pub(crate) fn common<'a>(&self, subject: &'a [u8]) -> &'a [u8] {
         if self.choosy == 0 && subject.starts_with(&ACKS[..ACKS.len() - 1]) { ANY_ACK } else { subject }
     }
 
-    fn look_up(&mut self, subject: &[u8]) -> Rc<Route> {
+    fn look_up(&mut self, subject: &[u8]) -> Rc<Destinations> {
         let subject = self.common(subject);
-        match self.memoised_route(subject) {
-            Some(route) => route,
-            None => self.new_route(subject),
+        match self.memoised_destinations(subject) {
+            Some(destinations) => destinations,
+            None => self.new_destinations(subject),
         }
     }
 
-    /// The route that was looked up last, if it is that of `subject`.
+    /// The destinations that were looked up last, if they are those of `subject`.
     #[inline(always)]
-    pub(crate) fn last_route(&self, subject: &[u8]) -> Option<&Rc<Route>> {
-        self.last.as_ref().filter(|(last, _)| subject::is_same(last, subject)).map(|(_, route)| route)
+    pub(crate) fn last_destinations(&self, subject: &[u8]) -> Option<&Rc<Destinations>> {
+        self.last.as_ref().filter(|(last, _)| subject::is_same(last, subject)).map(|(_, destinations)| destinations)
     }
 
-    /// The route of `subject` if it is in the memo.
+    /// The destinations of `subject` if they are in the memo.
     #[inline(always)]
-    pub(crate) fn memoised_route(&mut self, subject: &[u8]) -> Option<Rc<Route>> {
-        let route = self.routes.get(subject, self.generation)?;
+    pub(crate) fn memoised_destinations(&mut self, subject: &[u8]) -> Option<Rc<Destinations>> {
+        let destinations = self.memo.get(subject, self.generation)?;
         self.usage.hits += 1;
-        self.note_last(subject, &route);
-        Some(route)
+        self.note_last(subject, &destinations);
+        Some(destinations)
     }
 
     #[inline]
-    fn note_last(&mut self, subject: &[u8], route: &Rc<Route>) {
+    fn note_last(&mut self, subject: &[u8], destinations: &Rc<Destinations>) {
         match &mut self.last {
             Some((last, known)) if last.len() == subject.len() => {
                 last.copy_from_slice(subject);
-                *known = route.clone();
+                *known = destinations.clone();
             }
-            last => *last = Some((subject.into(), route.clone())),
+            last => *last = Some((subject.into(), destinations.clone())),
         }
     }
 
     /// Where a message on `subject` goes; to be called if that is not in the memo.
     #[inline(never)]
-    pub(crate) fn new_route(&mut self, subject: &[u8]) -> Rc<Route> {
+    pub(crate) fn new_destinations(&mut self, subject: &[u8]) -> Rc<Destinations> {
         self.usage.misses += 1;
         self.matches.clear();
         self.index.matches(subject, &mut self.matches);
-        let mut route = Route { generation: self.generation, abroad: self.matches_abroad(subject), ..Route::default() };
+        let mut destinations = Destinations {
+            generation: self.generation,
+            abroad: self.matches_abroad(subject),
+            ..Destinations::default()
+        };
         for target in &self.matches.plain {
             match *target {
-                Target::Sub(slot) => route.plain.push(slot),
-                Target::Peer { pos, .. } => route.peers |= pos,
+                Target::Sub(slot) => destinations.plain.push(slot),
+                Target::Peer { pos, .. } => destinations.peers |= pos,
                 Target::Neighbour { .. } => {}
             }
         }
         for group in &self.matches.queues {
             let mut queue =
-                QueueRoute { name: group.name[..].into(), local: Vec::new(), peers: SmallVec::new(), peer_weight: 0 };
+                QueueMembers { name: group.name[..].into(), local: Vec::new(), peers: SmallVec::new(), peer_weight: 0 };
             for target in &group.members {
                 match *target {
                     Target::Sub(slot) => queue.local.push(slot),
@@ -321,27 +325,29 @@ impl Account {
                 }
             }
             if !queue.local.is_empty() || queue.peer_weight > 0 {
-                route.queues.push(queue);
+                destinations.queues.push(queue);
             }
         }
         if let Some(apart) = self.joined.and_then(|joined| joined.split(subject)) {
-            self.add_service(&apart, &mut route);
+            self.add_service(&apart, &mut destinations);
         }
-        let route = Rc::new(route);
-        self.routes.put(subject, &route);
-        self.note_last(subject, &route);
-        route
+        let destinations = Rc::new(destinations);
+        self.memo.put(subject, &destinations);
+        self.note_last(subject, &destinations);
+        destinations
     }
 
     /// Adds the services that take `subject`, here and elsewhere; clients see the subject as it was published.
-    fn add_service(&mut self, subject: &[u8], route: &mut Route) {
+    fn add_service(&mut self, subject: &[u8], destinations: &mut Destinations) {
         self.matches.clear();
         self.index.matches(subject, &mut self.matches);
         for target in &self.matches.plain {
             match *target {
-                Target::Sub(slot) if slot < self.service_end && !route.plain.contains(&slot) => route.plain.push(slot),
+                Target::Sub(slot) if slot < self.service_end && !destinations.plain.contains(&slot) => {
+                    destinations.plain.push(slot)
+                }
                 Target::Sub(_) | Target::Neighbour { .. } => {}
-                Target::Peer { pos, .. } => route.peers |= pos,
+                Target::Peer { pos, .. } => destinations.peers |= pos,
             }
         }
     }
@@ -399,9 +405,9 @@ impl Account {
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
-            self.routes.patch(pattern, self.generation, |route| match queue {
+            self.memo.patch(pattern, self.generation, |destinations| match queue {
                 None => {
-                    route.plain.push(slot);
+                    destinations.plain.push(slot);
                     true
                 }
                 Some(_) => false,
@@ -426,11 +432,11 @@ impl Account {
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
-            self.routes.patch(pattern, self.generation, |route| {
-                if queue.is_some() || route.plain.len() > PATCH_SCAN_MAX {
+            self.memo.patch(pattern, self.generation, |destinations| {
+                if queue.is_some() || destinations.plain.len() > PATCH_SCAN_MAX {
                     return false;
                 }
-                route.plain.retain(|known| *known != slot);
+                destinations.plain.retain(|known| *known != slot);
                 true
             });
         }
@@ -444,11 +450,11 @@ impl Account {
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
-            self.routes.patch(pattern, self.generation, |route| {
+            self.memo.patch(pattern, self.generation, |destinations| {
                 if queue.is_some() || new == 0 {
                     return false;
                 }
-                route.peers |= pos;
+                destinations.peers |= pos;
                 true
             });
         }
@@ -481,11 +487,11 @@ impl Account {
         self.usage.inserts + self.usage.misses > 0
     }
 
-    /// What monitoring shows of the index. At most `routes_max` routes are looked at, of which those that were are
+    /// What monitoring shows of the index. At most `entries_max` entries are looked at, of which those that were are
     /// taken off.
-    pub(crate) fn index_snapshot(&self, routes_max: &mut usize) -> IndexSnapshot {
+    pub(crate) fn index_snapshot(&self, entries_max: &mut usize) -> IndexSnapshot {
         let Usage { inserts, removes, hits, misses } = self.usage;
-        let RouteMemo { recent, older, .. } = &self.routes;
+        let DestinationMemo { recent, older, .. } = &self.memo;
         let mut snapshot = IndexSnapshot {
             account: self.name.to_string(),
             subscriptions: inserts - removes,
@@ -493,17 +499,17 @@ impl Account {
             removes,
             hits,
             misses,
-            routes: (recent.len() + older.len()) as u64,
+            memo_entries: (recent.len() + older.len()) as u64,
             ..IndexSnapshot::default()
         };
-        for route in recent.values().chain(older.values()).take(*routes_max) {
-            let groups = route.queues.iter().filter(|queue| !queue.local.is_empty()).count();
-            let fanout = (route.plain.len() + groups) as u64;
-            snapshot.fanout_routes += 1;
+        for destinations in recent.values().chain(older.values()).take(*entries_max) {
+            let groups = destinations.queues.iter().filter(|queue| !queue.local.is_empty()).count();
+            let fanout = (destinations.plain.len() + groups) as u64;
+            snapshot.fanout_entries += 1;
             snapshot.fanout_sum += fanout;
             snapshot.fanout_max = snapshot.fanout_max.max(fanout);
         }
-        *routes_max -= snapshot.fanout_routes as usize;
+        *entries_max -= snapshot.fanout_entries as usize;
         snapshot
     }
 
@@ -519,49 +525,49 @@ impl Account {
     }
 }
 
-/// A route with more subscribers than this is computed anew instead of being searched on UNSUB.
+/// Destinations with more subscribers than this are computed anew instead of being searched on UNSUB.
 const PATCH_SCAN_MAX: usize = 64;
-/// Routes per generation of the memo; two generations are kept.
+/// Entries per generation of the memo; two generations are kept.
 const MEMO_ENTRIES_MAX: usize = 32 * 1024;
 /// Slots of the filter that lets a subject into the memo only when it is seen again.
 const SEEN_SLOTS: usize = 4096;
 
-type RouteMap = HashMap<Box<[u8]>, Rc<Route>, foldhash::fast::RandomState>;
+type DestinationMap = HashMap<Box<[u8]>, Rc<Destinations>, foldhash::fast::RandomState>;
 
-/// Memoised routes: a recent and an older half, so that hot subjects survive and memory stays bounded
+/// Memoised destinations: a recent and an older half, so that hot subjects survive and memory stays bounded
 /// (at most 2 × 32 Ki entries). Subjects seen once, such as the inbox of one request, never enter.
 #[derive(Debug, Default)]
-struct RouteMemo {
-    recent: RouteMap,
-    older: RouteMap,
+struct DestinationMemo {
+    recent: DestinationMap,
+    older: DestinationMap,
     seen: Vec<u32>,
 }
 
-impl RouteMemo {
+impl DestinationMemo {
     #[inline]
-    fn get(&mut self, subject: &[u8], generation: u64) -> Option<Rc<Route>> {
-        if let Some(route) = self.recent.get(subject) {
-            return (route.generation == generation).then(|| route.clone());
+    fn get(&mut self, subject: &[u8], generation: u64) -> Option<Rc<Destinations>> {
+        if let Some(destinations) = self.recent.get(subject) {
+            return (destinations.generation == generation).then(|| destinations.clone());
         }
         self.promote(subject, generation)
     }
 
-    fn promote(&mut self, subject: &[u8], generation: u64) -> Option<Rc<Route>> {
+    fn promote(&mut self, subject: &[u8], generation: u64) -> Option<Rc<Destinations>> {
         if self.older.is_empty() {
             return None;
         }
-        let (key, route) = self.older.remove_entry(subject)?;
-        if route.generation != generation {
+        let (key, destinations) = self.older.remove_entry(subject)?;
+        if destinations.generation != generation {
             return None;
         }
         self.make_room();
-        self.recent.insert(key, route.clone());
-        Some(route)
+        self.recent.insert(key, destinations.clone());
+        Some(destinations)
     }
 
-    fn put(&mut self, subject: &[u8], route: &Rc<Route>) {
+    fn put(&mut self, subject: &[u8], destinations: &Rc<Destinations>) {
         if let Some(stale) = self.recent.get_mut(subject) {
-            *stale = route.clone();
+            *stale = destinations.clone();
             return;
         }
         if self.seen.is_empty() {
@@ -573,7 +579,7 @@ impl RouteMemo {
             return;
         }
         self.make_room();
-        self.recent.insert(subject.into(), route.clone());
+        self.recent.insert(subject.into(), destinations.clone());
     }
 
     fn make_room(&mut self) {
@@ -583,7 +589,7 @@ impl RouteMemo {
     }
 
     /// Changes the entry of a literal subject in place; `change` gives `false` to have it dropped.
-    fn patch(&mut self, subject: &[u8], generation: u64, change: impl FnOnce(&mut Route) -> bool) {
+    fn patch(&mut self, subject: &[u8], generation: u64, change: impl FnOnce(&mut Destinations) -> bool) {
         if self.older.remove(subject).is_some() {
             return;
         }

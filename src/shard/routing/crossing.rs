@@ -20,7 +20,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
-use super::account::Route;
+use super::account::Destinations;
 use super::deliver::{Publisher, Spread, Status, pick};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, ServiceCrossing};
@@ -236,7 +236,7 @@ enum Answerer<'a> {
 struct Leg {
     account: AccountNo,
     subject: Vec<u8>,
-    route: Rc<Route>,
+    destinations: Rc<Destinations>,
 }
 
 /// The queue groups that get a message on one leg.
@@ -289,7 +289,7 @@ impl Shard {
             }
         }
         for leg in legs.iter_mut().filter(|_| passage.is_for_groups_only) {
-            leg.route = Rc::new(leg.route.groups_only());
+            leg.destinations = Rc::new(leg.destinations.groups_only());
         }
         let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
         if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_for_groups_only {
@@ -316,8 +316,8 @@ impl Shard {
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
-        let route = self.accounts[account.index()].route(&subject);
-        Leg { account, subject, route }
+        let destinations = self.accounts[account.index()].destinations(&subject);
+        Leg { account, subject, destinations }
     }
 
     /// The first leg is the account of the message; streams have brought it to the others.
@@ -331,21 +331,27 @@ impl Shard {
     ) -> Spread {
         let groups = self.assign_groups(legs, publisher, passage);
         let mut spread = Spread::default();
-        for (n, (Leg { account, subject, route }, groups)) in legs.iter().zip(&groups).enumerate() {
+        for (n, (Leg { account, subject, destinations }, groups)) in legs.iter().zip(&groups).enumerate() {
             let (message, passage) = (message.redirected(subject), Passage { is_imported: n > 0, ..*passage });
-            if let Some(abroad) = &route.abroad {
+            if let Some(abroad) = &destinations.abroad {
                 if self.send_back(abroad, *account, publisher, &message, &passage) {
                     return Spread { taken: 1, sent: 0 };
                 }
                 let is_taken = self.publish_abroad(abroad, &groups.abroad, *account, publisher, &message, &passage);
                 spread.taken += usize::from(is_taken);
                 for name in &groups.deserted {
-                    self.pass_on((*account, route), name, publisher, &message, &passage);
+                    self.pass_on((*account, destinations), name, publisher, &message, &passage);
                 }
             }
-            spread.taken += self.local.deliver_to_all(&route.plain, &message, publisher);
-            let (others, _) =
-                self.publish_to_groups_and_peers(route, publisher, &message, *account, status, Some(&groups.here));
+            spread.taken += self.local.deliver_to_all(&destinations.plain, &message, publisher);
+            let (others, _) = self.publish_to_groups_and_peers(
+                destinations,
+                publisher,
+                &message,
+                *account,
+                status,
+                Some(&groups.here),
+            );
             spread += others;
         }
         spread
@@ -360,19 +366,19 @@ impl Shard {
         passage: &Passage<'_>,
     ) -> SmallVec<[Groups<'a>; 2]> {
         let mut assigned: SmallVec<[Groups<'a>; 2]> = legs.iter().map(|_| Groups::default()).collect();
-        let here = legs.iter().flat_map(|leg| &leg.route.queues).map(|queue| &*queue.name);
-        let abroad = legs.iter().flat_map(|leg| &leg.route.abroad).flat_map(|abroad| &abroad.groups);
+        let here = legs.iter().flat_map(|leg| &leg.destinations.queues).map(|queue| &*queue.name);
+        let abroad = legs.iter().flat_map(|leg| &leg.destinations.abroad).flat_map(|abroad| &abroad.groups);
         let mut names: SmallVec<[&[u8]; 4]> = here.chain(abroad.map(|group| &*group.name)).collect();
         names.sort_unstable();
         names.dedup();
         for name in names.into_iter().filter(|name| passage.is_for(name)) {
             let members = legs.iter().enumerate().filter_map(|(n, leg)| {
                 let queue =
-                    leg.route.queue(name).filter(|queue| self.local.may_take(queue, &leg.subject, publisher))?;
+                    leg.destinations.queue(name).filter(|queue| self.local.may_take(queue, &leg.subject, publisher))?;
                 Some((n, queue.local.len() as u32 + queue.peer_weight))
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
-            let rivals = legs[0].route.abroad.as_ref().and_then(|abroad| abroad.group(name));
+            let rivals = legs[0].destinations.abroad.as_ref().and_then(|abroad| abroad.group(name));
             let rivals =
                 rivals.filter(|_| passage.is_for_whole_cluster()).map_or(0, |group| group.members_in_cluster());
             let all = rivals + members.iter().map(|(_, weight)| u64::from(*weight)).sum::<u64>();
@@ -382,13 +388,14 @@ impl Shard {
             }
             let abroad = legs.iter().enumerate().find_map(|(n, leg)| {
                 let passage = Passage { is_imported: n > 0, ..*passage };
-                Some((n, leg.route.abroad.as_ref()?.group(name)?.choose(&passage, &mut self.rng)?))
+                Some((n, leg.destinations.abroad.as_ref()?.group(name)?.choose(&passage, &mut self.rng)?))
             });
             if let Some((n, recipient)) = abroad {
                 assigned[n].abroad.push(recipient);
             } else if passage.queues.is_some()
                 && legs.iter().all(|leg| {
-                    leg.route.queue(name).is_none() && !self.accounts[leg.account.index()].withholds(&leg.subject, name)
+                    leg.destinations.queue(name).is_none()
+                        && !self.accounts[leg.account.index()].withholds(&leg.subject, name)
                 })
             {
                 assigned[0].deserted.push(name);
@@ -473,7 +480,7 @@ impl Shard {
     ) -> Option<ServiceCrossing> {
         let service = self.may_be_built_in(subject).then(|| self.config.access.system_service(account, subject))??;
         let is_served = if subject.starts_with(JETSTREAM_REQUESTS) {
-            self.accounts[service.to.index()].route(subject).abroad.is_some()
+            self.accounts[service.to.index()].destinations(subject).abroad.is_some()
         } else {
             // The other end of a leafnode connection has a system account of its own.
             let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));

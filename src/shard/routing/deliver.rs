@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::account::{QueueRoute, Route};
+use super::account::{Destinations, QueueMembers};
 use crate::auth::{AccountNo, PermissionsId};
 use crate::shard::connection::buffers::RunPart;
 use crate::shard::connection::conn::{Conn, Sid};
@@ -98,18 +98,18 @@ impl Shard {
         if of_account.crosses {
             return self.publish_rarely(io, conn_slot, &publisher, message, rules);
         }
-        let route = match of_account.last_route(message.subject) {
-            Some(route) if route.is_open_to(rules) => route.clone(),
+        let destinations = match of_account.last_destinations(message.subject) {
+            Some(destinations) if destinations.is_open_to(rules) => destinations.clone(),
             last => {
                 let last = last.cloned();
                 match self.find_way(conn_slot, account, message.subject, rules, last) {
-                    Some(route) => route,
+                    Some(destinations) => destinations,
                     None => return,
                 }
             }
         };
         let wants_503 = options.no_responders && message.reply_bytes != 0;
-        let spread = self.publish_along(io, (account, &route), &publisher, message, &Passage::OWN, wants_503);
+        let spread = self.publish_along(io, (account, &destinations), &publisher, message, &Passage::OWN, wants_503);
         if spread.is_nowhere() && wants_503 {
             self.no_responders(account, conn_slot, message.subject, message.reply());
         }
@@ -139,16 +139,16 @@ impl Shard {
         if account.crosses || passage.is_for_groups_only || passage.is_for_whole_cluster() {
             return self.publish_across(io, number, publisher, message, passage, Status::Unwanted);
         }
-        let route = account.route(message.destination());
-        self.publish_along(io, (number, &route), publisher, message, passage, false)
+        let destinations = account.destinations(message.destination());
+        self.publish_along(io, (number, &destinations), publisher, message, passage, false)
     }
 
-    /// Sends a message to everybody on its route, in an account that shares nothing with others.
+    /// Sends a message to all its destinations, in an account that shares nothing with others.
     #[inline(always)]
     fn publish_along<I: Io>(
         &mut self,
         io: &mut I,
-        (account, route): (AccountNo, &Route),
+        (account, destinations): (AccountNo, &Destinations),
         publisher: &Publisher,
         message: &Message<'_>,
         passage: &Passage<'_>,
@@ -156,7 +156,7 @@ impl Shard {
     ) -> Spread {
         let block;
         let mut message = *message;
-        let is_shared_by_many = route.plain.len() > 1 || !route.peers.is_empty();
+        let is_shared_by_many = destinations.plain.len() > 1 || !destinations.peers.is_empty();
         if let Tail::Joined(_) = message.tail
             && is_shared_by_many
             && message.size() > INLINE_BODY_MAX
@@ -168,23 +168,23 @@ impl Shard {
         let message = &message;
         let mut spread = Spread::default();
         let mut grown = PeerMask::NONE;
-        if route.abroad.is_some() {
+        if destinations.abroad.is_some() {
             grown = self.peers.all();
-            match self.publish_along_abroad(account, route, publisher, message, passage) {
+            match self.publish_along_abroad(account, destinations, publisher, message, passage) {
                 ControlFlow::Continue(is_taken) => spread.taken = is_taken.into(),
                 ControlFlow::Break(()) => return Spread { taken: 1, sent: 0 },
             }
         }
-        spread.taken += match route.plain[..] {
+        spread.taken += match destinations.plain[..] {
             [] => 0,
             [only] => usize::from(self.local.deliver(only, message, publisher, None)),
             ref several => self.local.deliver_to_all(several, message, publisher),
         };
-        if !route.queues.is_empty() || !route.peers.is_empty() {
+        if !destinations.queues.is_empty() || !destinations.peers.is_empty() {
             let may_be_refused = spread.taken == 0 || broken(Rule::StatusInSpite);
             let status = if wants_503 && may_be_refused { Status::Wanted } else { Status::Unwanted };
             let (others, mask) =
-                self.publish_to_groups_and_peers(route, publisher, message, account, status, passage.queues);
+                self.publish_to_groups_and_peers(destinations, publisher, message, account, status, passage.queues);
             spread += others;
             grown |= mask;
         }
@@ -200,25 +200,25 @@ impl Shard {
     fn publish_along_abroad(
         &mut self,
         account: AccountNo,
-        route: &Route,
+        destinations: &Destinations,
         publisher: &Publisher,
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> ControlFlow<(), bool> {
-        let Some(abroad) = &route.abroad else { return ControlFlow::Continue(false) };
+        let Some(abroad) = &destinations.abroad else { return ControlFlow::Continue(false) };
         if self.send_back(abroad, account, publisher, message, passage) {
             return ControlFlow::Break(());
         }
         let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
         for group in abroad.groups.iter().filter(|group| passage.is_for(&group.name)) {
-            let here = route.queue(&group.name);
+            let here = destinations.queue(&group.name);
             if here.is_some_and(|queue| self.local.may_take(queue, message.subject, publisher)) {
                 continue;
             }
             if let Some(recipient) = group.choose(passage, &mut self.rng) {
                 chosen.push(recipient);
             } else if here.is_none() && passage.queues.is_some() {
-                self.pass_on((account, route), &group.name, publisher, message, passage);
+                self.pass_on((account, destinations), &group.name, publisher, message, passage);
             }
         }
         ControlFlow::Continue(self.publish_abroad(abroad, &chosen, account, publisher, message, passage))
@@ -279,14 +279,14 @@ impl Shard {
         }
     }
 
-    /// Delivers to one member of each queue group of a route, and puts the message into the open batches of the shards
-    /// that have other takers. `groups` are the queue groups to serve; `None` for all.
+    /// Delivers to one member of each queue group among the destinations, and puts the message into the open batches of
+    /// the shards that have other takers. `groups` are the queue groups to serve; `None` for all.
     ///
     /// Gives the peers that the message goes to: the caller commits their batches if one has grown large, but not
     /// before the message is in all of them.
     pub(crate) fn publish_to_groups_and_peers(
         &mut self,
-        route: &Route,
+        destinations: &Destinations,
         publisher: &Publisher,
         message: &Message<'_>,
         account: AccountNo,
@@ -298,7 +298,7 @@ impl Shard {
         let mut assigned: SmallVec<[(PeerPos, u16); 4]> = SmallVec::new();
         let mut refused_here: SmallVec<[(PeerPos, u16); 2]> = SmallVec::new();
         let mut taken = 0;
-        for (n, queue) in route.queues.iter().enumerate() {
+        for (n, queue) in destinations.queues.iter().enumerate() {
             if groups.is_some_and(|groups| !groups.contains(&&*queue.name)) {
                 continue;
             }
@@ -310,7 +310,7 @@ impl Shard {
             }
         }
         // A shard gets one item for its plain subscriptions and all groups that were assigned to it.
-        let together = assigned.iter().fold(route.peers, |mask, (pos, _)| mask | *pos);
+        let together = assigned.iter().fold(destinations.peers, |mask, (pos, _)| mask | *pos);
         let mask = refused_here.iter().fold(together, |mask, (pos, _)| mask | *pos);
         if mask.is_empty() {
             return (Spread { taken, sent: 0 }, mask);
@@ -330,11 +330,11 @@ impl Shard {
         };
         self.feed(publisher, mask);
         for pos in together.iter() {
-            let flags = MessageFlags { plain: route.peers.has(pos), no_takers, ..MessageFlags::default() };
+            let flags = MessageFlags { plain: destinations.peers.has(pos), no_takers, ..MessageFlags::default() };
             let names = assigned
                 .iter()
                 .filter(|(assigned_pos, _)| *assigned_pos == pos)
-                .map(|(_, n)| &*route.queues[usize::from(*n)].name);
+                .map(|(_, n)| &*destinations.queues[usize::from(*n)].name);
             self.peers.open(pos).push_message(account, publisher.origin, flags, names, message);
         }
         // The trail keeps a group from coming back to this shard. It holds for a whole item, so each group that was
@@ -342,7 +342,7 @@ impl Shard {
         let trail = Trail::default().refused_by(self.peers.shard());
         for (pos, n) in refused_here {
             let flags = MessageFlags { no_takers, trail, ..MessageFlags::default() };
-            let name = std::iter::once(&*route.queues[usize::from(n)].name);
+            let name = std::iter::once(&*destinations.queues[usize::from(n)].name);
             self.peers.open(pos).push_message(account, publisher.origin, flags, name, message);
         }
         (Spread { taken, sent }, mask)
@@ -352,7 +352,7 @@ impl Shard {
     pub(crate) fn publish_to_group<I: Io>(
         &mut self,
         io: &mut I,
-        queue: &QueueRoute,
+        queue: &QueueMembers,
         publisher: &Publisher,
         message: &Message<'_>,
         account: AccountNo,
@@ -370,7 +370,7 @@ impl Shard {
     }
 
     /// Picks one member of a group, uniformly over all members on all shards, and delivers if it is here.
-    fn choose_member(&mut self, queue: &QueueRoute, publisher: &Publisher, message: &Message<'_>) -> Choice {
+    fn choose_member(&mut self, queue: &QueueMembers, publisher: &Publisher, message: &Message<'_>) -> Choice {
         let local = queue.local.len() as u32;
         let chosen = self.rng.u32(..local + queue.peer_weight);
         if let Some(chosen) = chosen.checked_sub(local) {
@@ -457,7 +457,7 @@ impl Local {
     }
 
     /// Whether a group has a member on this server that is not known to refuse a message.
-    pub(crate) fn may_take(&mut self, queue: &QueueRoute, subject: &[u8], publisher: &Publisher) -> bool {
+    pub(crate) fn may_take(&mut self, queue: &QueueMembers, subject: &[u8], publisher: &Publisher) -> bool {
         let takes = |slot: &SubSlot| {
             let sub = &self.subs[*slot];
             let permits =

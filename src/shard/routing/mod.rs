@@ -1,6 +1,6 @@
 //! From a publish to everybody who wants it, on this shard and through the links on others.
 //!
-//! # Interest and routes
+//! # Interest and destinations
 //!
 //! A shard has one [`crate::subject::Index`] per account. Its own subscriptions and the other shards' interest stand in
 //! it side by side, so that one look-up tells everything: these subscriptions here, those shards, these queue groups
@@ -8,12 +8,12 @@
 //! wanted, a queue group has so many members now. Ten thousand subscribers to one subject on one shard are one entry
 //! elsewhere.
 //!
-//! The outcome of a look-up is a *route* (not the connection within a cluster that has the same name). Routes are
-//! memoised per literal subject, in a bounded memo that lets a subject in when it is seen for the second time: the
-//! inbox of a single request never enters. A SUB or UNSUB of a literal subject touches only the route of that subject.
-//! One with wildcards raises the account's generation, which voids all routes; they are computed anew when they are
-//! needed. Where a client's permissions have allowed a publish, their id is noted in the route, so that the next
-//! message finds route and verdict in one look-up; another configuration brings other ids.
+//! A look-up finds the *destinations* of a subject. They are memoised per literal subject, in a bounded memo that lets
+//! a subject in when it is seen for the second time: the inbox of a single request never enters. A SUB or UNSUB of a
+//! literal subject touches only the destinations of that subject. One with wildcards raises the account's generation,
+//! which voids all of them; they are computed anew when they are needed. Where a client's permissions have allowed a
+//! publish, their id is noted with the destinations, so that the next message finds destinations and verdict in one
+//! look-up; another configuration brings other ids.
 //!
 //! # Queue groups and requests without responders
 //!
@@ -24,9 +24,10 @@
 //! members do not take it are noted in the message (`shard/links/batch.rs`) and not asked twice.
 //!
 //! A request that nobody takes is answered with status 503, if the client has asked for that. The publisher's shard
-//! knows it from the route. If only one other shard can have takers, the message carries a mark, and that shard sends
-//! word back if it finds none. If several shards or other accounts can, each message carries a share of the request,
-//! and shares come back in the same way; when all are back, nobody has taken it (`shard/routing/inquiries.rs`).
+//! knows it from the destinations. If only one other shard can have takers, the message carries a mark, and that shard
+//! sends word back if it finds none. If several shards or other accounts can, each message carries a share of the
+//! request, and shares come back in the same way; when all are back, nobody has taken it
+//! (`shard/routing/inquiries.rs`).
 //!
 //! # Mappings and imports
 //!

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use smallvec::SmallVec;
 
-use super::account::{QueueRoute, Route};
+use super::account::{Destinations, QueueMembers};
 use super::deliver::{Publisher, pick};
 use crate::auth::AccountNo;
 use crate::shard::Shard;
@@ -72,16 +72,16 @@ impl Shard {
             self.commit_large(io, self.peers.all());
             return;
         }
-        let route: Rc<Route> = self.accounts[account.index()].route(message.destination());
+        let destinations: Rc<Destinations> = self.accounts[account.index()].destinations(message.destination());
         let mut taken = 0;
         if flags.plain {
-            taken += self.local.deliver_to_all(&route.plain, message, &publisher);
+            taken += self.local.deliver_to_all(&destinations.plain, message, &publisher);
         }
         // Groups without a taker here, with the trail that their message has after this shard.
-        let mut left: SmallVec<[(&QueueRoute, Trail); 2]> = SmallVec::new();
+        let mut left: SmallVec<[(&QueueMembers, Trail); 2]> = SmallVec::new();
         for name in queues {
-            let Some(group) = route.queue(name) else {
-                taken += usize::from(self.pass_on((account, &route), name, &publisher, message, &Passage::OWN));
+            let Some(group) = destinations.queue(name) else {
+                taken += usize::from(self.pass_on((account, &destinations), name, &publisher, message, &Passage::OWN));
                 continue;
             };
             let members = &group.local;
@@ -98,7 +98,7 @@ impl Shard {
                 left.push((group, flags.trail.refused_by(self.peers.shard())));
             }
         }
-        let onward: SmallVec<[(&QueueRoute, Trail, PeerPos); 2]> = left
+        let onward: SmallVec<[(&QueueMembers, Trail, PeerPos); 2]> = left
             .into_iter()
             .filter(|(_, trail)| may_go_on(*trail))
             .filter_map(|(group, trail)| Some((group, trail, self.pick_other(group, trail)?)))
@@ -128,7 +128,7 @@ impl Shard {
     }
 
     /// Another shard with members of a group that has not refused the message, if there is one.
-    fn pick_other(&mut self, group: &QueueRoute, trail: Trail) -> Option<PeerPos> {
+    fn pick_other(&mut self, group: &QueueMembers, trail: Trail) -> Option<PeerPos> {
         let refused = trail.refused.peers_of(self.peers.shard());
         let others: SmallVec<[(PeerPos, u32); 8]> =
             group.peers.iter().copied().filter(|(pos, _)| !refused.has(*pos)).collect();
@@ -176,8 +176,8 @@ impl Shard {
 
     /// Answers a request that nobody took, if the requester listens on the reply itself.
     pub(crate) fn no_responders(&mut self, account: AccountNo, conn_slot: ConnSlot, subject: &[u8], reply: &[u8]) {
-        let route = self.accounts[account.index()].route(reply);
-        let own = route.plain.iter().find(|slot| self.local.subs[**slot].conn == conn_slot);
+        let destinations = self.accounts[account.index()].destinations(reply);
+        let own = destinations.plain.iter().find(|slot| self.local.subs[**slot].conn == conn_slot);
         let Some(&slot) = own.filter(|_| self.local.conns[conn_slot].options.no_responders) else { return };
         let mut tail = Vec::with_capacity(subject.len() + 64);
         let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);

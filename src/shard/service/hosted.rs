@@ -378,8 +378,10 @@ impl Shard {
     ) {
         // Another account or another server may have what this service has not.
         let is_imported = imports_service(&self.config.access, account, subject);
-        if reply.is_empty() || is_imported || self.accounts[account.index()].route(subject).abroad.is_some() {
-        } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account.index()].route(reply).is_only_abroad() {
+        if reply.is_empty() || is_imported || self.accounts[account.index()].destinations(subject).abroad.is_some() {
+        } else if reply.starts_with(ANSWER_PREFIX)
+            || self.accounts[account.index()].destinations(reply).is_only_abroad()
+        {
             let mut tail = Vec::new();
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
             let tail = Tail::Joined(&tail);
@@ -404,8 +406,8 @@ impl Shard {
             return self.publish_for(io, account, &publisher, message, &Passage::OWN);
         }
         let of_account = &mut self.accounts[account.index()];
-        let route = of_account.route(message.destination());
-        let Some(queue) = route.queue(group).filter(|_| !of_account.crosses) else {
+        let destinations = of_account.destinations(message.destination());
+        let Some(queue) = destinations.queue(group).filter(|_| !of_account.crosses) else {
             let passage = Passage { queues: Some(&[group]), is_for_groups_only: true, ..Passage::OWN };
             return self.publish_for(io, account, &publisher, message, &passage);
         };

@@ -25,9 +25,10 @@ const IMPORTED: Passage<'static> = Passage { is_imported: true, ..Passage::OWN }
 impl Listeners<'_> {
     fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {
         let Some(account) = self.accounts.get_mut(account.index()) else { return false };
-        let route = account.route(subject);
-        let is_here = if group.is_empty() { route.is_wanted_here() } else { route.queue(group).is_some() };
-        is_here || route.abroad.as_ref().is_some_and(|abroad| abroad.wants(group, passage))
+        let destinations = account.destinations(subject);
+        let is_here =
+            if group.is_empty() { destinations.is_wanted_here() } else { destinations.queue(group).is_some() };
+        is_here || destinations.abroad.as_ref().is_some_and(|abroad| abroad.wants(group, passage))
     }
 
     fn has_literal(&mut self, account: AccountNo, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {

@@ -22,8 +22,8 @@
 //! look-up. Its connection has the slot `ConnSlot::SERVICE`; a delivery that meets it appends the message to the
 //! shard's *intake* (`shard/service/intake.rs`). Shards without a service pay nothing for that. An instance may take a
 //! subject from the connections of its own shard only; other shards do not hear of it then. A service may also take
-//! subjects in which two tokens are written as one ([`crate::shard::service::Joined`]): where a route is made, such a
-//! subject is looked up a second time with the two apart.
+//! subjects in which two tokens are written as one ([`crate::shard::service::Joined`]): where destinations are looked
+//! up, such a subject is looked up a second time with the two apart.
 //!
 //! At the end of a turn (`shard/service/hosted.rs`) the instance gets the intake in order, then a turn of its own, and
 //! leaves an outbox: messages to publish, *relays* to the instances of other shards, connections to be read more

@@ -7,8 +7,8 @@ use crate::shard::io::Io;
 use crate::shard::slots::{ConnSlot, SlotKey, SubSlot};
 use crate::shard::snapshot::{ConnSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
 
-/// Routes whose receivers are counted for one snapshot.
-const ROUTES_MAX: usize = 4096;
+/// Memoised subjects whose receivers are counted for one snapshot.
+const MEMO_SAMPLE_MAX: usize = 4096;
 
 impl Shard {
     /// Answers a monitoring request with plain values.
@@ -32,9 +32,9 @@ impl Shard {
                 self.closed.iter().filter(|record| wanted(record.cid) && is_of_account(&record.account)).cloned(),
             );
         }
-        let mut routes_max = ROUTES_MAX;
+        let mut entries_max = MEMO_SAMPLE_MAX;
         let used = self.accounts.iter().filter(|account| want.indexes && account.is_used());
-        let indexes = used.map(|account| account.index_snapshot(&mut routes_max)).collect();
+        let indexes = used.map(|account| account.index_snapshot(&mut entries_max)).collect();
         let listed = want.places_from.map(|from| self.listed(from)).unwrap_or_default();
         let service = self.service_snapshot(io, &want.service);
         ShardSnapshot {

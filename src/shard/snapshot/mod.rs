@@ -149,14 +149,14 @@ pub struct IndexSnapshot {
     pub(crate) inserts: u64,
     /// Those that have gone.
     pub(crate) removes: u64,
-    /// Look-ups that a memoised route has answered.
+    /// Look-ups that the memo has answered.
     pub(crate) hits: u64,
     /// Look-ups that went through the index.
     pub(crate) misses: u64,
-    /// Memoised routes.
-    pub(crate) routes: u64,
-    /// Routes of which the receivers were counted: all, or as many as a snapshot looks at.
-    pub(crate) fanout_routes: u64,
+    /// Subjects whose destinations are memoised.
+    pub(crate) memo_entries: u64,
+    /// Those of which the receivers were counted: all, or as many as a snapshot looks at.
+    pub(crate) fanout_entries: u64,
     /// Receivers on those.
     pub(crate) fanout_sum: u64,
     /// Most receivers on one of them.

@@ -135,7 +135,7 @@ impl Account {
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
-            self.routes.patch(pattern, self.generation, |_| false);
+            self.memo.patch(pattern, self.generation, |_| false);
         }
         let is_near = holder.card.side == Side::Spoke;
         if matches!(holder.stake, Stake::Interest { .. }) && (is_near || self.journalled == Journalled::All) {
