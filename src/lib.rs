@@ -109,8 +109,8 @@
 //!    (`shard/routing/account.rs`) where `orders.new` goes, and calls `deliver` for the subscription here. That
 //!    appends to the connection's outbound buffer: `MSG orders.new 1` (verb, subject, sid), and after it the tail as
 //!    it came.
-//! 5. For shard 1 `publish_to_groups_and_peers` appends one item to the open batch (`shard/links/batch.rs`), and notes
-//!    that this connection feeds shard 1.
+//! 5. For shard 1 `publish_to_groups_and_siblings` appends one item to the open batch (`shard/links/batch.rs`), and
+//!    notes that this connection feeds shard 1.
 //! 6. The turn ends (`finish`): `settle` publishes interest, then the batch ([`ring::Producer::push_with_bytes`]);
 //!    shard 1 is rung if it sleeps; `flush_dirty` writes the subscriber's buffer to its socket
 //!    ([`shard::io::Io::send`]). What the socket does not take waits until it is writable again.
@@ -185,6 +185,7 @@
 //! |---|---|
 //! | home | the streams of one log |
 //! | neighbour | a route, gateway or leafnode connection |
+//! | sibling | another shard of this server |
 //! | card | the descriptor of a neighbour that all shards share |
 //! | abroad | remote interest |
 //! | passage | the origin of a message |

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use leat::auth::{AccessTable, Check};
 use leat::config::Options;
 use leat::shard::io::{Io, Recv, Sent};
-use leat::shard::links::peers;
+use leat::shard::links::siblings;
 use leat::shard::slots::ConnSlot;
 use leat::shard::{Config, Next, ServerState, Shard};
 use leat::wire::info::{ServerInfo, TlsNotice};
@@ -147,7 +147,7 @@ impl Pair {
         };
         let shared = Arc::new(ServerState::new(2));
         // Few slots, so that the rings have been round before the count begins.
-        let links = peers::mesh(2, 16, 1 << 20).into_iter().enumerate();
+        let links = siblings::mesh(2, 16, 1 << 20).into_iter().enumerate();
         let shards = links.map(|(cpu, links)| {
             (Shard::new(config.clone(), shared.clone(), links, cpu, cpu as u64), Buffers::default())
         });

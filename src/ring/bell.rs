@@ -11,7 +11,7 @@
 //! | looks at its rings once more | asks whether it sleeps |
 //!
 //! Of two sequentially consistent fences one comes first, and what was written before it is seen after the other. So
-//! at least one side notices. One fence per turn and peer is enough: it covers all items published before it.
+//! at least one side notices. One fence per turn and receiver is enough: it covers all items published before it.
 
 use super::sync::{AtomicBool, Ordering, fence};
 

@@ -23,7 +23,7 @@ use crate::io::net::upgrades::{self, Upgrades};
 use crate::log::segments::Sizes;
 use crate::persistence::start::{self, CannotStart, Protocols};
 use crate::poller::doorbell::Doorbell;
-use crate::shard::links::peers;
+use crate::shard::links::siblings;
 use crate::shard::{ServerState, Shard};
 use crate::tls::LoadError;
 use crate::topology::{Certificates, Listeners, Outer, Settings, Shards, Topology};
@@ -204,7 +204,7 @@ impl Server {
         let epoch = clock::beginning();
         let config = self.config(options);
         let logins = Logins::start(&self.orders, &self.bells).map_err(StartError::Thread)?;
-        let links = peers::mesh(shards, options.ring_slots, options.ring_bytes);
+        let links = siblings::mesh(shards, options.ring_slots, options.ring_bytes);
         let (started, all_started) = bounded(shards);
         for ((parts, links), cpu) in parts.into_iter().zip(links).zip(&options.cores) {
             let id = self.threads.len();

@@ -6,12 +6,12 @@ use crate::sim::Audit;
 impl Shard {
     /// What waits here.
     pub(crate) fn audit(&mut self) -> Audit {
-        let ring_input = self.peers.has_input();
+        let ring_input = self.siblings.has_input();
         let conns = || self.local.conns.iter().map(|(_, conn)| conn);
         Audit {
             ring_input,
-            spilled: self.peers.is_spilled(),
-            spill_bytes: self.peers.spill_bytes(),
+            spilled: self.siblings.is_spilled(),
+            spill_bytes: self.siblings.spill_bytes(),
             held: conns().filter(|conn| !conn.held.is_empty()).count(),
             unserved: self.ready.len()
                 + usize::from(!self.local.intake.is_empty())

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::io::{Io, Recv, Sent};
-use super::links::peers;
+use super::links::siblings;
 use super::slots::ConnSlot;
 use super::{Config, Next, ServerState, Shard};
 use crate::auth::{AccessTable, Check};
@@ -150,7 +150,7 @@ impl Rig {
             ..Config::new(options, shards, Arc::new(AccessTable::new(options)), Arc::new(info))
         };
         let shared = Arc::new(ServerState::new(shards));
-        let links = peers::mesh(shards, ring_slots, 1 << 20).into_iter();
+        let links = siblings::mesh(shards, ring_slots, 1 << 20).into_iter();
         let shard = |links| (Shard::new(config.clone(), shared.clone(), links, 0, 7), World::new());
         Self { shards: links.map(shard).collect(), config, shared }
     }

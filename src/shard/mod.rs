@@ -42,7 +42,7 @@ use self::connection::buffers::Buffers;
 use self::connection::conn::{Conn, Sub};
 use self::connection::timers::Timers;
 use self::links::batch::Origin;
-use self::links::peers::{Links, Peers};
+use self::links::siblings::{Links, Siblings};
 use self::neighbours::Neighbours;
 use self::neighbours::delivery::PENDING_FACTOR;
 use self::neighbours::handover::ClusterNotice;
@@ -226,7 +226,7 @@ impl ServerState {
     }
 }
 
-/// State that deliveries touch, apart from accounts and peers so that both can be borrowed at once.
+/// State that deliveries touch, apart from accounts and siblings so that both can be borrowed at once.
 #[derive(Debug)]
 struct Local {
     conns: Slots<ConnSlot, Conn>,
@@ -272,7 +272,7 @@ pub struct Shard {
     config: Config,
     shared: Arc<ServerState>,
     cpu: usize,
-    peers: Peers,
+    siblings: Siblings,
     accounts: Vec<Account>,
     /// Connections to other servers.
     neighbours: Neighbours,
@@ -317,10 +317,10 @@ impl Shard {
     /// A shard with its ends of the rings. `cpu` is shown by monitoring; `seed` feeds the choice of queue members.
     #[must_use]
     pub fn new(config: Config, shared: Arc<ServerState>, links: Links, cpu: usize, seed: u64) -> Self {
-        let peers = Peers::new(links);
+        let siblings = Siblings::new(links);
         let accounts = config.access.accounts().iter();
-        let accounts = accounts.map(|facts| Account::of(facts, !peers.is_empty())).collect();
-        let awaited = Awaited::new(shared.answer_tag, peers.shard());
+        let accounts = accounts.map(|facts| Account::of(facts, !siblings.is_empty())).collect();
+        let awaited = Awaited::new(shared.answer_tag, siblings.shard());
         let local = Local {
             conns: Slots::default(),
             subs: Slots::default(),
@@ -349,7 +349,7 @@ impl Shard {
             config,
             shared,
             cpu,
-            peers,
+            siblings,
             accounts,
             neighbours: Neighbours::default(),
             cluster: Arc::default(),
@@ -378,13 +378,13 @@ impl Shard {
     /// Index of this shard.
     #[must_use]
     pub(crate) fn id(&self) -> u16 {
-        self.peers.shard()
+        self.siblings.shard()
     }
 
     /// This shard's sleep flag, for the driver that parks it.
     #[must_use]
     pub(crate) fn sleeper(&self) -> &crate::ring::Sleeper {
-        self.peers.sleeper()
+        self.siblings.sleeper()
     }
 
     /// Most bytes queued towards one client.

@@ -25,7 +25,7 @@ impl Shard {
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
         for (number, facts) in config.access.accounts().iter().enumerate() {
-            know_account(&mut self.accounts, AccountNo::at(number), !self.peers.is_empty());
+            know_account(&mut self.accounts, AccountNo::at(number), !self.siblings.is_empty());
             self.accounts[number].name = (&*facts.name).into();
             self.accounts[number].crosses = facts.crosses();
             self.accounts[number].maps = facts.mappings().is_some();
@@ -171,9 +171,9 @@ impl Shard {
 }
 
 /// Makes room for account `number`: another shard that has reloaded already may speak of it first.
-pub(super) fn know_account(accounts: &mut Vec<Account>, number: AccountNo, has_peers: bool) {
+pub(super) fn know_account(accounts: &mut Vec<Account>, number: AccountNo, has_siblings: bool) {
     while accounts.len() <= number.index() {
-        accounts.push(Account::new("", has_peers));
+        accounts.push(Account::new("", has_siblings));
     }
 }
 

@@ -233,7 +233,7 @@ impl Shard {
     pub(crate) fn confirm_to_system(&mut self) {
         if let Some(system) = &mut self.local.system
             && !system.unconfirmed.is_empty()
-            && !self.peers.is_spilled()
+            && !self.siblings.is_spilled()
         {
             for done in system.unconfirmed.drain(..) {
                 let _ = done.send(());

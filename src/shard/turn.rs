@@ -1,8 +1,8 @@
 //! The turn.
 //!
-//! A turn ends in this order: interest to all peers, message batches to all peers, doorbells, socket writes. No byte
-//! leaves a socket earlier, nor while anything of this shard waits for room in a ring, so what a client sees was caused
-//! by something that every other shard can see too (*rings before sockets*). After every receive and before the
+//! A turn ends in this order: interest to all siblings, message batches to all siblings, doorbells, socket writes. No
+//! byte leaves a socket earlier, nor while anything of this shard waits for room in a ring, so what a client sees was
+//! caused by something that every other shard can see too (*rings before sockets*). After every receive and before the
 //! received bytes are parsed, the shard notes how far its message rings are filled, applies all interest that has
 //! arrived, handles the messages up to there, and only then parses (*receive, look, parse*): whatever the sender of
 //! those bytes may have known has then been handled here.
@@ -16,12 +16,12 @@ use super::Shard;
 use super::connection::outbound::SEGMENTS_PER_WRITE;
 use super::connection::timers::Timer;
 use super::io::{Io, Sent};
-use super::links::batch::PeerInterest;
-use super::links::peers::Fate;
+use super::links::batch::SiblingInterest;
+use super::links::siblings::Fate;
 use super::reload;
 use super::rules::{Rule, broken};
 use crate::auth::AccountNo;
-use crate::shard::links::masks::PeerMask;
+use crate::shard::links::masks::SiblingMask;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::CloseReason;
 
@@ -72,7 +72,7 @@ impl Shard {
             self.busy_at = self.now;
             self.is_trimmed = false;
         }
-        if !self.ready.is_empty() || self.peers.has_input() || self.service_goes_on() {
+        if !self.ready.is_empty() || self.siblings.has_input() || self.service_goes_on() {
             return Next::Again;
         }
         Next::Sleep { deadline: self.next_deadline(), worked }
@@ -83,16 +83,16 @@ impl Shard {
         if broken(Rule::NoRecheck) {
             return false;
         }
-        if self.peers.is_spilled() {
+        if self.siblings.is_spilled() {
             self.settle(io);
-            // A peer that sleeps must hear of whatever found room just now: it was not there when this turn rang.
-            let moved = !broken(Rule::SilentRecheck) && self.peers.ring(io);
+            // A sibling that sleeps must hear of whatever found room just now: it was not there when this turn rang.
+            let moved = !broken(Rule::SilentRecheck) && self.siblings.ring(io);
             let may_speak = !self.must_keep_silent() && !self.local.dirty.is_empty();
             if moved || may_speak || !self.ready.is_empty() {
                 return true;
             }
         }
-        self.peers.has_input()
+        self.siblings.has_input()
     }
 
     fn next_deadline(&self) -> Option<u64> {
@@ -116,13 +116,13 @@ impl Shard {
 
     /// Handles what other shards have sent so far. `true` if there was something.
     pub(super) fn look<I: Io>(&mut self, io: &mut I) -> bool {
-        if self.peers.is_empty() || broken(Rule::NoInputWhileSpilled) && self.peers.is_spilled() {
+        if self.siblings.is_empty() || broken(Rule::NoInputWhileSpilled) && self.siblings.is_spilled() {
             return false;
         }
         if broken(Rule::InterestBeforeNote) {
             self.take_interest();
         }
-        if !self.peers.note(io) {
+        if !self.siblings.note(io) {
             return false;
         }
         if !broken(Rule::InterestBeforeNote) {
@@ -135,7 +135,7 @@ impl Shard {
     /// The look between receiving and parsing.
     pub(super) fn look_before_parsing<I: Io>(&mut self, io: &mut I) {
         if broken(Rule::NoInterestInLook) {
-            if self.peers.note(io) {
+            if self.siblings.note(io) {
                 self.take_messages(io);
             }
         } else if !broken(Rule::ParseBeforeLook) {
@@ -145,19 +145,19 @@ impl Shard {
 
     fn take_interest(&mut self) {
         let accounts = &mut self.accounts;
-        self.peers.take_interest(|pos, PeerInterest { account, holder, old, new, key }| {
+        self.siblings.take_interest(|pos, SiblingInterest { account, holder, old, new, key }| {
             reload::know_account(accounts, account, true);
             match holder {
-                None => accounts[account.index()].peer_interest(pos, key, old, new),
+                None => accounts[account.index()].sibling_interest(pos, key, old, new),
                 Some(holder) => accounts[account.index()].neighbour_interest(holder, key, old, new),
             }
         });
     }
 
     fn take_messages<I: Io>(&mut self, io: &mut I) {
-        while let Some((pos, batch)) = self.peers.next_batch() {
+        while let Some((pos, batch)) = self.siblings.next_batch() {
             self.receive(io, pos, &batch);
-            self.peers.finish_batch(pos, batch);
+            self.siblings.finish_batch(pos, batch);
         }
     }
 
@@ -168,7 +168,7 @@ impl Shard {
             self.flush_dirty(io);
         }
         self.settle(io);
-        self.peers.ring(io);
+        self.siblings.ring(io);
         self.flush_dirty(io);
         // Writing found broken or slow connections: what they were subscribed to is withdrawn at once.
         while !self.local.cut_off.is_empty() {
@@ -176,7 +176,7 @@ impl Shard {
                 self.close(io, slot, reason);
             }
             self.settle(io);
-            self.peers.ring(io);
+            self.siblings.ring(io);
             self.flush_dirty(io);
         }
         self.local.buffers.end_turn();
@@ -205,37 +205,37 @@ impl Shard {
 
     /// Whether something waits for room in a ring. What clients are told now could reach other shards before it.
     fn must_keep_silent(&self) -> bool {
-        self.peers.is_spilled() && !broken(Rule::OutputNotHeld) && !broken(Rule::OutputOfOthers)
+        self.siblings.is_spilled() && !broken(Rule::OutputNotHeld) && !broken(Rule::OutputOfOthers)
     }
 
     /// Publishes interest and messages, then holds and releases the connections that feed spill lists.
     ///
     /// Interest goes first, so that no message overtakes the subscription that it answers. What finds no room in the
-    /// ring of a peer waits in a spill list. A connection with messages there is *held*: it is not read, which bounds
-    /// the list, and not written to, since its client must not see a `PONG` or `+OK` before the messages have left. It
-    /// goes on when all lists that it fed are empty.
+    /// ring of a sibling waits in a spill list. A connection with messages there is *held*: it is not read, which
+    /// bounds the list, and not written to, since its client must not see a `PONG` or `+OK` before the messages have
+    /// left. It goes on when all lists that it fed are empty.
     fn settle<I: Io>(&mut self, io: &mut I) {
         if !self.neighbours.is_empty() {
             self.tell_neighbours();
         }
-        if self.peers.is_empty() {
+        if self.siblings.is_empty() {
             return;
         }
         self.gather_interest();
-        self.peers.commit_interest();
-        self.peers.commit_messages(io.now());
+        self.siblings.commit_interest();
+        self.siblings.commit_messages(io.now());
         let (conns, dirty, ready) = (&mut self.local.conns, &mut self.local.dirty, &mut self.ready);
-        self.peers.settle(|(slot, cid), peer, fate| {
+        self.siblings.settle(|(slot, cid), sibling, fate| {
             // The connection may have been closed since it fed the list, and its slot may have another one.
             let Some(conn) = conns.get_mut(slot).filter(|conn| conn.cid == cid) else { return };
             match fate {
-                Fate::Passed => conn.fed -= peer,
+                Fate::Passed => conn.fed -= sibling,
                 Fate::Held => {
-                    conn.fed -= peer;
-                    conn.held |= peer;
+                    conn.fed -= sibling;
+                    conn.held |= sibling;
                 }
                 Fate::Released => {
-                    conn.held -= peer;
+                    conn.held -= sibling;
                     if conn.held.is_empty() && !std::mem::replace(&mut conn.ready, true) {
                         ready.push(slot);
                     }
@@ -250,23 +250,23 @@ impl Shard {
     pub(super) fn gather_interest(&mut self) {
         for (number, account) in self.accounts.iter_mut().enumerate() {
             if account.has_changes() {
-                let peers = &mut self.peers;
+                let siblings = &mut self.siblings;
                 account.take_changes(|change| {
-                    peers.push_interest(AccountNo::at(number), None, change.old, change.new, &change.key)
+                    siblings.push_interest(AccountNo::at(number), None, change.old, change.new, &change.key)
                 });
             }
         }
     }
 
-    /// Commits the open batches in mid-turn if one of those for the peers of `mask` has grown large. All of them: a
-    /// message to several peers must not reach one of them ahead of the others.
-    pub(super) fn commit_large<I: Io>(&mut self, io: &mut I, mask: PeerMask) {
-        if self.peers.has_large(mask) && !self.withholds {
+    /// Commits the open batches in mid-turn if one of those for the siblings of `mask` has grown large. All of them: a
+    /// message to several siblings must not reach one of them ahead of the others.
+    pub(super) fn commit_large<I: Io>(&mut self, io: &mut I, mask: SiblingMask) {
+        if self.siblings.has_large(mask) && !self.withholds {
             self.attend_service(io);
             self.gather_interest();
-            self.peers.commit_interest();
-            self.peers.commit_messages(io.now());
-            self.peers.ring(io);
+            self.siblings.commit_interest();
+            self.siblings.commit_messages(io.now());
+            self.siblings.ring(io);
         }
     }
 
@@ -277,7 +277,7 @@ impl Shard {
         }
         self.attend_service(io);
         self.settle(io);
-        self.peers.ring(io);
+        self.siblings.ring(io);
         if self.must_keep_silent() {
             // They stay dirty, and are written to when there is room.
             return self.local.large.clear();
@@ -359,7 +359,7 @@ impl Shard {
         if self.keeps_buffers() && self.now >= self.busy_at + TRIM_AFTER {
             self.is_trimmed = true;
             self.local.buffers.trim();
-            self.peers.trim();
+            self.siblings.trim();
             self.inquiries.clear();
             self.read_buffer = Vec::new();
             self.spare_block = None;

@@ -9,7 +9,7 @@ use generator::{Generator, Gn};
 use super::world::{Audit, enter, give_way, point, with};
 use crate::auth::Check;
 use crate::shard::io::{Io, Recv, Sent};
-use crate::shard::links::peers::Links;
+use crate::shard::links::siblings::Links;
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Config, Next, ServerState, Shard};
 

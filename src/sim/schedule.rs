@@ -16,7 +16,7 @@ use super::history::{Deeds, History};
 use super::scenarios::access::{Age, Reload};
 use super::world::{self, Audit, Pipe, World, with};
 use crate::auth::AccessTable;
-use crate::shard::links::peers::mesh;
+use crate::shard::links::siblings::mesh;
 use crate::shard::rules::{Rule, break_rule};
 use crate::shard::{Config, ServerState};
 use crate::wire::info::{ServerInfo, TlsNotice};

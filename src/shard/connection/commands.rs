@@ -260,13 +260,13 @@ impl Shard {
 
     /// Interest of this connection changes on every shard: its output follows that news.
     pub(crate) fn feed_all(&mut self, slot: ConnSlot) {
-        if self.peers.is_empty() {
+        if self.siblings.is_empty() {
             return;
         }
         let conn = &mut self.local.conns[slot];
-        let fresh = self.peers.all() - conn.fed;
+        let fresh = self.siblings.all() - conn.fed;
         conn.fed |= fresh;
-        self.peers.feed(fresh, (slot, conn.cid));
+        self.siblings.feed(fresh, (slot, conn.cid));
     }
 
     /// Removes subscriptions that have had their last message.

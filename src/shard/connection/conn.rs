@@ -15,7 +15,7 @@
 //! Besides, no connection is written to while anything of its shard waits for room in a ring (`must_keep_silent`).
 //!
 //! `ready` and `dirty` mean that the shard's list of that name has the connection: it is read, or written to, next
-//! time. `fed` becomes `held` at the end of the turn if the batch for that peer finds no room in its ring.
+//! time. `fed` becomes `held` at the end of the turn if the batch for that sibling finds no room in its ring.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence};
 use crate::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::authorization::ConnectionType;
-use crate::shard::links::masks::PeerMask;
+use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::Neighbour;
 use crate::shard::slots::ConnSlot;
 use crate::shard::slots::SubSlot;
@@ -174,10 +174,10 @@ pub(crate) struct Conn {
     pub(crate) ready: bool,
     /// The last write did not take everything.
     pub(crate) blocked: bool,
-    /// Peers whose open batch holds something of this connection.
-    pub(crate) fed: PeerMask,
-    /// Peers whose spill list holds something of this connection: not read.
-    pub(crate) held: PeerMask,
+    /// Siblings whose open batch holds something of this connection.
+    pub(crate) fed: SiblingMask,
+    /// Siblings whose spill list holds something of this connection: not read.
+    pub(crate) held: SiblingMask,
     /// Milliseconds that the stall gates of its subscribers ask it to wait, gathered during one read.
     pub(crate) stall: u8,
     /// Not read before this time; 0 when the pause is over.
@@ -237,8 +237,8 @@ impl Conn {
             dirty: false,
             ready: false,
             blocked: false,
-            fed: PeerMask::NONE,
-            held: PeerMask::NONE,
+            fed: SiblingMask::NONE,
+            held: SiblingMask::NONE,
             stall: 0,
             stalled_until: 0,
             gated_until: 0,

@@ -317,7 +317,7 @@ impl Shard {
         if conn.neighbour.is_none() {
             self.local.counters.connections -= 1;
             self.shared.connections.fetch_sub(1, Ordering::Relaxed);
-            self.shared.connections_by_shard[usize::from(self.peers.shard())].fetch_sub(1, Ordering::Relaxed);
+            self.shared.connections_by_shard[usize::from(self.siblings.shard())].fetch_sub(1, Ordering::Relaxed);
         }
         if let Some(reason) = conn.closing {
             io.farewell(slot, reason);
@@ -390,7 +390,7 @@ impl Shard {
         let is_answered = self.has_service_answered();
         is_answered
             && self.ready.iter().filter_map(|slot| self.local.conns.get(*slot)).all(|conn| conn.neighbour.is_some())
-            && !self.peers.is_spilled()
+            && !self.siblings.is_spilled()
             && !self.local.conns.iter().any(|(_, conn)| is_waiting(conn))
     }
 

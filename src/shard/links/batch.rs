@@ -495,7 +495,7 @@ impl<'a> Iterator for Items<'a> {
 
 /// A change of interest that one shard tells the others.
 #[derive(Debug)]
-pub(crate) struct PeerInterest<'a> {
+pub(crate) struct SiblingInterest<'a> {
     pub(crate) account: AccountNo,
     /// `None` for the shard's own subscribers.
     pub(crate) holder: Option<&'a Arc<Holder>>,
@@ -513,8 +513,8 @@ pub(crate) struct InterestBatch {
 }
 
 impl InterestBatch {
-    pub(crate) fn push(&mut self, change: &PeerInterest<'_>) {
-        let PeerInterest { account, holder, old, new, key } = *change;
+    pub(crate) fn push(&mut self, change: &SiblingInterest<'_>) {
+        let SiblingInterest { account, holder, old, new, key } = *change;
         let place = holder.map_or(u32::MAX, |holder| {
             if self.holders.last().is_none_or(|last| last.number != holder.number) {
                 self.holders.push(holder.clone());
@@ -546,7 +546,7 @@ impl InterestBatch {
     }
 
     /// In order.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = PeerInterest<'_>> {
+    pub(crate) fn changes(&self) -> impl Iterator<Item = SiblingInterest<'_>> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
             let (raw, after) = rest.split_first_chunk::<20>()?;
@@ -554,7 +554,7 @@ impl InterestBatch {
             let (key, after) = after.split_at(number(4) as usize);
             rest = after;
             let holder = self.holders.get(number(1) as usize);
-            Some(PeerInterest { account: AccountNo(number(0)), holder, old: number(2), new: number(3), key })
+            Some(SiblingInterest { account: AccountNo(number(0)), holder, old: number(2), new: number(3), key })
         })
     }
 }
@@ -650,8 +650,8 @@ mod tests {
     #[test]
     fn interest_comes_out_as_it_went_in() {
         let mut batch = InterestBatch::default();
-        batch.push(&PeerInterest { account: AccountNo(1), holder: None, old: 0, new: 1, key: b"foo.>" });
-        batch.push(&PeerInterest { account: AccountNo(0), holder: None, old: 7, new: 2, key: b"foo q" });
+        batch.push(&SiblingInterest { account: AccountNo(1), holder: None, old: 0, new: 1, key: b"foo.>" });
+        batch.push(&SiblingInterest { account: AccountNo(0), holder: None, old: 7, new: 2, key: b"foo q" });
         let all: Vec<_> = batch.changes().map(|change| (change.account, change.old, change.new, change.key)).collect();
         assert_eq!(all, [(AccountNo(1), 0, 1, &b"foo.>"[..]), (AccountNo(0), 7, 2, &b"foo q"[..])]);
     }

@@ -1,18 +1,18 @@
 //! Sets of shards, a bit for each.
 //!
-//! The other shards of a server are the *peers* of a shard. It counts them without itself: shard 2 is peer 1 of shard
-//! 0, and peer 2 of shard 3. What a shard keeps to itself names peers ([`PeerMask`]), what it tells others names shards
-//! ([`ShardMask`]).
+//! The other shards of a server are the *siblings* of a shard. It counts them without itself: shard 2 is sibling 1 of
+//! shard 0, and sibling 2 of shard 3. What a shard keeps to itself names siblings ([`SiblingMask`]), what it tells
+//! others names shards ([`ShardMask`]).
 
 use std::ops::{BitOr, BitOrAssign, Sub, SubAssign};
 
 use crate::config::values::SHARDS_MAX;
 
-/// Position of another shard among the peers of this one.
+/// Position of another shard among the siblings of this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct PeerPos(pub(crate) u8);
+pub(crate) struct SiblingPos(pub(crate) u8);
 
-impl PeerPos {
+impl SiblingPos {
     #[inline(always)]
     pub(crate) fn at(index: usize) -> Self {
         Self(index as u8)
@@ -24,14 +24,14 @@ impl PeerPos {
     }
 }
 
-/// Some of the peers of a shard.
+/// Some of the siblings of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PeerMask(u64);
+pub(crate) struct SiblingMask(u64);
 
-impl PeerMask {
+impl SiblingMask {
     pub(crate) const NONE: Self = Self(0);
 
-    /// The first `count` peers.
+    /// The first `count` siblings.
     pub(crate) fn first(count: usize) -> Self {
         Self((1u64 << count).wrapping_sub(1))
     }
@@ -42,7 +42,7 @@ impl PeerMask {
     }
 
     #[inline(always)]
-    pub(crate) fn has(self, pos: PeerPos) -> bool {
+    pub(crate) fn has(self, pos: SiblingPos) -> bool {
         self.0 & 1 << pos.0 != 0
     }
 
@@ -50,21 +50,21 @@ impl PeerMask {
         self.0.count_ones() as usize
     }
 
-    /// The peers in the order of their positions.
+    /// The siblings in the order of their positions.
     #[inline(always)]
-    pub(crate) fn iter(self) -> impl Iterator<Item = PeerPos> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = SiblingPos> {
         let mut rest = self.0;
         std::iter::from_fn(move || {
-            let pos = (rest != 0).then(|| PeerPos(rest.trailing_zeros() as u8))?;
+            let pos = (rest != 0).then(|| SiblingPos(rest.trailing_zeros() as u8))?;
             rest &= rest - 1;
             Some(pos)
         })
     }
 }
 
-impl From<PeerPos> for PeerMask {
+impl From<SiblingPos> for SiblingMask {
     #[inline(always)]
-    fn from(pos: PeerPos) -> Self {
+    fn from(pos: SiblingPos) -> Self {
         Self(1 << pos.0)
     }
 }
@@ -85,15 +85,15 @@ impl ShardMask {
         self.0.count_ones() as usize
     }
 
-    /// Those of them that are peers of `shard`.
-    pub(crate) fn peers_of(self, shard: u16) -> PeerMask {
+    /// Those of them that are siblings of `shard`.
+    pub(crate) fn siblings_of(self, shard: u16) -> SiblingMask {
         let below = (1 << shard) - 1;
-        PeerMask(self.0 & below | self.0 >> 1 & !below)
+        SiblingMask(self.0 & below | self.0 >> 1 & !below)
     }
 }
 
-/// The peers of either.
-impl<T: Into<PeerMask>> BitOr<T> for PeerMask {
+/// The siblings of either.
+impl<T: Into<SiblingMask>> BitOr<T> for SiblingMask {
     type Output = Self;
 
     #[inline(always)]
@@ -102,15 +102,15 @@ impl<T: Into<PeerMask>> BitOr<T> for PeerMask {
     }
 }
 
-impl<T: Into<PeerMask>> BitOrAssign<T> for PeerMask {
+impl<T: Into<SiblingMask>> BitOrAssign<T> for SiblingMask {
     #[inline(always)]
     fn bitor_assign(&mut self, other: T) {
         *self = *self | other;
     }
 }
 
-/// The peers of the first that are not in the second.
-impl<T: Into<PeerMask>> Sub<T> for PeerMask {
+/// The siblings of the first that are not in the second.
+impl<T: Into<SiblingMask>> Sub<T> for SiblingMask {
     type Output = Self;
 
     #[inline(always)]
@@ -119,7 +119,7 @@ impl<T: Into<PeerMask>> Sub<T> for PeerMask {
     }
 }
 
-impl<T: Into<PeerMask>> SubAssign<T> for PeerMask {
+impl<T: Into<SiblingMask>> SubAssign<T> for SiblingMask {
     #[inline(always)]
     fn sub_assign(&mut self, other: T) {
         *self = *self - other;
@@ -132,23 +132,23 @@ mod tests {
 
     /// Shards 0, 2, 3 and 63 as each of them sees the others.
     #[test]
-    fn a_shard_is_another_peer_for_each_shard() {
+    fn a_shard_is_another_sibling_for_each_shard() {
         let shards = [0, 2, 3, 63].into_iter().fold(ShardMask::default(), ShardMask::with);
         assert_eq!(shards.len(), 4);
-        for (shard, peers) in
+        for (shard, siblings) in
             [(0, [1, 2, 62].as_slice()), (1, &[0, 1, 2, 62]), (2, &[0, 2, 62]), (3, &[0, 2, 62]), (63, &[0, 2, 3])]
         {
-            let seen: Vec<u8> = shards.peers_of(shard).iter().map(|pos| pos.0).collect();
-            assert_eq!(seen, peers, "shard {shard}");
+            let seen: Vec<u8> = shards.siblings_of(shard).iter().map(|pos| pos.0).collect();
+            assert_eq!(seen, siblings, "shard {shard}");
         }
     }
 
     #[test]
     fn masks_are_sets() {
-        let some = PeerMask::from(PeerPos(1)) | PeerPos(63);
-        assert!(some.has(PeerPos(63)) && !some.has(PeerPos(0)) && some.len() == 2);
-        assert_eq!(some - PeerPos(63) - PeerPos(5), PeerPos(1).into());
-        assert_eq!(PeerMask::first(2) | some, PeerMask::first(2) | PeerPos(63));
-        assert!((some - some).is_empty() && PeerMask::first(0).is_empty());
+        let some = SiblingMask::from(SiblingPos(1)) | SiblingPos(63);
+        assert!(some.has(SiblingPos(63)) && !some.has(SiblingPos(0)) && some.len() == 2);
+        assert_eq!(some - SiblingPos(63) - SiblingPos(5), SiblingPos(1).into());
+        assert_eq!(SiblingMask::first(2) | some, SiblingMask::first(2) | SiblingPos(63));
+        assert!((some - some).is_empty() && SiblingMask::first(0).is_empty());
     }
 }

@@ -1,12 +1,12 @@
 //! What joins the shards: rings, and the batches that travel on them.
 //!
-//! Between each two shards there are four rings ([`crate::shard::links::peers::mesh`]): interest and messages, in both
-//! directions. Interest is published first, so that a message never overtakes the subscription that caused it. An item
-//! of a ring is a *batch*: many messages side by side in one buffer that the slot owns and that is swapped, not copied;
-//! bodies above a few KiB are handed over by reference instead. Slots and bytes are bounded (`--ring_slots`,
+//! Between each two shards there are four rings ([`crate::shard::links::siblings::mesh`]): interest and messages, in
+//! both directions. Interest is published first, so that a message never overtakes the subscription that caused it. An
+//! item of a ring is a *batch*: many messages side by side in one buffer that the slot owns and that is swapped, not
+//! copied; bodies above a few KiB are handed over by reference instead. Slots and bytes are bounded (`--ring_slots`,
 //! `--ring_bytes`).
 //!
-//! What does not fit goes to a *spill list* of that peer, and every connection that has contributed to it is *held*:
+//! What does not fit goes to a *spill list* of that sibling, and every connection that has contributed to it is *held*:
 //! not read, and not written to, until the list is empty. Not read, because this bounds the list: it can only grow by
 //! what was read already. Not written to, because its PONG would otherwise claim more than is true. A shard always
 //! drains its ring input, also while it waits for room itself; so some shard can always go on, and lists become empty.
@@ -17,4 +17,4 @@
 
 pub(crate) mod batch;
 pub(crate) mod masks;
-pub mod peers;
+pub mod siblings;

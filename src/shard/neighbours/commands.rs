@@ -177,7 +177,7 @@ impl Shard {
         passage: &Passage<'_>,
     ) {
         count_publish(&mut self.local.conns[slot], &mut self.local.counters, message.size(), self.now);
-        let origin = Origin { shard: self.peers.shard(), conn: slot, cid: passage.id };
+        let origin = Origin { shard: self.siblings.shard(), conn: slot, cid: passage.id };
         let publisher = Publisher { origin, here: Some(slot), echo: true };
         let subject = without_prefix(message.destination());
         // Like a client, the other end of a leafnode connection is not trusted, and knows no mappings of this server.

@@ -12,7 +12,7 @@ use super::log_oversized;
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
-use crate::shard::links::masks::PeerPos;
+use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::Destinations;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
@@ -118,7 +118,7 @@ impl Shard {
         let Passage { origin, reply_prefix, .. } = *passage;
         let mut recipients = recipients.peekable();
         let has_any = recipients.peek().is_some();
-        let mut itineraries: SmallVec<[(PeerPos, Names<'a>); 2]> = SmallVec::new();
+        let mut itineraries: SmallVec<[(SiblingPos, Names<'a>); 2]> = SmallVec::new();
         let mut queues = Names::new();
         while let Some((card, queue)) = recipients.next() {
             if let Some(queue) = queue.filter(|_| queues.len() < NAMES_MAX) {
@@ -130,7 +130,7 @@ impl Shard {
             if passage.is_for_groups_only {
                 queues.push(GROUPS_ONLY);
             }
-            if let Some(pos) = self.peers.find(card.shard) {
+            if let Some(pos) = self.siblings.find(card.shard) {
                 let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);
                 let place = open.unwrap_or_else(|| {
                     itineraries.push((pos, Names::from_slice(&[origin, reply_prefix])));
@@ -147,7 +147,7 @@ impl Shard {
         for (pos, names) in &itineraries {
             let flags = MessageFlags { abroad: true, ..MessageFlags::default() };
             self.feed(publisher, (*pos).into());
-            self.peers.open(*pos).push_message(account, publisher.origin, flags, names.iter().copied(), message);
+            self.siblings.open(*pos).push_message(account, publisher.origin, flags, names.iter().copied(), message);
         }
         has_any
     }

@@ -269,8 +269,8 @@ impl Shard {
             && (card.exports.lets_interest(pattern, queue, card.side.is_leaf()) || is_between_servers(pattern))
         {
             self.accounts[account.index()].neighbour_interest(holder, key, old, new);
-            if !self.peers.is_empty() {
-                self.peers.push_interest(account, Some(holder), old, new, key);
+            if !self.siblings.is_empty() {
+                self.siblings.push_interest(account, Some(holder), old, new, key);
             }
         }
     }

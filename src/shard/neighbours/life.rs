@@ -184,7 +184,7 @@ impl Shard {
         self.tell_neighbours();
         self.choose_journals();
         // Its successor may be a connection of another shard, which must not take this interest for a third server's.
-        self.peers.commit_interest();
+        self.siblings.commit_interest();
         if let Some(events) = self.local.neighbour(slot).events.take() {
             // A channel that is full tells of the end by closing.
             let _ = events.try_send(Event::Closed(reason));

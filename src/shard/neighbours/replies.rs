@@ -281,7 +281,7 @@ impl Shard {
             let hubs = abroad.plain.iter().filter(|holder| holder.card.side == Side::Hub && passage.may_reach(holder));
             self.send_to_neighbours(account, publisher, message, passage, hubs.map(|holder| (&*holder.card, None)));
         }
-        self.commit_large(io, self.peers.all());
+        self.commit_large(io, self.siblings.all());
     }
 }
 

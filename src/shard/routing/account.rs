@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::auth::PermissionsId;
 use crate::auth::access_table::AccountFacts;
-use crate::shard::links::masks::{PeerMask, PeerPos};
+use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::slots::SubSlot;
 use crate::shard::snapshot::IndexSnapshot;
 use crate::subject::{self, Index, Matches};
@@ -33,7 +33,7 @@ pub(crate) enum Target {
     /// A subscription of this shard.
     Sub(SubSlot),
     /// Another shard: `weight` queue members there, or 1 for any number of plain subscriptions.
-    Peer { pos: PeerPos, weight: u32 },
+    Sibling { pos: SiblingPos, weight: u32 },
     /// Another server, by the number of its [`Holder`], with so many queue members, or 1 for any number of others.
     Neighbour { holder: u32, weight: u32 },
 }
@@ -44,8 +44,8 @@ pub(crate) struct Destinations {
     generation: u64,
     /// Plain subscriptions of this shard.
     pub(crate) plain: Vec<SubSlot>,
-    /// Peers with plain subscriptions.
-    pub(crate) peers: PeerMask,
+    /// Siblings with plain subscriptions.
+    pub(crate) siblings: SiblingMask,
     /// One entry per queue group name.
     pub(crate) queues: SmallVec<[QueueMembers; 1]>,
     /// Other servers; `None` if nobody there wants it.
@@ -68,7 +68,7 @@ impl Destinations {
 
     /// Whether anybody wants them beside some plain subscriptions of this shard.
     pub(crate) fn is_wanted_beside(&self, these: &[SubSlot]) -> bool {
-        let is_wanted_elsewhere = !self.peers.is_empty() || self.abroad.is_some();
+        let is_wanted_elsewhere = !self.siblings.is_empty() || self.abroad.is_some();
         is_wanted_elsewhere || !self.queues.is_empty() || self.plain.iter().any(|slot| !these.contains(slot))
     }
 
@@ -78,7 +78,7 @@ impl Destinations {
     }
 
     pub(crate) fn is_wanted_here(&self) -> bool {
-        !self.plain.is_empty() || !self.peers.is_empty() || !self.queues.is_empty()
+        !self.plain.is_empty() || !self.siblings.is_empty() || !self.queues.is_empty()
     }
 
     /// The same with nobody but its queue groups.
@@ -105,10 +105,10 @@ pub(crate) struct QueueMembers {
     pub(crate) name: Box<[u8]>,
     /// Members on this shard.
     pub(crate) local: Vec<SubSlot>,
-    /// Members elsewhere: peer and count.
-    pub(crate) peers: SmallVec<[(PeerPos, u32); 2]>,
-    /// Sum of `peers`.
-    pub(crate) peer_weight: u32,
+    /// Members elsewhere: sibling and count.
+    pub(crate) siblings: SmallVec<[(SiblingPos, u32); 2]>,
+    /// Sum of `siblings`.
+    pub(crate) sibling_weight: u32,
 }
 
 /// How the index of an account has been used, for `/subsz`.
@@ -141,7 +141,7 @@ pub(crate) struct Account {
     matches: Matches<Target>,
     /// Own interest, as the other shards are told it; empty if there are none.
     interest: Tally,
-    has_peers: bool,
+    has_siblings: bool,
     /// Of other servers' interest, by number, each with the count of its entries in the index.
     holders: HashMap<u32, (Arc<Holder>, usize), foldhash::fast::RandomState>,
     pub(crate) journalled: Journalled,
@@ -192,7 +192,7 @@ impl Watched {
 }
 
 impl Account {
-    pub(crate) fn new(name: &str, has_peers: bool) -> Self {
+    pub(crate) fn new(name: &str, has_siblings: bool) -> Self {
         Self {
             name: name.into(),
             crosses: false,
@@ -204,7 +204,7 @@ impl Account {
             last: None,
             matches: Matches::default(),
             interest: Tally::default(),
-            has_peers,
+            has_siblings,
             holders: HashMap::default(),
             journalled: Journalled::Nobody,
             journal: Vec::new(),
@@ -217,9 +217,9 @@ impl Account {
     }
 
     /// The account that an access table describes.
-    pub(crate) fn of(facts: &AccountFacts, has_peers: bool) -> Self {
+    pub(crate) fn of(facts: &AccountFacts, has_siblings: bool) -> Self {
         let maps = facts.mappings().is_some();
-        Self { crosses: facts.crosses(), maps, ..Self::new(&facts.name, has_peers) }
+        Self { crosses: facts.crosses(), maps, ..Self::new(&facts.name, has_siblings) }
     }
 
     /// Whether a message reaches somebody who has subscribed to this very subject, in `group` unless that is empty.
@@ -304,27 +304,31 @@ impl Account {
         for target in &self.matches.plain {
             match *target {
                 Target::Sub(slot) => destinations.plain.push(slot),
-                Target::Peer { pos, .. } => destinations.peers |= pos,
+                Target::Sibling { pos, .. } => destinations.siblings |= pos,
                 Target::Neighbour { .. } => {}
             }
         }
         for group in &self.matches.queues {
-            let mut queue =
-                QueueMembers { name: group.name[..].into(), local: Vec::new(), peers: SmallVec::new(), peer_weight: 0 };
+            let mut queue = QueueMembers {
+                name: group.name[..].into(),
+                local: Vec::new(),
+                siblings: SmallVec::new(),
+                sibling_weight: 0,
+            };
             for target in &group.members {
                 match *target {
                     Target::Sub(slot) => queue.local.push(slot),
-                    Target::Peer { pos, weight } => {
-                        queue.peer_weight += weight;
-                        match queue.peers.iter_mut().find(|(known, _)| *known == pos) {
+                    Target::Sibling { pos, weight } => {
+                        queue.sibling_weight += weight;
+                        match queue.siblings.iter_mut().find(|(known, _)| *known == pos) {
                             Some((_, sum)) => *sum += weight,
-                            None => queue.peers.push((pos, weight)),
+                            None => queue.siblings.push((pos, weight)),
                         }
                     }
                     Target::Neighbour { .. } => {}
                 }
             }
-            if !queue.local.is_empty() || queue.peer_weight > 0 {
+            if !queue.local.is_empty() || queue.sibling_weight > 0 {
                 destinations.queues.push(queue);
             }
         }
@@ -347,7 +351,7 @@ impl Account {
                     destinations.plain.push(slot)
                 }
                 Target::Sub(_) | Target::Neighbour { .. } => {}
-                Target::Peer { pos, .. } => destinations.peers |= pos,
+                Target::Sibling { pos, .. } => destinations.siblings |= pos,
             }
         }
     }
@@ -443,8 +447,8 @@ impl Account {
     }
 
     /// Another shard's interest in `key` changed.
-    pub(crate) fn peer_interest(&mut self, pos: PeerPos, key: &[u8], old: u32, new: u32) {
-        self.replace(key, |weight| Target::Peer { pos, weight }, old, new);
+    pub(crate) fn sibling_interest(&mut self, pos: SiblingPos, key: &[u8], old: u32, new: u32) {
+        self.replace(key, |weight| Target::Sibling { pos, weight }, old, new);
         let (pattern, queue) = split_key(key);
         self.note(None, pattern, queue, i64::from(new) - i64::from(old));
         if subject::has_wildcard(pattern) {
@@ -454,7 +458,7 @@ impl Account {
                 if queue.is_some() || new == 0 {
                     return false;
                 }
-                destinations.peers |= pos;
+                destinations.siblings |= pos;
                 true
             });
         }
@@ -477,7 +481,7 @@ impl Account {
     }
 
     fn count(&mut self, pattern: &[u8], queue: Option<&[u8]>, by: i64) {
-        if self.has_peers {
+        if self.has_siblings {
             self.interest.add(&join_key(pattern, queue), queue.is_some(), by);
         }
     }

@@ -299,7 +299,7 @@ impl Shard {
             spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message, 0);
         }
         // Not earlier: whoever gets the message must not be able to speak of it before it is on its way to all others.
-        self.commit_large(io, self.peers.all());
+        self.commit_large(io, self.siblings.all());
         spread
     }
 
@@ -344,7 +344,7 @@ impl Shard {
                 }
             }
             spread.taken += self.local.deliver_to_all(&destinations.plain, &message, publisher);
-            let (others, _) = self.publish_to_groups_and_peers(
+            let (others, _) = self.publish_to_groups_and_siblings(
                 destinations,
                 publisher,
                 &message,
@@ -375,7 +375,7 @@ impl Shard {
             let members = legs.iter().enumerate().filter_map(|(n, leg)| {
                 let queue =
                     leg.destinations.queue(name).filter(|queue| self.local.may_take(queue, &leg.subject, publisher))?;
-                Some((n, queue.local.len() as u32 + queue.peer_weight))
+                Some((n, queue.local.len() as u32 + queue.sibling_weight))
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
             let rivals = legs[0].destinations.abroad.as_ref().and_then(|abroad| abroad.group(name));
@@ -551,7 +551,7 @@ impl Shard {
     }
 
     /// An answer that another shard has passed on with what it `said` of who has given it.
-    pub(crate) fn answer_of_peer(
+    pub(crate) fn answer_of_sibling(
         &mut self,
         said: &[u8],
         account: AccountNo,
@@ -575,8 +575,8 @@ impl Shard {
             return 0;
         }
         let Some((shard, id)) = self.awaited.address(message.destination()) else { return 0 };
-        if shard != self.peers.shard() {
-            let Some(pos) = self.peers.find(shard) else { return 0 };
+        if shard != self.siblings.shard() {
+            let Some(pos) = self.siblings.find(shard) else { return 0 };
             let flags = MessageFlags { answer: true, ..MessageFlags::default() };
             let said = match by {
                 Answerer::Here(from) if leads_on(id) => {
@@ -589,7 +589,7 @@ impl Shard {
             };
             let said = Some(&*said).filter(|said| !said.is_empty() && said.len() <= usize::from(u16::MAX));
             self.feed(publisher, pos.into());
-            self.peers.open(pos).push_message(account, publisher.origin, flags, said.into_iter(), message);
+            self.siblings.open(pos).push_message(account, publisher.origin, flags, said.into_iter(), message);
             return 1;
         }
         let now = self.now;

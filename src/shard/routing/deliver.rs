@@ -12,7 +12,7 @@ use crate::shard::connection::conn::{Conn, Sid};
 use crate::shard::connection::permission::Permission;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags, NoTakersReply, Origin, Trail};
-use crate::shard::links::masks::{PeerMask, PeerPos};
+use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::neighbours::card::Passage;
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
@@ -121,7 +121,7 @@ impl Shard {
     pub(crate) fn count_publisher(&mut self, slot: ConnSlot, message: &Message<'_>) -> Publisher {
         let conn = &mut self.local.conns[slot];
         count_publish(conn, &mut self.local.counters, message.size(), self.now);
-        let origin = Origin { shard: self.peers.shard(), conn: slot, cid: conn.cid };
+        let origin = Origin { shard: self.siblings.shard(), conn: slot, cid: conn.cid };
         Publisher { origin, here: Some(slot), echo: conn.options.echo }
     }
 
@@ -156,7 +156,7 @@ impl Shard {
     ) -> Spread {
         let block;
         let mut message = *message;
-        let is_shared_by_many = destinations.plain.len() > 1 || !destinations.peers.is_empty();
+        let is_shared_by_many = destinations.plain.len() > 1 || !destinations.siblings.is_empty();
         if let Tail::Joined(_) = message.tail
             && is_shared_by_many
             && message.size() > INLINE_BODY_MAX
@@ -167,9 +167,9 @@ impl Shard {
         }
         let message = &message;
         let mut spread = Spread::default();
-        let mut grown = PeerMask::NONE;
+        let mut grown = SiblingMask::NONE;
         if destinations.abroad.is_some() {
-            grown = self.peers.all();
+            grown = self.siblings.all();
             match self.publish_along_abroad(account, destinations, publisher, message, passage) {
                 ControlFlow::Continue(is_taken) => spread.taken = is_taken.into(),
                 ControlFlow::Break(()) => return Spread { taken: 1, sent: 0 },
@@ -180,11 +180,11 @@ impl Shard {
             [only] => usize::from(self.local.deliver(only, message, publisher, None)),
             ref several => self.local.deliver_to_all(several, message, publisher),
         };
-        if !destinations.queues.is_empty() || !destinations.peers.is_empty() {
+        if !destinations.queues.is_empty() || !destinations.siblings.is_empty() {
             let may_be_refused = spread.taken == 0 || broken(Rule::StatusInSpite);
             let status = if wants_503 && may_be_refused { Status::Wanted } else { Status::Unwanted };
             let (others, mask) =
-                self.publish_to_groups_and_peers(destinations, publisher, message, account, status, passage.queues);
+                self.publish_to_groups_and_siblings(destinations, publisher, message, account, status, passage.queues);
             spread += others;
             grown |= mask;
         }
@@ -264,9 +264,9 @@ impl Shard {
         }
     }
 
-    /// Notes that a publisher of this shard has something in the open batches of the peers of `mask`.
+    /// Notes that a publisher of this shard has something in the open batches of the siblings of `mask`.
     #[inline]
-    pub(crate) fn feed(&mut self, publisher: &Publisher, mask: PeerMask) {
+    pub(crate) fn feed(&mut self, publisher: &Publisher, mask: SiblingMask) {
         // A message that has been to another shard may outlive its connection.
         if let Some(slot) = publisher.here
             && let Some(conn) = self.local.conns.get_mut(slot)
@@ -274,7 +274,7 @@ impl Shard {
             let fresh = mask - conn.fed;
             if !fresh.is_empty() {
                 conn.fed |= fresh;
-                self.peers.feed(fresh, (slot, conn.cid));
+                self.siblings.feed(fresh, (slot, conn.cid));
             }
         }
     }
@@ -282,9 +282,9 @@ impl Shard {
     /// Delivers to one member of each queue group among the destinations, and puts the message into the open batches of
     /// the shards that have other takers. `groups` are the queue groups to serve; `None` for all.
     ///
-    /// Gives the peers that the message goes to: the caller commits their batches if one has grown large, but not
+    /// Gives the siblings that the message goes to: the caller commits their batches if one has grown large, but not
     /// before the message is in all of them.
-    pub(crate) fn publish_to_groups_and_peers(
+    pub(crate) fn publish_to_groups_and_siblings(
         &mut self,
         destinations: &Destinations,
         publisher: &Publisher,
@@ -292,11 +292,11 @@ impl Shard {
         account: AccountNo,
         status: Status,
         groups: Option<&[&[u8]]>,
-    ) -> (Spread, PeerMask) {
+    ) -> (Spread, SiblingMask) {
         // Groups whose chosen member is elsewhere, with its shard. `refused_here` has those of which a member here was
         // chosen, but all members here refuse.
-        let mut assigned: SmallVec<[(PeerPos, u16); 4]> = SmallVec::new();
-        let mut refused_here: SmallVec<[(PeerPos, u16); 2]> = SmallVec::new();
+        let mut assigned: SmallVec<[(SiblingPos, u16); 4]> = SmallVec::new();
+        let mut refused_here: SmallVec<[(SiblingPos, u16); 2]> = SmallVec::new();
         let mut taken = 0;
         for (n, queue) in destinations.queues.iter().enumerate() {
             if groups.is_some_and(|groups| !groups.contains(&&*queue.name)) {
@@ -304,13 +304,13 @@ impl Shard {
             }
             match self.choose_member(queue, publisher, message) {
                 Choice::Local => taken += 1,
-                Choice::Peer(pos) => assigned.push((pos, n as u16)),
-                Choice::PeerInstead(pos) => refused_here.push((pos, n as u16)),
+                Choice::Sibling(pos) => assigned.push((pos, n as u16)),
+                Choice::SiblingInstead(pos) => refused_here.push((pos, n as u16)),
                 Choice::Nobody => {}
             }
         }
         // A shard gets one item for its plain subscriptions and all groups that were assigned to it.
-        let together = assigned.iter().fold(destinations.peers, |mask, (pos, _)| mask | *pos);
+        let together = assigned.iter().fold(destinations.siblings, |mask, (pos, _)| mask | *pos);
         let mask = refused_here.iter().fold(together, |mask, (pos, _)| mask | *pos);
         if mask.is_empty() {
             return (Spread { taken, sent: 0 }, mask);
@@ -330,20 +330,20 @@ impl Shard {
         };
         self.feed(publisher, mask);
         for pos in together.iter() {
-            let flags = MessageFlags { plain: destinations.peers.has(pos), no_takers, ..MessageFlags::default() };
+            let flags = MessageFlags { plain: destinations.siblings.has(pos), no_takers, ..MessageFlags::default() };
             let names = assigned
                 .iter()
                 .filter(|(assigned_pos, _)| *assigned_pos == pos)
                 .map(|(_, n)| &*destinations.queues[usize::from(*n)].name);
-            self.peers.open(pos).push_message(account, publisher.origin, flags, names, message);
+            self.siblings.open(pos).push_message(account, publisher.origin, flags, names, message);
         }
         // The trail keeps a group from coming back to this shard. It holds for a whole item, so each group that was
         // refused here has an item of its own.
-        let trail = Trail::default().refused_by(self.peers.shard());
+        let trail = Trail::default().refused_by(self.siblings.shard());
         for (pos, n) in refused_here {
             let flags = MessageFlags { no_takers, trail, ..MessageFlags::default() };
             let name = std::iter::once(&*destinations.queues[usize::from(n)].name);
-            self.peers.open(pos).push_message(account, publisher.origin, flags, name, message);
+            self.siblings.open(pos).push_message(account, publisher.origin, flags, name, message);
         }
         (Spread { taken, sent }, mask)
     }
@@ -360,11 +360,11 @@ impl Shard {
         let (pos, trail) = match self.choose_member(queue, publisher, message) {
             Choice::Local => return true,
             Choice::Nobody => return false,
-            Choice::Peer(pos) => (pos, Trail::default()),
-            Choice::PeerInstead(pos) => (pos, Trail::default().refused_by(self.peers.shard())),
+            Choice::Sibling(pos) => (pos, Trail::default()),
+            Choice::SiblingInstead(pos) => (pos, Trail::default().refused_by(self.siblings.shard())),
         };
         let flags = MessageFlags { trail, ..MessageFlags::default() };
-        self.peers.open(pos).push_message(account, publisher.origin, flags, std::iter::once(&*queue.name), message);
+        self.siblings.open(pos).push_message(account, publisher.origin, flags, std::iter::once(&*queue.name), message);
         self.commit_large(io, pos.into());
         true
     }
@@ -372,27 +372,27 @@ impl Shard {
     /// Picks one member of a group, uniformly over all members on all shards, and delivers if it is here.
     fn choose_member(&mut self, queue: &QueueMembers, publisher: &Publisher, message: &Message<'_>) -> Choice {
         let local = queue.local.len() as u32;
-        let chosen = self.rng.u32(..local + queue.peer_weight);
+        let chosen = self.rng.u32(..local + queue.sibling_weight);
         if let Some(chosen) = chosen.checked_sub(local) {
-            return pick(queue.peers.iter().copied(), chosen.into()).map_or(Choice::Nobody, Choice::Peer);
+            return pick(queue.siblings.iter().copied(), chosen.into()).map_or(Choice::Nobody, Choice::Sibling);
         }
         if self.local.deliver_to_one(&queue.local, chosen as usize, message, publisher) {
             return Choice::Local;
         }
-        if queue.peer_weight == 0 {
+        if queue.sibling_weight == 0 {
             return Choice::Nobody;
         }
-        let other = self.rng.u32(..queue.peer_weight);
-        pick(queue.peers.iter().copied(), other.into()).map_or(Choice::Nobody, Choice::PeerInstead)
+        let other = self.rng.u32(..queue.sibling_weight);
+        pick(queue.siblings.iter().copied(), other.into()).map_or(Choice::Nobody, Choice::SiblingInstead)
     }
 
     pub(crate) fn send_stalls(&mut self) {
         for (origin, millis) in std::mem::take(&mut self.local.stalls) {
-            if origin.shard == self.peers.shard() {
+            if origin.shard == self.siblings.shard() {
                 self.local.stall(origin.conn, origin.cid, millis);
             } else {
-                let pos = self.peers.position(origin.shard);
-                self.peers.open(pos).push_stall(origin, millis);
+                let pos = self.siblings.position(origin.shard);
+                self.siblings.open(pos).push_stall(origin, millis);
             }
         }
     }
@@ -421,9 +421,9 @@ pub(crate) fn count_delivery(conn: &mut Conn, counters: &mut Counters, message: 
 
 enum Choice {
     Local,
-    Peer(PeerPos),
+    Sibling(SiblingPos),
     /// Members here do not take it.
-    PeerInstead(PeerPos),
+    SiblingInstead(SiblingPos),
     Nobody,
 }
 
@@ -465,7 +465,7 @@ impl Local {
             (publisher.echo || publisher.here != Some(sub.conn))
                 && permits.is_none_or(|permits| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks))
         };
-        queue.peer_weight > 0 || queue.local.iter().any(takes)
+        queue.sibling_weight > 0 || queue.local.iter().any(takes)
     }
 
     /// Delivers to one member of a group, beginning with `first` and walking on while members cannot take it.

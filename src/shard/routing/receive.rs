@@ -11,7 +11,7 @@ use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
-use crate::shard::links::masks::PeerPos;
+use crate::shard::links::masks::SiblingPos;
 use crate::shard::neighbours::card::Passage;
 use crate::shard::reload::know_account;
 use crate::shard::rules::{Rule, broken};
@@ -20,7 +20,7 @@ use crate::wire::message::{self, Message, Tail};
 
 impl Shard {
     /// Handles a batch of another shard.
-    pub(crate) fn receive<I: Io>(&mut self, io: &mut I, from: PeerPos, batch: &Batch) {
+    pub(crate) fn receive<I: Io>(&mut self, io: &mut I, from: SiblingPos, batch: &Batch) {
         for item in batch.items() {
             match item {
                 BatchItem::Message { account, origin, flags, queues, message } => {
@@ -35,7 +35,7 @@ impl Shard {
                 BatchItem::Refusal { share } => self.refused(share),
                 BatchItem::Stall { origin, millis } => self.local.stall(origin.conn, origin.cid, millis),
                 BatchItem::Relay { origin, said } => {
-                    self.local.intake.push_relay(self.peers.shard_at(from), origin, said);
+                    self.local.intake.push_relay(self.siblings.shard_at(from), origin, said);
                 }
             }
             if !self.local.large.is_empty() {
@@ -62,14 +62,14 @@ impl Shard {
         message: &Message<'_>,
     ) {
         know_account(&mut self.accounts, account, true);
-        let here = (origin.shard == self.peers.shard()).then_some(origin.conn);
+        let here = (origin.shard == self.siblings.shard()).then_some(origin.conn);
         let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.echoes(slot, origin.cid)) };
         if flags.abroad {
             return self.follow_itinerary(account, &publisher, queues, message);
         }
         if flags.answer {
-            self.answer_of_peer(queues.next().unwrap_or_default(), account, &publisher, message);
-            self.commit_large(io, self.peers.all());
+            self.answer_of_sibling(queues.next().unwrap_or_default(), account, &publisher, message);
+            self.commit_large(io, self.siblings.all());
             return;
         }
         let destinations: Rc<Destinations> = self.accounts[account.index()].destinations(message.destination());
@@ -95,10 +95,10 @@ impl Shard {
             if self.local.deliver_to_one(members, first, message, &publisher) {
                 taken += 1;
             } else {
-                left.push((group, flags.trail.refused_by(self.peers.shard())));
+                left.push((group, flags.trail.refused_by(self.siblings.shard())));
             }
         }
-        let onward: SmallVec<[(&QueueMembers, Trail, PeerPos); 2]> = left
+        let onward: SmallVec<[(&QueueMembers, Trail, SiblingPos); 2]> = left
             .into_iter()
             .filter(|(_, trail)| may_go_on(*trail))
             .filter_map(|(group, trail)| Some((group, trail, self.pick_other(group, trail)?)))
@@ -112,7 +112,7 @@ impl Shard {
             let no_takers = replies.next().unwrap_or_default();
             let flags = MessageFlags { no_takers, trail: *trail, ..MessageFlags::default() };
             let name = std::iter::once(&*group.name);
-            self.peers.open(*pos).push_message(account, origin, flags, name, message);
+            self.siblings.open(*pos).push_message(account, origin, flags, name, message);
             self.commit_large(io, (*pos).into());
         }
         if taken == 0 && onward.is_empty() {
@@ -128,10 +128,10 @@ impl Shard {
     }
 
     /// Another shard with members of a group that has not refused the message, if there is one.
-    fn pick_other(&mut self, group: &QueueMembers, trail: Trail) -> Option<PeerPos> {
-        let refused = trail.refused.peers_of(self.peers.shard());
-        let others: SmallVec<[(PeerPos, u32); 8]> =
-            group.peers.iter().copied().filter(|(pos, _)| !refused.has(*pos)).collect();
+    fn pick_other(&mut self, group: &QueueMembers, trail: Trail) -> Option<SiblingPos> {
+        let refused = trail.refused.siblings_of(self.siblings.shard());
+        let others: SmallVec<[(SiblingPos, u32); 8]> =
+            group.siblings.iter().copied().filter(|(pos, _)| !refused.has(*pos)).collect();
         let weight: u32 = others.iter().map(|(_, weight)| weight).sum();
         if weight == 0 {
             return None;
@@ -142,7 +142,7 @@ impl Shard {
 
     /// Nobody takes a message that has come here, and it goes nowhere else: the shard of its publisher has to know.
     fn refuse(&mut self, no_takers: NoTakersReply, account: AccountNo, origin: Origin, message: &Message<'_>) {
-        let is_here = origin.shard == self.peers.shard();
+        let is_here = origin.shard == self.siblings.shard();
         match no_takers {
             NoTakersReply::Unwanted => {}
             NoTakersReply::FromOne if is_here => {
@@ -153,12 +153,12 @@ impl Shard {
             NoTakersReply::FromAll(share) if is_here => self.refused(share),
             _ if broken(Rule::NoRemoteStatus) => {}
             NoTakersReply::FromOne => {
-                let pos = self.peers.position(origin.shard);
-                self.peers.open(pos).push_no_responders(account, origin, message.subject, message.reply());
+                let pos = self.siblings.position(origin.shard);
+                self.siblings.open(pos).push_no_responders(account, origin, message.subject, message.reply());
             }
             NoTakersReply::FromAll(share) => {
-                let pos = self.peers.position(origin.shard);
-                self.peers.open(pos).push_refusal(origin, share);
+                let pos = self.siblings.position(origin.shard);
+                self.siblings.open(pos).push_refusal(origin, share);
             }
         }
     }

@@ -23,7 +23,7 @@ use crate::shard::Shard;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
-use crate::shard::links::masks::PeerMask;
+use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::card::Passage;
 use crate::shard::reload::know_account;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
@@ -126,7 +126,7 @@ impl Shard {
         let Subscription { account, pattern, of_own_shard, .. } = subscription;
         let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SERVICE, pattern));
         self.local.intake.listen(self.id(), slot, subscription);
-        know_account(&mut self.accounts, *account, !self.peers.is_empty());
+        know_account(&mut self.accounts, *account, !self.siblings.is_empty());
         let account = &mut self.accounts[account.index()];
         if *of_own_shard {
             account.subscribe_here(pattern, None, slot);
@@ -202,7 +202,7 @@ impl Shard {
             hosted.service.interest_changed(account, subject);
             hosted.is_due = true;
         });
-        let has_room = hosted.wants_room && !self.peers.is_spilled();
+        let has_room = hosted.wants_room && !self.siblings.is_spilled();
         hosted.is_due |= has_room || hosted.deadline.is_some_and(|deadline| deadline <= hosted.clock.tick());
         let mut rounds = 0;
         let mut had_turn = false;
@@ -216,7 +216,7 @@ impl Shard {
                     access: &self.config.access,
                     awaited: &self.awaited,
                 };
-                hosted.turn(!self.peers.is_spilled(), interest);
+                hosted.turn(!self.siblings.is_spilled(), interest);
                 self.carry_out(io, &mut hosted);
             } else {
                 self.tell(io, &mut hosted);
@@ -273,7 +273,7 @@ impl Shard {
     /// Whether the service needs another turn at once.
     pub(crate) fn service_goes_on(&self) -> bool {
         self.service.as_ref().is_some_and(|hosted| {
-            let has_room = hosted.wants_room && !self.peers.is_spilled();
+            let has_room = hosted.wants_room && !self.siblings.is_spilled();
             hosted.is_due || !self.local.intake.is_empty() || has_room || hosted.watches.has_changes(&self.accounts)
         })
     }
@@ -325,8 +325,8 @@ impl Shard {
                     self.local.stall(source.conn, source.cid, millis);
                 }
                 ServiceAction::Stall { source, millis } => {
-                    if let Some(pos) = self.peers.find(source.shard) {
-                        self.peers.open(pos).push_stall(source, millis);
+                    if let Some(pos) = self.siblings.find(source.shard) {
+                        self.siblings.open(pos).push_stall(source, millis);
                     }
                 }
                 ServiceAction::Subscribe(subscription) => {
@@ -347,7 +347,7 @@ impl Shard {
                     self.local.subs.remove(slot);
                 }
                 ServiceAction::Watch { account, subject, is_on: true } => {
-                    know_account(&mut self.accounts, account, !self.peers.is_empty());
+                    know_account(&mut self.accounts, account, !self.siblings.is_empty());
                     hosted.watches.add(&mut self.accounts, &self.config.access, (account, subject.into()));
                 }
                 ServiceAction::Watch { account, subject, is_on: false } => {
@@ -392,8 +392,8 @@ impl Shard {
             if self.local.conns.get(source.conn).is_some_and(|conn| conn.cid == source.cid) {
                 self.no_responders(account, source.conn, subject, reply);
             }
-        } else if let Some(pos) = self.peers.find(source.shard) {
-            self.peers.open(pos).push_no_responders(account, source, subject, reply);
+        } else if let Some(pos) = self.siblings.find(source.shard) {
+            self.siblings.open(pos).push_no_responders(account, source, subject, reply);
         }
     }
 
@@ -439,14 +439,14 @@ impl Shard {
     fn relay<I: Io>(&mut self, io: &mut I, to: Option<u16>, source: Source, said: &[u8]) {
         let own = self.id();
         let mask = match to {
-            None => self.peers.all(),
-            Some(shard) => self.peers.find(shard).map_or(PeerMask::NONE, PeerMask::from),
+            None => self.siblings.all(),
+            Some(shard) => self.siblings.find(shard).map_or(SiblingMask::NONE, SiblingMask::from),
         };
         if !mask.is_empty() {
             self.feed_for(source, mask);
             let block = (said.len() > INLINE_BODY_MAX).then(|| Bytes::copy_from_slice(said));
             for pos in mask.iter() {
-                self.peers.open(pos).push_relay(source, said, block.as_ref());
+                self.siblings.open(pos).push_relay(source, said, block.as_ref());
             }
             self.commit_large(io, mask);
         }
@@ -455,8 +455,8 @@ impl Shard {
         }
     }
 
-    /// Notes that a connection, if it is of this shard, has something in the open batches of the peers of `mask`.
-    fn feed_for(&mut self, source: Source, mask: PeerMask) {
+    /// Notes that a connection, if it is of this shard, has something in the open batches of the siblings of `mask`.
+    fn feed_for(&mut self, source: Source, mask: SiblingMask) {
         let is_here = source.shard == self.id();
         let conn = self.local.conns.get(source.conn).filter(|conn| is_here && conn.cid == source.cid);
         if conn.is_some() {

@@ -272,7 +272,7 @@ fn deliveries_follow_the_response() {
     rig.told(0);
     while rig.turn(0) == Next::Again {}
     let log = std::mem::take(&mut rig.states[0].borrow_mut().log);
-    assert!(rig.shards[0].0.peers.is_spilled(), "nobody has made room");
+    assert!(rig.shards[0].0.siblings.is_spilled(), "nobody has made room");
     assert_eq!(log.last().map(String::as_str), Some("turn without room"));
     let left = rig.states[0].borrow().deliveries.len();
     assert!(left > 0, "what cannot be delivered stays where it is");

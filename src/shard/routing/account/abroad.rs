@@ -164,7 +164,7 @@ impl Account {
             let (holder, weight) = match target {
                 Target::Sub(slot) if self.untold.contains(&slot) => return,
                 Target::Sub(_) => (None, 1),
-                Target::Peer { weight, .. } => (None, weight),
+                Target::Sibling { weight, .. } => (None, weight),
                 Target::Neighbour { holder, weight } => (Some(&*self.holders[&holder].0), weight),
             };
             if holder.is_none_or(|holder| matches!(holder.stake, Stake::Interest { .. })) {
@@ -180,7 +180,7 @@ impl Account {
         let mut members = matches.queues.iter().filter(|queue| *queue.name == *group).flat_map(|queue| &queue.members);
         members.any(|member| match member {
             Target::Neighbour { holder, .. } => !self.holders[holder].0.card.exports.lets_message(subject, Some(group)),
-            Target::Sub(_) | Target::Peer { .. } => false,
+            Target::Sub(_) | Target::Sibling { .. } => false,
         })
     }
 

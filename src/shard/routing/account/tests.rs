@@ -2,36 +2,40 @@
 
 use super::*;
 
-fn destinations(account: &mut Account, subject: &[u8]) -> (Vec<u32>, PeerMask) {
+fn destinations(account: &mut Account, subject: &[u8]) -> (Vec<u32>, SiblingMask) {
     // Three look-ups: the second may enter the memo, the third comes from it.
     account.destinations(subject);
     account.destinations(subject);
     let destinations = account.destinations(subject);
     let mut plain: Vec<u32> = destinations.plain.iter().map(|slot| slot.0).collect();
     plain.sort_unstable();
-    (plain, destinations.peers)
+    (plain, destinations.siblings)
 }
 
 #[test]
 fn memoised_destinations_follow_every_change() {
     let mut account = Account::new("$G", true);
     account.subscribe(b"a.b", None, SubSlot(1));
-    assert_eq!(destinations(&mut account, b"a.b"), (vec![1], PeerMask::NONE));
+    assert_eq!(destinations(&mut account, b"a.b"), (vec![1], SiblingMask::NONE));
     account.subscribe(b"a.b", None, SubSlot(2));
-    assert_eq!(destinations(&mut account, b"a.b"), (vec![1, 2], PeerMask::NONE));
+    assert_eq!(destinations(&mut account, b"a.b"), (vec![1, 2], SiblingMask::NONE));
     account.subscribe(b"a.*", None, SubSlot(3));
-    assert_eq!(destinations(&mut account, b"a.b"), (vec![1, 2, 3], PeerMask::NONE));
-    account.peer_interest(PeerPos(5), b"a.b", 0, 1);
-    assert_eq!(destinations(&mut account, b"a.b"), (vec![1, 2, 3], PeerPos(5).into()));
-    account.peer_interest(PeerPos(5), b"a.>", 0, 1);
-    account.peer_interest(PeerPos(5), b"a.b", 1, 0);
-    assert_eq!(destinations(&mut account, b"a.b"), (vec![1, 2, 3], PeerPos(5).into()), "the wildcard still wants it");
-    account.peer_interest(PeerPos(5), b"a.>", 1, 0);
+    assert_eq!(destinations(&mut account, b"a.b"), (vec![1, 2, 3], SiblingMask::NONE));
+    account.sibling_interest(SiblingPos(5), b"a.b", 0, 1);
+    assert_eq!(destinations(&mut account, b"a.b"), (vec![1, 2, 3], SiblingPos(5).into()));
+    account.sibling_interest(SiblingPos(5), b"a.>", 0, 1);
+    account.sibling_interest(SiblingPos(5), b"a.b", 1, 0);
+    assert_eq!(
+        destinations(&mut account, b"a.b"),
+        (vec![1, 2, 3], SiblingPos(5).into()),
+        "the wildcard still wants it"
+    );
+    account.sibling_interest(SiblingPos(5), b"a.>", 1, 0);
     account.unsubscribe(b"a.b", None, SubSlot(1));
     account.unsubscribe(b"a.*", None, SubSlot(3));
-    assert_eq!(destinations(&mut account, b"a.b"), (vec![2], PeerMask::NONE));
+    assert_eq!(destinations(&mut account, b"a.b"), (vec![2], SiblingMask::NONE));
     account.unsubscribe(b"a.b", None, SubSlot(2));
-    assert_eq!(destinations(&mut account, b"a.b"), (vec![], PeerMask::NONE));
+    assert_eq!(destinations(&mut account, b"a.b"), (vec![], SiblingMask::NONE));
 }
 
 /// Acknowledgements share their destinations, and whoever listens to some of them gets those all the same.
@@ -41,18 +45,18 @@ fn acknowledgements_go_one_way_until_somebody_chooses() {
     account.subscribe_here(b"$JS.ACK.>", None, SubSlot(1));
     account.subscribe(b">", None, SubSlot(2));
     let (a, b) = (b"$JS.ACK.s.c.1.1.1.0.0", b"$JS.ACK.s.d.1.2.2.0.0");
-    assert_eq!((destinations(&mut account, a), account.choosy), ((vec![1, 2], PeerMask::NONE), 0));
+    assert_eq!((destinations(&mut account, a), account.choosy), ((vec![1, 2], SiblingMask::NONE), 0));
     account.subscribe(b"$JS.ACK.s.d.>", None, SubSlot(3));
-    account.peer_interest(PeerPos(5), b"*.*.s.c.>", 0, 1);
-    assert_eq!(destinations(&mut account, a), (vec![1, 2], PeerPos(5).into()));
-    assert_eq!(destinations(&mut account, b), (vec![1, 2, 3], PeerMask::NONE));
+    account.sibling_interest(SiblingPos(5), b"*.*.s.c.>", 0, 1);
+    assert_eq!(destinations(&mut account, a), (vec![1, 2], SiblingPos(5).into()));
+    assert_eq!(destinations(&mut account, b), (vec![1, 2, 3], SiblingMask::NONE));
     account.unsubscribe(b"$JS.ACK.s.d.>", None, SubSlot(3));
-    account.peer_interest(PeerPos(5), b"*.*.s.c.>", 1, 0);
-    assert_eq!((destinations(&mut account, b), account.choosy), ((vec![1, 2], PeerMask::NONE), 0));
+    account.sibling_interest(SiblingPos(5), b"*.*.s.c.>", 1, 0);
+    assert_eq!((destinations(&mut account, b), account.choosy), ((vec![1, 2], SiblingMask::NONE), 0));
 }
 
 #[test]
-fn peers_are_told_only_transitions_and_weights() {
+fn siblings_are_told_only_transitions_and_weights() {
     let mut account = Account::new("$G", true);
     let told = |account: &mut Account| {
         let mut all = Vec::new();
@@ -84,13 +88,13 @@ fn queue_members_of_all_patterns_form_one_group() {
     let mut account = Account::new("$G", true);
     account.subscribe(b"foo.*", Some(b"q"), SubSlot(1));
     account.subscribe(b"foo.bar", Some(b"q"), SubSlot(2));
-    account.peer_interest(PeerPos(0), b"foo.> q", 0, 3);
-    account.peer_interest(PeerPos(0), b"foo.bar q", 0, 2);
+    account.sibling_interest(SiblingPos(0), b"foo.> q", 0, 3);
+    account.sibling_interest(SiblingPos(0), b"foo.bar q", 0, 2);
     let destinations = account.destinations(b"foo.bar");
     assert_eq!(destinations.queues.len(), 1);
     let queue = &destinations.queues[0];
-    assert_eq!((&queue.name[..], queue.local.len(), queue.peer_weight), (&b"q"[..], 2, 5));
-    assert_eq!(queue.peers.as_slice(), [(PeerPos(0), 5)]);
+    assert_eq!((&queue.name[..], queue.local.len(), queue.sibling_weight), (&b"q"[..], 2, 5));
+    assert_eq!(queue.siblings.as_slice(), [(SiblingPos(0), 5)]);
 }
 
 /// A service takes subjects that are joined; clients get what they have subscribed to.
@@ -101,13 +105,13 @@ fn joined_subjects_reach_the_service() {
     account.subscribe(b">", None, SubSlot(1));
     account.subscribe(b"in.*.*", None, SubSlot(2));
     account.join(Joined { prefix: b"in.", first_bytes: 2 }, SubSlot(1));
-    assert_eq!(destinations(&mut account, b"in.ab7"), (vec![0, 1], PeerMask::NONE));
-    assert_eq!(destinations(&mut account, b"in.ab.7"), (vec![0, 1, 2], PeerMask::NONE));
+    assert_eq!(destinations(&mut account, b"in.ab7"), (vec![0, 1], SiblingMask::NONE));
+    assert_eq!(destinations(&mut account, b"in.ab.7"), (vec![0, 1, 2], SiblingMask::NONE));
     for other in [&b"in.ab"[..], b"in.ac7", b"in.abc.7", b"on.ab7"] {
         assert!(!account.destinations(other).plain.contains(&SubSlot(0)), "{}", other.escape_ascii());
     }
-    account.peer_interest(PeerPos(3), b"in.cd.*", 0, 1);
-    assert_eq!(destinations(&mut account, b"in.cd7"), (vec![1], PeerPos(3).into()));
+    account.sibling_interest(SiblingPos(3), b"in.cd.*", 0, 1);
+    assert_eq!(destinations(&mut account, b"in.cd7"), (vec![1], SiblingPos(3).into()));
 }
 
 #[test]

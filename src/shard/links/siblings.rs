@@ -4,8 +4,8 @@
 //!   published first, so a message never overtakes the subscription that caused it.
 //! - What does not fit a ring goes to a spill list. Whoever fed it is held: not read until the list is empty. Ring
 //!   input is always drained, so lists empty and shards cannot deadlock (see `sim`).
-//! - Batches carry the time of their commit; `Peers::note` and `Peers::next_batch` merge the rings by it.
-//! - The batches of one commit appear to all peers at once: receivers go no further than the sender's `Horizon`,
+//! - Batches carry the time of their commit; `Siblings::note` and `Siblings::next_batch` merge the rings by it.
+//! - The batches of one commit appear to all siblings at once: receivers go no further than the sender's `Horizon`,
 //!   which moves when the last of them, and all interest before them, is in its ring. Until then the sender writes to
 //!   none of its sockets.
 //!
@@ -17,12 +17,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-use super::batch::{Batch, InterestBatch, PeerInterest};
+use super::batch::{Batch, InterestBatch, SiblingInterest};
 use crate::auth::AccountNo;
 use crate::config::values::SHARDS_MAX;
 use crate::ring::{Consumer, Horizon, Producer, Sleeper, ring, ring_with_budget};
 use crate::shard::io::Io;
-use crate::shard::links::masks::{PeerMask, PeerPos};
+use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::neighbours::card::Holder;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
@@ -37,7 +37,7 @@ pub struct Links {
     pub(crate) sleepers: Arc<[Sleeper]>,
     /// By shard: how far its batches may be taken, as stamps.
     horizons: Arc<[Horizon]>,
-    peers: Vec<Link>,
+    siblings: Vec<Link>,
 }
 
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct Link {
     shard: u16,
     messages: (Producer<Batch>, Consumer<Batch>),
     interest: (Producer<InterestBatch>, Consumer<InterestBatch>),
-    /// Set by the producer that waits for room: towards the peer, from the peer.
+    /// Set by the producer that waits for room: towards the sibling, from the sibling.
     starved: (Arc<AtomicBool>, Arc<AtomicBool>),
 }
 
@@ -58,7 +58,7 @@ pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<Links> {
     assert!((1..=SHARDS_MAX).contains(&shards), "between 1 and {SHARDS_MAX} shards, not {shards}");
     let sleepers: Arc<[Sleeper]> = (0..shards).map(|_| Sleeper::default()).collect();
     let horizons: Arc<[Horizon]> = (0..shards).map(|_| Horizon::default()).collect();
-    let links = |shard| Links { shard, sleepers: sleepers.clone(), horizons: horizons.clone(), peers: Vec::new() };
+    let links = |shard| Links { shard, sleepers: sleepers.clone(), horizons: horizons.clone(), siblings: Vec::new() };
     let mut all: Vec<Links> = (0..shards).map(|n| links(n as u16)).collect();
     for a in 0..shards {
         for b in a + 1..shards {
@@ -67,13 +67,13 @@ pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<Links> {
             let (a_to_b_interest, b_from_a_interest) = ring(ring_slots);
             let (b_to_a_interest, a_from_b_interest) = ring(ring_slots);
             let (a_starved, b_starved) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-            all[a].peers.push(Link {
+            all[a].siblings.push(Link {
                 shard: b as u16,
                 messages: (a_to_b, a_from_b),
                 interest: (a_to_b_interest, a_from_b_interest),
                 starved: (a_starved.clone(), b_starved.clone()),
             });
-            all[b].peers.push(Link {
+            all[b].siblings.push(Link {
                 shard: a as u16,
                 messages: (b_to_a, b_from_a),
                 interest: (b_to_a_interest, b_from_a_interest),
@@ -83,7 +83,7 @@ pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<Links> {
     }
     // Positions follow shard numbers: a shard's own number is left out.
     for links in &mut all {
-        links.peers.sort_by_key(|link| link.shard);
+        links.siblings.sort_by_key(|link| link.shard);
     }
     all
 }
@@ -91,7 +91,7 @@ pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<Links> {
 /// A connection that may have to be held: slot and id.
 pub(crate) type Feeder = (ConnSlot, u64);
 
-/// Where the messages of a connection for one peer are.
+/// Where the messages of a connection for one sibling are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// In the ring.
@@ -103,7 +103,7 @@ pub(crate) enum Fate {
 }
 
 #[derive(Debug)]
-struct Peer {
+struct Sibling {
     link: Link,
     open: Batch,
     spill: VecDeque<Batch>,
@@ -115,7 +115,7 @@ struct Peer {
     feeders: Vec<Feeder>,
     /// Connections that wait until the spill lists are empty.
     held: Vec<Feeder>,
-    /// The peer's horizon at the last note.
+    /// The sibling's horizon at the last note.
     noted: u64,
     /// Something was put into its rings: it is rung at the end of the turn if it sleeps.
     published: bool,
@@ -125,11 +125,11 @@ struct Peer {
 
 /// All links of a shard.
 #[derive(Debug)]
-pub(crate) struct Peers {
+pub(crate) struct Siblings {
     shard: u16,
     sleepers: Arc<[Sleeper]>,
     horizons: Arc<[Horizon]>,
-    peers: Vec<Peer>,
+    siblings: Vec<Sibling>,
     /// Stamp of the last commit, and how far commits are shown.
     stamp: u64,
     shown: u64,
@@ -139,12 +139,12 @@ pub(crate) struct Peers {
     noted_at: u64,
 }
 
-impl Peers {
+impl Siblings {
     pub(crate) fn new(links: Links) -> Self {
-        let peers = links
-            .peers
+        let siblings = links
+            .siblings
             .into_iter()
-            .map(|link| Peer {
+            .map(|link| Sibling {
                 link,
                 open: Batch::default(),
                 spill: VecDeque::new(),
@@ -162,7 +162,7 @@ impl Peers {
             shard: links.shard,
             sleepers: links.sleepers,
             horizons: links.horizons,
-            peers,
+            siblings,
             stamp: 0,
             shown: 0,
             interest: InterestBatch::default(),
@@ -176,50 +176,50 @@ impl Peers {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.peers.is_empty()
+        self.siblings.is_empty()
     }
 
-    /// Every peer.
-    pub(crate) fn all(&self) -> PeerMask {
-        PeerMask::first(self.peers.len())
+    /// Every sibling.
+    pub(crate) fn all(&self) -> SiblingMask {
+        SiblingMask::first(self.siblings.len())
     }
 
     /// Position of another shard, if there is one of that number.
-    pub(crate) fn find(&self, shard: u16) -> Option<PeerPos> {
-        (usize::from(shard) <= self.peers.len() && shard != self.shard).then(|| self.position(shard))
+    pub(crate) fn find(&self, shard: u16) -> Option<SiblingPos> {
+        (usize::from(shard) <= self.siblings.len() && shard != self.shard).then(|| self.position(shard))
     }
 
     /// Position of another shard.
-    pub(crate) fn position(&self, shard: u16) -> PeerPos {
+    pub(crate) fn position(&self, shard: u16) -> SiblingPos {
         debug_assert_ne!(shard, self.shard);
-        PeerPos::at(usize::from(if shard < self.shard { shard } else { shard - 1 }))
+        SiblingPos::at(usize::from(if shard < self.shard { shard } else { shard - 1 }))
     }
 
     /// The shard at a position.
-    pub(crate) fn shard_at(&self, pos: PeerPos) -> u16 {
-        self.peers[pos.index()].link.shard
+    pub(crate) fn shard_at(&self, pos: SiblingPos) -> u16 {
+        self.siblings[pos.index()].link.shard
     }
 
     /// The batch that goes to `pos` at the end of the turn.
     #[inline]
-    pub(crate) fn open(&mut self, pos: PeerPos) -> &mut Batch {
-        &mut self.peers[pos.index()].open
+    pub(crate) fn open(&mut self, pos: SiblingPos) -> &mut Batch {
+        &mut self.siblings[pos.index()].open
     }
 
-    /// Whether an open batch for the peers of `mask` is large enough to be committed in mid-turn.
+    /// Whether an open batch for the siblings of `mask` is large enough to be committed in mid-turn.
     #[inline]
-    pub(crate) fn has_large(&self, mask: PeerMask) -> bool {
-        mask.iter().any(|pos| self.peers[pos.index()].open.len() >= BATCH_BYTES)
+    pub(crate) fn has_large(&self, mask: SiblingMask) -> bool {
+        mask.iter().any(|pos| self.siblings[pos.index()].open.len() >= BATCH_BYTES)
     }
 
-    /// Remembers that `feeder` feeds the peers of `mask` this turn.
-    pub(crate) fn feed(&mut self, mask: PeerMask, feeder: Feeder) {
+    /// Remembers that `feeder` feeds the siblings of `mask` this turn.
+    pub(crate) fn feed(&mut self, mask: SiblingMask, feeder: Feeder) {
         for pos in mask.iter() {
-            self.peers[pos.index()].feeders.push(feeder);
+            self.siblings[pos.index()].feeders.push(feeder);
         }
     }
 
-    /// Adds a change of interest, for all peers.
+    /// Adds a change of interest, for all siblings.
     pub(crate) fn push_interest(
         &mut self,
         account: AccountNo,
@@ -228,33 +228,33 @@ impl Peers {
         new: u32,
         key: &[u8],
     ) {
-        self.interest.push(&PeerInterest { account, holder, old, new, key });
+        self.interest.push(&SiblingInterest { account, holder, old, new, key });
     }
 
-    /// Publishes the interest gathered so far to every peer.
+    /// Publishes the interest gathered so far to every sibling.
     pub(crate) fn commit_interest(&mut self) {
         if self.interest.len() == 0 {
             return;
         }
-        for peer in &mut self.peers {
-            peer.open_interest.copy_from(&self.interest);
-            peer.drain_interest();
-            if !peer.spill_interest.is_empty() || peer.link.interest.0.push(&mut peer.open_interest).is_err() {
-                peer.spill_interest.push_back((std::mem::take(&mut peer.open_interest), self.stamp));
+        for sibling in &mut self.siblings {
+            sibling.open_interest.copy_from(&self.interest);
+            sibling.drain_interest();
+            if !sibling.spill_interest.is_empty() || sibling.link.interest.0.push(&mut sibling.open_interest).is_err() {
+                sibling.spill_interest.push_back((std::mem::take(&mut sibling.open_interest), self.stamp));
             } else {
-                peer.published = true;
+                sibling.published = true;
             }
         }
         self.interest.clear();
     }
 
-    /// Publishes the open batches of all peers, stamped `now`. Interest has gone before.
+    /// Publishes the open batches of all siblings, stamped `now`. Interest has gone before.
     pub(crate) fn commit_messages(&mut self, now: u64) {
-        if self.peers.iter().any(|peer| !peer.open.is_empty()) {
+        if self.siblings.iter().any(|sibling| !sibling.open.is_empty()) {
             self.stamp = now.max(self.stamp + 1);
         }
-        for peer in &mut self.peers {
-            peer.commit(self.stamp, &mut self.spare);
+        for sibling in &mut self.siblings {
+            sibling.commit(self.stamp, &mut self.spare);
         }
         self.show();
     }
@@ -262,40 +262,40 @@ impl Peers {
     /// Moves the horizon to the last commit of which everything is in the rings, the interest before it included:
     /// whoever sees a message may tell a third shard, which must know what its sender had subscribed to.
     fn show(&mut self) {
-        let shown = self.peers.iter().filter_map(Peer::waits_behind).min().unwrap_or(self.stamp);
+        let shown = self.siblings.iter().filter_map(Sibling::waits_behind).min().unwrap_or(self.stamp);
         if shown == self.shown {
             return;
         }
         debug_assert!(shown > self.shown, "the horizon goes from {} to {shown}", self.shown);
         self.shown = shown;
         self.horizons[usize::from(self.shard)].show(shown);
-        for peer in &mut self.peers {
-            peer.published |= peer.hidden;
-            peer.hidden &= shown < self.stamp;
+        for sibling in &mut self.siblings {
+            sibling.published |= sibling.hidden;
+            sibling.hidden &= shown < self.stamp;
         }
     }
 
-    /// Ends the turn towards the peers. `tell` is called for every connection that fed a peer, and for every one that
-    /// was held for it.
-    pub(crate) fn settle(&mut self, mut tell: impl FnMut(Feeder, PeerPos, Fate)) {
-        for (pos, peer) in self.peers.iter_mut().enumerate() {
-            let pos = PeerPos::at(pos);
-            if peer.is_spilled() {
-                for feeder in peer.feeders.drain(..) {
+    /// Ends the turn towards the siblings. `tell` is called for every connection that fed a sibling, and for every one
+    /// that was held for it.
+    pub(crate) fn settle(&mut self, mut tell: impl FnMut(Feeder, SiblingPos, Fate)) {
+        for (pos, sibling) in self.siblings.iter_mut().enumerate() {
+            let pos = SiblingPos::at(pos);
+            if sibling.is_spilled() {
+                for feeder in sibling.feeders.drain(..) {
                     tell(feeder, pos, Fate::Held);
-                    peer.held.push(feeder);
+                    sibling.held.push(feeder);
                 }
                 // The consumer rings when it has made room; look again, for it may have done so before it saw the
                 // flag. The fences on both sides make sure that one of the two sees the other.
-                peer.link.starved.0.store(true, Ordering::Relaxed);
+                sibling.link.starved.0.store(true, Ordering::Relaxed);
                 fence(Ordering::SeqCst);
-                peer.drain_spill(&mut self.spare);
+                sibling.drain_spill(&mut self.spare);
             } else {
-                peer.feeders.drain(..).for_each(|feeder| tell(feeder, pos, Fate::Passed));
+                sibling.feeders.drain(..).for_each(|feeder| tell(feeder, pos, Fate::Passed));
             }
-            if !peer.held.is_empty() && !peer.is_spilled() {
-                peer.link.starved.0.store(false, Ordering::Relaxed);
-                for feeder in peer.held.drain(..) {
+            if !sibling.held.is_empty() && !sibling.is_spilled() {
+                sibling.link.starved.0.store(false, Ordering::Relaxed);
+                for feeder in sibling.held.drain(..) {
                     tell(feeder, pos, Fate::Released);
                 }
             }
@@ -303,14 +303,14 @@ impl Peers {
         self.show();
     }
 
-    /// Rings the peers that sleep and were sent something. `true` if any peer was.
+    /// Rings the siblings that sleep and were sent something. `true` if any sibling was.
     pub(crate) fn ring<I: Io>(&mut self, io: &mut I) -> bool {
         let mut any = false;
-        for peer in &mut self.peers {
-            if std::mem::take(&mut peer.published) {
+        for sibling in &mut self.siblings {
+            if std::mem::take(&mut sibling.published) {
                 any = true;
-                if self.sleepers[usize::from(peer.link.shard)].needs_wake() {
-                    io.ring(peer.link.shard);
+                if self.sleepers[usize::from(sibling.link.shard)].needs_wake() {
+                    io.ring(sibling.link.shard);
                 }
             }
         }
@@ -326,8 +326,8 @@ impl Peers {
         // The clock is read before the horizons: a batch committed after another one was seen on some socket has a
         // later stamp than this, and waits for the next look even if its sender shows it already.
         self.noted_at = io.now();
-        for peer in &mut self.peers {
-            peer.noted = self.horizons[usize::from(peer.link.shard)].mark();
+        for sibling in &mut self.siblings {
+            sibling.noted = self.horizons[usize::from(sibling.link.shard)].mark();
         }
         true
     }
@@ -336,77 +336,77 @@ impl Peers {
     #[inline]
     pub(crate) fn has_input(&mut self) -> bool {
         let horizons = &self.horizons;
-        self.peers.iter_mut().any(|peer| {
-            let horizon = || horizons[usize::from(peer.link.shard)].mark();
-            peer.link.messages.1.peek().is_some_and(|batch| batch.stamp <= horizon() || broken(Rule::ShownOneByOne))
-                || peer.link.interest.1.peek().is_some()
+        self.siblings.iter_mut().any(|sibling| {
+            let horizon = || horizons[usize::from(sibling.link.shard)].mark();
+            sibling.link.messages.1.peek().is_some_and(|batch| batch.stamp <= horizon() || broken(Rule::ShownOneByOne))
+                || sibling.link.interest.1.peek().is_some()
         })
     }
 
     /// Applies all interest that has arrived.
-    pub(crate) fn take_interest(&mut self, mut apply: impl FnMut(PeerPos, PeerInterest<'_>)) {
-        for (pos, peer) in self.peers.iter_mut().enumerate() {
-            while let Some(batch) = peer.link.interest.1.peek() {
+    pub(crate) fn take_interest(&mut self, mut apply: impl FnMut(SiblingPos, SiblingInterest<'_>)) {
+        for (pos, sibling) in self.siblings.iter_mut().enumerate() {
+            while let Some(batch) = sibling.link.interest.1.peek() {
                 for change in batch.changes() {
-                    apply(PeerPos::at(pos), change);
+                    apply(SiblingPos::at(pos), change);
                 }
                 batch.clear();
-                peer.link.interest.1.release();
-                peer.made_room();
+                sibling.link.interest.1.release();
+                sibling.made_room();
             }
         }
     }
 
-    /// The oldest batch that was noted and not handled yet: its peer, and the batch taken out of the ring.
-    pub(crate) fn next_batch(&mut self) -> Option<(PeerPos, Batch)> {
+    /// The oldest batch that was noted and not handled yet: its sibling, and the batch taken out of the ring.
+    pub(crate) fn next_batch(&mut self) -> Option<(SiblingPos, Batch)> {
         let mut oldest: Option<(usize, u64)> = None;
-        for (pos, peer) in self.peers.iter_mut().enumerate() {
-            let Some(batch) = peer.link.messages.1.peek() else { continue };
+        for (pos, sibling) in self.siblings.iter_mut().enumerate() {
+            let Some(batch) = sibling.link.messages.1.peek() else { continue };
             let stamp = batch.stamp;
-            let is_shown = stamp <= peer.noted || broken(Rule::ShownOneByOne);
+            let is_shown = stamp <= sibling.noted || broken(Rule::ShownOneByOne);
             let in_time = stamp <= self.noted_at || broken(Rule::BeyondNote);
             if is_shown && in_time && oldest.is_none_or(|(_, least)| stamp < least && !broken(Rule::RingByRing)) {
                 oldest = Some((pos, stamp));
             }
         }
         let (pos, _) = oldest?;
-        let consumer = &mut self.peers[pos].link.messages.1;
+        let consumer = &mut self.siblings[pos].link.messages.1;
         let batch = std::mem::take(consumer.peek().expect("seen above"));
-        Some((PeerPos::at(pos), batch))
+        Some((SiblingPos::at(pos), batch))
     }
 
     /// Gives a handled batch back to its ring slot, for its buffers to be reused.
-    pub(crate) fn finish_batch(&mut self, pos: PeerPos, mut batch: Batch) {
+    pub(crate) fn finish_batch(&mut self, pos: SiblingPos, mut batch: Batch) {
         batch.clear();
-        let peer = &mut self.peers[pos.index()];
-        let consumer = &mut peer.link.messages.1;
+        let sibling = &mut self.siblings[pos.index()];
+        let consumer = &mut sibling.link.messages.1;
         *consumer.peek().expect("taken from there") = batch;
         consumer.release();
-        peer.made_room();
+        sibling.made_room();
     }
 
     /// Frees the buffers that empty batches keep: called when the shard has been idle for long. There is one for each
     /// slot of each ring.
     pub(crate) fn trim(&mut self) {
         self.spare = Vec::new();
-        for peer in &mut self.peers {
-            peer.link.messages.0.drop_spares();
-            peer.link.interest.0.drop_spares();
-            if peer.open.is_empty() {
-                peer.open = Batch::default();
+        for sibling in &mut self.siblings {
+            sibling.link.messages.0.drop_spares();
+            sibling.link.interest.0.drop_spares();
+            if sibling.open.is_empty() {
+                sibling.open = Batch::default();
             }
         }
     }
 
     /// Whether anything waits for room in a ring.
     pub(crate) fn is_spilled(&self) -> bool {
-        self.peers.iter().any(Peer::is_spilled)
+        self.siblings.iter().any(Sibling::is_spilled)
     }
 
     /// Bytes of messages in spill lists.
     #[cfg(test)]
     pub(crate) fn spill_bytes(&self) -> usize {
-        self.peers.iter().map(|peer| peer.spill_bytes).sum()
+        self.siblings.iter().map(|sibling| sibling.spill_bytes).sum()
     }
 
     /// This shard's own flag, for the driver that puts it to sleep.
@@ -415,7 +415,7 @@ impl Peers {
     }
 }
 
-impl Peer {
+impl Sibling {
     fn is_spilled(&self) -> bool {
         !self.spill.is_empty() || !self.spill_interest.is_empty()
     }
@@ -499,5 +499,5 @@ fn push(ring: &mut Producer<Batch>, batch: &mut Batch, hidden: &mut bool) -> boo
 }
 
 #[cfg(test)]
-#[path = "peers_tests.rs"]
+#[path = "siblings_tests.rs"]
 mod tests;

@@ -47,21 +47,21 @@ impl Io for Bells {
     }
 }
 
-fn three_shards(io: &mut Bells) -> [Peers; 3] {
-    let mut all = mesh(3, 2, 1 << 20).into_iter().map(Peers::new);
+fn three_shards(io: &mut Bells) -> [Siblings; 3] {
+    let mut all = mesh(3, 2, 1 << 20).into_iter().map(Siblings::new);
     io.now = 100;
     [(); 3].map(|()| all.next().expect("three shards"))
 }
 
-fn commit(sender: &mut Peers, io: &mut Bells, to: &[u8]) {
+fn commit(sender: &mut Siblings, io: &mut Bells, to: &[u8]) {
     for pos in to {
-        sender.open(PeerPos(*pos)).push_stall(Origin { shard: 0, conn: ConnSlot(0), cid: 0 }, 1);
+        sender.open(SiblingPos(*pos)).push_stall(Origin { shard: 0, conn: ConnSlot(0), cid: 0 }, 1);
     }
     sender.commit_messages(io.now());
     sender.settle(|_, _, _| {});
 }
 
-fn handle_all(receiver: &mut Peers, io: &mut Bells) -> usize {
+fn handle_all(receiver: &mut Siblings, io: &mut Bells) -> usize {
     let mut handled = 0;
     if receiver.note(io) {
         receiver.take_interest(|_, _| {});
@@ -75,7 +75,7 @@ fn handle_all(receiver: &mut Peers, io: &mut Bells) -> usize {
 
 /// A message to two shards must not be acted upon by one of them while it waits for room on its way to the other.
 #[test]
-fn a_commit_appears_to_all_peers_at_once() {
+fn a_commit_appears_to_all_siblings_at_once() {
     let mut io = Bells::default();
     let [mut zero, mut one, mut two] = three_shards(&mut io);
     commit(&mut zero, &mut io, &[0]);
@@ -117,17 +117,17 @@ fn trimming_frees_the_buffers_in_the_rings() {
     let mut io = Bells::default();
     let [mut zero, mut one, _] = three_shards(&mut io);
     // By then the two slots have taken turns, and the open batch is one that has been through the ring.
-    let passes = |zero: &mut Peers, one: &mut Peers, io: &mut Bells| {
+    let passes = |zero: &mut Siblings, one: &mut Siblings, io: &mut Bells| {
         for _ in 0..3 {
             commit(zero, io, &[0]);
             assert_eq!(handle_all(one, io), 1);
         }
-        zero.open(PeerPos(0)).capacity()
+        zero.open(SiblingPos(0)).capacity()
     };
     assert!(passes(&mut zero, &mut one, &mut io) > 0);
     zero.trim();
     for _ in 0..2 {
-        assert_eq!(zero.open(PeerPos(0)).capacity(), 0);
+        assert_eq!(zero.open(SiblingPos(0)).capacity(), 0);
         commit(&mut zero, &mut io, &[0]);
     }
     assert_eq!(handle_all(&mut one, &mut io), 2);
