@@ -31,8 +31,8 @@ mod directory;
 mod home;
 mod records;
 pub(crate) mod relay;
+pub(crate) mod report;
 mod service;
-pub(crate) mod snapshot;
 mod start;
 mod uncommitted;
 

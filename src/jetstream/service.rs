@@ -10,7 +10,7 @@ use super::audit::{self, Audits};
 use super::directory::{Command, DIRECTORY, Directory, Office, closed, place_key};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::relay::{Passed, RelayMessage};
-use super::snapshot::{JetStreamSnapshot, JetStreamWant};
+use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::start::KnownChannel;
 use super::uncommitted::{Change, Uncommitted};
 use super::{API_LEVEL, Server};

@@ -1,6 +1,6 @@
 //! What monitoring asks of JetStream and NATS Streaming, and what they answer. Both pass the shard as [`Opaque`].
 
-use crate::jetstream::snapshot::{JetStreamSnapshot, JetStreamWant};
+use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::snapshot::{Opaque, ShardSnapshot};
 use crate::streaming::snapshot::StreamingSnapshot;
 

@@ -23,8 +23,8 @@ mod positions;
 mod publish;
 mod quota;
 mod recover;
+mod report;
 mod restore;
-mod snapshot;
 mod sourcing;
 mod streams;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::jetstream::snapshot::{JetStreamSnapshot, JetStreamWant, Sought};
+use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant, Sought};
 use crate::monitor::http::query::Query;
 use crate::monitor::{Readiness, ServiceReport, ServiceWant};
 use crate::shard::snapshot::{ShardSnapshot, Want};

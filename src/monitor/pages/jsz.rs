@@ -15,7 +15,7 @@ use crate::jetstream::api::answers::{ClusterInfo, SequencePair, StreamState};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::snapshot::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
+use crate::jetstream::report::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
 use crate::log::{Incarnation, LogId};
 use crate::monitor::http::query::Query;
 use crate::monitor::{Facts, ServiceReport, ServiceWant};

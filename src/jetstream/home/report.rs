@@ -4,7 +4,7 @@ use super::consumers::info_of;
 use super::{Context, Home, StreamEntry};
 use crate::jetstream::api::answers::StreamState;
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::snapshot::{
+use crate::jetstream::report::{
     ConsumerSnapshot, Found, JetStreamSnapshot, ListWant, PLACES_AT_ONCE, Place, Sought, StreamSnapshot,
 };
 use crate::log::Incarnation;
