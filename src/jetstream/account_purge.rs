@@ -1,7 +1,7 @@
 //! `$JS.API.ACCOUNT.PURGE.<account>`: a client of the system account deletes all streams of an account, also of one that
 //! the configuration no longer has.
 //!
-//! The directory forgets the streams and orders all shards to delete them. Each reports back when its logs have flushed
+//! The catalog forgets the streams and orders all shards to delete them. Each reports back when its logs have flushed
 //! that, and the last report brings the answer.
 
 use std::collections::HashMap;
@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use serde_json::json;
 
 use super::api::answers;
-use super::directory::{DIRECTORY, Directory, Office};
+use super::catalog::{CATALOG, Catalog, Office};
 use super::home::post;
 use super::relay::{Passed, RelayMessage};
 use super::uncommitted::Change;
@@ -24,7 +24,7 @@ pub(super) const PATTERN: &[u8] = b"ACCOUNT.PURGE.*";
 /// The purges under way, as one shard sees them.
 #[derive(Debug, Default)]
 pub(super) struct AccountPurges {
-    /// On the directory's shard, by number.
+    /// On the catalog's shard, by number.
     requests: HashMap<u64, PurgeRequest>,
     last_number: u64,
     /// The number of a purge, and what each log of this shard has to flush for it.
@@ -41,15 +41,15 @@ struct PurgeRequest {
 }
 
 impl AccountPurges {
-    /// Takes a request, on the directory's shard.
-    pub(super) fn begin(&mut self, office: &mut Office<'_>, directory: &mut Directory, request: Passed<'_>) {
+    /// Takes a request, on the catalog's shard.
+    pub(super) fn begin(&mut self, office: &mut Office<'_>, catalog: &mut Catalog, request: Passed<'_>) {
         // Servers without JetStream pass the requests of all accounts into the system account, with this field. It is
         // searched for as text, since a client could malform its headers to hide it from a parser.
         if memchr::memmem::find(request.headers, b"Nats-Request-Info").is_some() {
             return;
         }
         let account = &*String::from_utf8_lossy(crate::subject::tokens(request.subject).last().unwrap_or_default());
-        let streams = directory.forget_account(office.server, account);
+        let streams = catalog.forget_account(office.server, account);
         let change = office.server.accounts.number_of(account).map(|account| office.uncommitted.begin(account));
         let has_account = change.is_some();
         tracing::info!(
@@ -64,7 +64,7 @@ impl AccountPurges {
         );
         office
             .out
-            .relay(None, Source::of_service(DIRECTORY), |bytes| RelayMessage::Purge { number, account }.encode(bytes));
+            .relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Purge { number, account }.encode(bytes));
     }
 
     /// This shard has deleted the streams.
@@ -78,7 +78,7 @@ impl AccountPurges {
             pending.is_none() || log.proof.is_some_and(|proof| proof.covers(*pending))
         };
         for (number, _) in self.unflushed.extract_if(.., |(_, by_log)| by_log.iter().zip(logs).all(is_flushed)) {
-            out.relay(Some(DIRECTORY), Source::of_service(DIRECTORY), |bytes| {
+            out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| {
                 RelayMessage::Purged { number }.encode(bytes)
             });
         }

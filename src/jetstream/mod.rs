@@ -8,7 +8,7 @@
 //!   | service    whose stream is it?                                |
 //!   |              | here          | another shard's                |
 //!   |              v               v                                |
-//!   |            homes           relays       directory (one shard) |
+//!   |            homes           relays       catalog (one shard)   |
 //!   +--------------+-----------------------------------------------+
 //!                  v
 //!                store
@@ -16,7 +16,7 @@
 //!
 //! - A stream with its consumers is at home in one log, and so on one shard (`shared::Places`), which listens to
 //!   the stream's subjects as a client would: a publish takes one hop.
-//! - Which streams there are is decided by the *directory* on the shard of log 0: names, overlaps and reservations
+//! - Which streams there are is decided by the *catalog* on the shard of log 0: names, overlaps and reservations
 //!   concern all of them. It tells the homes what to do, and those answer.
 //! - Requests are read as the reference reads them ([`api`]): JSON, the order of checks, numbers and texts of errors.
 //! - What an answer says is flushed before; see `home`.
@@ -26,8 +26,8 @@ pub(crate) mod accounts;
 pub(crate) mod advisories;
 pub(crate) mod api;
 mod audit;
+mod catalog;
 mod channels;
-mod directory;
 mod home;
 mod records;
 pub(crate) mod relay;

@@ -1,7 +1,7 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
-use super::directory::{ChannelNews, Command};
 use super::uncommitted::Change;
+use super::catalog::{ChannelNews, Command};
 use crate::auth::AccountNo;
 use crate::shard::service::ReturnPath;
 
@@ -37,27 +37,27 @@ pub(super) struct Passed<'a> {
 pub(super) enum RelayMessage<'a> {
     /// To whoever answers it: a request.
     Request(Passed<'a>),
-    /// To the directory: a request for a message of a stream that is not there. A mirror may have it.
+    /// To the catalog: a request for a message of a stream that is not there. A mirror may have it.
     Orphan(Passed<'a>),
     /// To the home of that mirror.
     ForOrigin { mirror: &'a str, passed: Passed<'a> },
     /// To a stream's home: an acknowledgement, or an answer to flow control.
     Ack(Passed<'a>),
-    /// To a stream's home: what the directory has decided, and the change that this is, if it is one.
+    /// To a stream's home: what the catalog has decided, and the change that this is, if it is one.
     Command(Option<Change>, Box<Command>),
-    /// To the directory: a home has committed a change.
+    /// To the catalog: a home has committed a change.
     Committed(Change),
-    /// To the directory: a channel of NATS Streaming has come or gone.
+    /// To the catalog: a channel of NATS Streaming has come or gone.
     Channel(Box<ChannelNews>),
     /// To whoever audits a request: the answer.
     Answered { number: u64, answer: &'a [u8] },
-    /// To the directory: a request to purge an account.
+    /// To the catalog: a request to purge an account.
     PurgeRequest(Passed<'a>),
     /// To all: delete the streams of that account.
     Purge { number: u64, account: &'a str },
-    /// To the directory: a shard has flushed that.
+    /// To the catalog: a shard has flushed that.
     Purged { number: u64 },
-    /// To the directory: a part of a list.
+    /// To the catalog: a part of a list.
     Described { gather: u64, index: u32, info: &'a [u8] },
 }
 

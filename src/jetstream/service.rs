@@ -7,8 +7,8 @@ use super::account_purge::{self, AccountPurges};
 use super::api::errors;
 use super::api::subjects::{ACCOUNT_INFO, ACK, API, AckSubject, Call, FLOW_CONTROL, number};
 use super::audit::{self, Audits};
-use super::directory::{Command, DIRECTORY, Directory, Office, closed, place_key};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
+use super::catalog::{CATALOG, Catalog, Command, Office, closed, place_key};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::start::KnownChannel;
@@ -46,7 +46,7 @@ pub(crate) struct JetStream {
     /// The streams of the shard's logs, in their order.
     homes: Vec<Home>,
     /// On one shard.
-    directory: Option<Directory>,
+    catalog: Option<Catalog>,
     /// Begins the subjects of requests that name the server's domain.
     domain_api: Option<Vec<u8>>,
     /// Accounts whose requests are listened to.
@@ -57,9 +57,9 @@ pub(crate) struct JetStream {
     purges: AccountPurges,
     /// All chance in what the homes decide.
     random: fastrand::Rng,
-    /// On the directory's shard.
+    /// On the catalog's shard.
     uncommitted: Uncommitted,
-    /// Changes that the directory is to hear of, each when a flush of the log at that place has come.
+    /// Changes that the catalog is to hear of, each when a flush of the log at that place has come.
     unreported: Vec<(Change, usize, Pending)>,
 }
 
@@ -88,7 +88,7 @@ macro_rules! context {
     };
 }
 
-/// Borrows what the directory needs, and leaves that free.
+/// Borrows what the catalog needs, and leaves that free.
 macro_rules! office {
     ($self:ident, $out:expr) => {
         &mut Office { server: &$self.server, places: &$self.places, uncommitted: &mut $self.uncommitted, out: $out }
@@ -102,7 +102,7 @@ impl JetStream {
         places: Arc<Places>,
         shard: u16,
         logs: &[SharedLog],
-        directory: Option<Directory>,
+        catalog: Option<Catalog>,
         channels: &[KnownChannel],
     ) -> Self {
         let domain = server.options.domain.as_deref();
@@ -117,7 +117,7 @@ impl JetStream {
             places,
             shard,
             homes,
-            directory,
+            catalog,
             domain_api,
             served: 0,
             last_ack: None,
@@ -213,7 +213,7 @@ impl JetStream {
             let subject = renamed.as_deref().unwrap_or(subject);
             self.request(now, logs, source, Passed { subject, ..passed }, out);
         } else if tag == ACCOUNT_PURGES {
-            out.relay(Some(DIRECTORY), source, |bytes| RelayMessage::PurgeRequest(passed).encode(bytes));
+            out.relay(Some(CATALOG), source, |bytes| RelayMessage::PurgeRequest(passed).encode(bytes));
         } else {
             self.acknowledge(now, logs, source, passed, out);
         }
@@ -240,14 +240,14 @@ impl JetStream {
             Some(RelayMessage::Committed(change)) => self.uncommitted.committed(out, change),
             Some(RelayMessage::Channel(news)) => {
                 let office = office!(self, out);
-                if let Some(directory) = &mut self.directory {
-                    directory.channel_changed(office, *news);
+                if let Some(catalog) = &mut self.catalog {
+                    catalog.channel_changed(office, *news);
                 }
             }
             Some(RelayMessage::PurgeRequest(passed)) => {
                 let office = office!(self, out);
-                if let Some(directory) = &mut self.directory {
-                    self.purges.begin(office, directory, passed);
+                if let Some(catalog) = &mut self.catalog {
+                    self.purges.begin(office, catalog, passed);
                 }
             }
             Some(RelayMessage::Purge { number, account }) => {
@@ -261,14 +261,14 @@ impl JetStream {
             }
             Some(RelayMessage::Described { gather, index, info }) => {
                 let office = office!(self, out);
-                if let Some(directory) = &mut self.directory {
-                    directory.described(office, gather, index, info);
+                if let Some(catalog) = &mut self.catalog {
+                    catalog.described(office, gather, index, info);
                 }
             }
         }
     }
 
-    /// A message is wanted of a stream that is not there: of the directory's shard.
+    /// A message is wanted of a stream that is not there: of the catalog's shard.
     fn find_mirror(
         &mut self,
         now: &Clock,
@@ -283,7 +283,7 @@ impl JetStream {
             _ => return,
         };
         let name = self.server.accounts.get(account).map(|account| account.name.clone()).unwrap_or_default();
-        let mirror = self.directory.as_ref().and_then(|directory| directory.mirror_of(&name, origin));
+        let mirror = self.catalog.as_ref().and_then(|catalog| catalog.mirror_of(&name, origin));
         let Some(mirror) = mirror.map(str::to_owned) else { return out.refuse(account, source, subject, reply) };
         let (shard, _) = self.place_of(account, mirror.as_bytes());
         if shard == self.shard {
@@ -340,19 +340,19 @@ impl JetStream {
     ) {
         let (account, name) = command.stream();
         let (_, log) = self.place_of(account, name.as_bytes());
-        let place = self.home(log).expect("the directory sends commands to the shard of the log");
+        let place = self.home(log).expect("the catalog sends commands to the shard of the log");
         let pending = self.homes[place].hear(context!(self, now, logs[place], out), command);
         self.unreported.extend(change.map(|change| (change, place, pending)));
     }
 
-    /// Tells the directory which of its changes are committed.
+    /// Tells the catalog which of its changes are committed.
     fn report_commits(&mut self, logs: &[SharedLog], out: &mut Outbox) {
         let is_committed = |(_, place, pending): &mut (Change, usize, Pending)| {
             pending.is_none() || logs[*place].proof.is_some_and(|proof| proof.covers(*pending))
         };
         for (change, ..) in self.unreported.extract_if(.., is_committed) {
             let report = RelayMessage::Committed(change);
-            out.relay(Some(DIRECTORY), Source::of_service(DIRECTORY), |bytes| report.encode(bytes));
+            out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| report.encode(bytes));
         }
     }
 
@@ -413,7 +413,7 @@ impl JetStream {
             return out.refuse(account, source, subject, reply);
         }
         let place = call.at_home_of().map(|stream| self.place_of(account, stream.as_bytes()));
-        let shard = place.map_or(DIRECTORY, |(shard, _)| shard);
+        let shard = place.map_or(CATALOG, |(shard, _)| shard);
         let is_for_messages = matches!(call, Call::Next { .. } | Call::DirectGet { .. });
         // It comes here first, if it has come from a client of this shard.
         let is_first = source.shard == self.shard && !is_for_messages;
@@ -453,7 +453,7 @@ impl JetStream {
                 None if home.find(account, stream.as_bytes()).is_some() => {
                     context.out.refuse(account, source, subject, reply);
                 }
-                None => context.out.relay(Some(DIRECTORY), source, |bytes| RelayMessage::Orphan(passed).encode(bytes)),
+                None => context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Orphan(passed).encode(bytes)),
             },
             Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
                 // It may be about to measure its acknowledgements.
@@ -499,8 +499,8 @@ impl JetStream {
             | Call::RestoreStream(_)
             | Call::OfCluster(_) => {
                 let office = office!(self, out);
-                if let Some(directory) = &mut self.directory {
-                    directory.request(office, call, asker, payload);
+                if let Some(catalog) = &mut self.catalog {
+                    catalog.request(office, call, asker, payload);
                 }
             }
         }
@@ -554,7 +554,7 @@ impl JetStream {
     pub(crate) fn snapshot(&mut self, now: &Clock, logs: &mut [SharedLog], want: &JetStreamWant) -> JetStreamSnapshot {
         let mut snapshot = JetStreamSnapshot {
             accounts: self.server.accounts.all().clone(),
-            reserved: self.directory.as_ref().map(Directory::reserved),
+            reserved: self.catalog.as_ref().map(Catalog::reserved),
             ..JetStreamSnapshot::default()
         };
         // Nothing is answered here.

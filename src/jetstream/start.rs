@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::accounts::{Accounts, Ledger};
 use super::api::config::stream::StreamConfig;
-use super::directory::{Directory, place_key};
+use super::catalog::{Catalog, place_key};
 use super::home::channel_config;
 use super::records::KnownStream;
 use super::{JetStream, Server};
@@ -103,11 +103,11 @@ impl<'a> Instances<'a> {
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,
         };
-        let is_directory = shard == super::directory::DIRECTORY;
-        let directory = is_directory.then(|| Directory::new(self.known.drain(..).map(|known| known.stream)));
+        let is_catalog = shard == super::catalog::CATALOG;
+        let catalog = is_catalog.then(|| Catalog::new(self.known.drain(..).map(|known| known.stream)));
         let is_here = |channel: &mut KnownChannel| logs.iter().any(|log| log.id == channel.log);
         let channels = self.channels.extract_if(.., is_here).collect::<Vec<_>>();
-        JetStream::new(server, self.places.clone(), shard, logs, directory, &channels)
+        JetStream::new(server, self.places.clone(), shard, logs, catalog, &channels)
     }
 }
 

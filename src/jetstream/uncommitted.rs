@@ -1,6 +1,6 @@
-//! What the directory has decided and the homes have not committed yet, and the answers that would tell of it.
+//! What the catalog has decided and the homes have not committed yet, and the answers that would tell of it.
 //!
-//! The directory counts a stream from the moment it allows it. A crash may take that back until the stream's home has
+//! The catalog counts a stream from the moment it allows it. A crash may take that back until the stream's home has
 //! flushed it. So names, lists and refusals such as "not found" or "in use" wait for the changes of their account that
 //! were under way when they were made, and for no later ones.
 
@@ -69,7 +69,7 @@ impl Uncommitted {
         }
     }
 
-    /// Answers when the account's streams are committed as the directory knows them now.
+    /// Answers when the account's streams are committed as the catalog knows them now.
     pub(super) fn answer(&mut self, out: &mut Outbox, asker: &Asker, payload: &[u8]) {
         let Asker { account, reply, answer_type, .. } = asker;
         match self.accounts.get_mut(account) {

@@ -135,7 +135,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// The stream whose home answers; `None` for what the directory does.
+    /// The stream whose home answers; `None` for what the catalog does.
     pub(crate) fn at_home_of(&self) -> Option<&'a str> {
         match *self {
             Self::AccountInfo

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::{Context, Home, StreamEntry};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::catalog::{CATALOG, ChannelNews};
 use crate::jetstream::channels::config_of;
-use crate::jetstream::directory::{ChannelNews, DIRECTORY};
 use crate::jetstream::relay::RelayMessage;
 use crate::log::Incarnation;
 use crate::shard::service::Source;
@@ -20,7 +20,7 @@ pub(in crate::jetstream) fn channel_config(store: &Store, of: Incarnation) -> Op
 }
 
 impl Home {
-    /// Tells the directory of a channel, which decides whether its subject is free.
+    /// Tells the catalog of a channel, which decides whether its subject is free.
     pub(in crate::jetstream) fn channel_changed(&mut self, context: &mut Context<'_>, change: ChannelChange) {
         let news = match change {
             ChannelChange::Made(of, created) => {
@@ -34,8 +34,8 @@ impl Home {
                 ChannelNews::Deleted { name }
             }
         };
-        let source = Source::of_service(DIRECTORY);
-        context.out.relay(Some(DIRECTORY), source, |bytes| RelayMessage::Channel(Box::new(news)).encode(bytes));
+        let source = Source::of_service(CATALOG);
+        context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Channel(Box::new(news)).encode(bytes));
     }
 
     /// Serves a channel as a stream, with this configuration.

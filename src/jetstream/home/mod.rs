@@ -164,7 +164,7 @@ enum Task {
     /// The answer also waits for a flush.
     ConsumerInfo(Asker, ConsumerKey, Pending, Barrier),
     ConsumerList(Asker, Incarnation, i64),
-    /// Part of an answer that the directory puts together.
+    /// Part of an answer that the catalog puts together.
     Describe {
         gather: u64,
         index: u32,

@@ -82,7 +82,7 @@ struct Restore {
     consumer_bytes: usize,
     /// Why nothing comes of it: told at the end, as clients expect it there.
     failure: Option<String>,
-    /// The directory has been asked to delete the stream. A second request could hit a new one of that name.
+    /// The catalog has been asked to delete the stream. A second request could hit a new one of that name.
     is_abandoned: bool,
     /// The last number that the stream had given, and when.
     last: (u64, Time),
@@ -384,7 +384,7 @@ impl Home {
         }
     }
 
-    /// Nothing comes of it. Whoever waits is told why; the directory has the stream deleted.
+    /// Nothing comes of it. Whoever waits is told why; the catalog has the stream deleted.
     fn give_up_restore(&mut self, context: &mut Context<'_>, of: Incarnation, why: Option<&str>) {
         let (Some(restore), Some(entry)) = (self.leader.restores.0.get_mut(&of), self.streams.get(&of)) else { return };
         let account = restore.asker.account;
@@ -399,9 +399,9 @@ impl Home {
         let subject = format!("$JS.API.STREAM.DELETE.{}", entry.config.name);
         let request =
             Passed { account, subject: subject.as_bytes(), reply: b"", path: b"", headers: b"", payload: b"" };
-        let directory = crate::jetstream::directory::DIRECTORY;
-        let source = Source::of_service(directory);
-        context.out.relay(Some(directory), source, |bytes| RelayMessage::Request(request).encode(bytes));
+        let catalog = crate::jetstream::catalog::CATALOG;
+        let source = Source::of_service(catalog);
+        context.out.relay(Some(catalog), source, |bytes| RelayMessage::Request(request).encode(bytes));
     }
 
     /// Ends the restore of a stream that is deleted, if there is one.

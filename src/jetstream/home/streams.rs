@@ -1,4 +1,4 @@
-//! Streams come, change and go, and say what they hold. Whether they may is for the directory to decide.
+//! Streams come, change and go, and say what they hold. Whether they may is for the catalog to decide.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::directory::{Command, is_channel};
+use crate::jetstream::catalog::{Command, is_channel};
 use crate::jetstream::records::StreamRecord;
 use crate::log::{Incarnation, Pending};
 use crate::shard::service::Subscription;
@@ -97,7 +97,7 @@ fn shown(config: &StreamConfig) -> StreamConfig {
 }
 
 impl Home {
-    /// Carries out what the directory has decided. Returns what commits that.
+    /// Carries out what the catalog has decided. Returns what commits that.
     pub(in crate::jetstream) fn hear(&mut self, context: &mut Context<'_>, command: Command) -> Pending {
         let (account, name) = command.stream();
         let name = name.to_owned();
@@ -117,7 +117,7 @@ impl Home {
             Command::Describe { account, gather, index, name } => match self.find(account, name.as_bytes()) {
                 Some(of) => self.describe(context, gather, index, of, Barrier::default()),
                 // It is coming in.
-                None => crate::jetstream::directory::described(context.out, gather, index, b""),
+                None => crate::jetstream::catalog::described(context.out, gather, index, b""),
             },
         }
         self.leader.answers.stream_pending(account, &name)
@@ -361,7 +361,7 @@ impl Home {
         if entry.config.mirror.is_some() { (all.pop(), Vec::new()) } else { (None, all) }
     }
 
-    /// Tells the directory of a stream, as a part of a list.
+    /// Tells the catalog of a stream, as a part of a list.
     pub(super) fn describe(
         &mut self,
         context: &mut Context<'_>,
@@ -371,7 +371,7 @@ impl Home {
         mut barrier: Barrier,
     ) {
         let Some(entry) = self.streams.get(&of) else {
-            return crate::jetstream::directory::described(context.out, gather, index, b"");
+            return crate::jetstream::catalog::described(context.out, gather, index, b"");
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
             return self.leader.tasks.push(Task::Describe { gather, index, of, barrier });
@@ -391,7 +391,7 @@ impl Home {
             did_create: false,
         };
         let info = serde_json::to_vec(&info).expect("plain strings and numbers always serialise");
-        crate::jetstream::directory::described(context.out, gather, index, &info);
+        crate::jetstream::catalog::described(context.out, gather, index, &info);
     }
 
     /// A request for what there is to know of a stream.

@@ -2,8 +2,8 @@
 //!
 //! Names, subjects that must not overlap, and what accounts may reserve concern all streams of an account, wherever they
 //! are at home. So requests that create, change, delete or list streams come here. What is allowed is a [`Command`] to
-//! the stream's home, which carries it out and answers. What the directory knows is what it has decided, and the homes
-//! follow in the same order. They report each commit, which the directory's own answers wait for ([`Uncommitted`]).
+//! the stream's home, which carries it out and answers. What the catalog knows is what it has decided, and the homes
+//! follow in the same order. They report each commit, which the catalog's own answers wait for ([`Uncommitted`]).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -33,8 +33,8 @@ use crate::shard::service::{Outbox, Source};
 use crate::shared::Places;
 use crate::subject::{OverlapSet, is_valid_subscription, overlaps};
 
-/// The shard of the directory.
-pub(super) const DIRECTORY: u16 = 0;
+/// The shard of the catalog.
+pub(super) const CATALOG: u16 = 0;
 
 /// Names and descriptions in one answer.
 const NAMES_PER_PAGE: usize = 1024;
@@ -168,13 +168,13 @@ impl AccountStreams {
 
 /// All streams of the server.
 #[derive(Debug, Default)]
-pub(super) struct Directory {
+pub(super) struct Catalog {
     accounts: HashMap<String, AccountStreams>,
     gathers: HashMap<u64, Gather>,
     next_gather: u64,
 }
 
-/// What the directory needs to carry out a request.
+/// What the catalog needs to carry out a request.
 pub(super) struct Office<'a> {
     pub(super) server: &'a Server,
     pub(super) places: &'a Places,
@@ -189,7 +189,7 @@ impl Office<'_> {
         let change = changes.then(|| self.uncommitted.begin(account));
         let account = self.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
         let (shard, _) = self.places.of(&place_key(&self.server.options, account, name.as_bytes()));
-        let source = Source::of_service(DIRECTORY);
+        let source = Source::of_service(CATALOG);
         self.out.relay(Some(shard), source, |bytes| RelayMessage::Command(change, Box::new(command)).encode(bytes));
     }
 
@@ -226,18 +226,18 @@ pub(super) fn place_key(options: &Options, account: &str, stream: &[u8]) -> Vec<
     [account.as_bytes(), b"\0", stream].concat()
 }
 
-/// Sends a part of a list to the directory.
+/// Sends a part of a list to the catalog.
 pub(super) fn described(out: &mut Outbox, gather: u64, index: u32, info: &[u8]) {
     let part = RelayMessage::Described { gather, index, info };
-    out.relay(Some(DIRECTORY), Source::of_service(DIRECTORY), |bytes| part.encode(bytes));
+    out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| part.encode(bytes));
 }
 
-impl Directory {
+impl Catalog {
     /// With the streams of before.
     pub(super) fn new(known: impl Iterator<Item = KnownStream>) -> Self {
-        let mut directory = Self::default();
-        known.for_each(|known| directory.add(&known.account, known.config));
-        directory
+        let mut catalog = Self::default();
+        known.for_each(|known| catalog.add(&known.account, known.config));
+        catalog
     }
 
     /// A channel of NATS Streaming has come or gone.
