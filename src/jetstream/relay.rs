@@ -1,7 +1,7 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
-use super::uncommitted::Change;
 use super::catalog::{ChannelNews, Command};
+use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::shard::service::ReturnPath;
 

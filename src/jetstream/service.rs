@@ -7,8 +7,8 @@ use super::account_purge::{self, AccountPurges};
 use super::api::errors;
 use super::api::subjects::{ACCOUNT_INFO, ACK, API, AckSubject, Call, FLOW_CONTROL, number};
 use super::audit::{self, Audits};
-use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::catalog::{CATALOG, Catalog, Command, Office, closed, place_key};
+use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::start::KnownChannel;
@@ -20,8 +20,8 @@ use crate::consumer::Consumer;
 use crate::log::{Incarnation, LogId, Pending};
 use crate::shard;
 use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
-use crate::store::{Barrier, ConsumerKey};
 use crate::shared::{ChannelChange, Places, SharedLog};
+use crate::store::{Barrier, ConsumerKey};
 use crate::wire::headers::header_value;
 
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.

@@ -150,7 +150,14 @@ impl Service for Persistence {
         self.logs.drain(..).map(|log| (log.id, log.store)).collect()
     }
 
-    fn snapshot(&mut self, now: &Clock, want: &ServiceWant) -> ServiceSnapshot {
+    fn snapshot(&mut self, now: &Clock, want: &Opaque) -> ServiceSnapshot {
+        let details = want.get().map(|want| self.report(now, want).into()).unwrap_or_default();
+        ServiceSnapshot { faults: self.logs.iter().flat_map(SharedLog::faults).collect(), details }
+    }
+}
+
+impl Persistence {
+    fn report(&mut self, now: &Clock, want: &ServiceWant) -> ServiceReport {
         let streaming = self.streaming.as_ref().filter(|_| want.streaming);
         let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());
         let jetstream = jetstream.map(|(jetstream, want)| jetstream.snapshot(now, &mut self.logs, want));

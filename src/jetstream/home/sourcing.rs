@@ -443,7 +443,7 @@ impl Home {
         let sourcer = &mut entry.intake.sourcers[place];
         if !mail.headers.is_empty() {
             (sourcer.heard, sourcer.failures) = (Some(now), 0);
-            if sourcer.asked.is_none() && headers::value(mail.headers, "Nats-Consumer-Stalled").is_some() {
+            if sourcer.asked.is_none() && header_value(mail.headers, "Nats-Consumer-Stalled").is_some() {
                 // Where accounts do not share the subjects of flow control, the answers do not arrive.
                 sourcer.error = Some(errors::STALLED);
             }

@@ -10,7 +10,6 @@ use super::run::{Answering, Call, Run};
 use super::world::{API, SECOND};
 use crate::sim::storage::disk::Faults;
 use crate::verify::{Answer, Filter, Query, Request, Subject, header};
-use crate::wire::headers::header_value;
 
 /// Where messages come that the audit asks for, before their number.
 const READ: &str = "_INBOX.read.";

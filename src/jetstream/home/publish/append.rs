@@ -12,13 +12,13 @@ use smallvec::SmallVec;
 use super::republish::Stored;
 use crate::clock::Time;
 use crate::jetstream::api::errors::ApiError;
-use crate::jetstream::api::headers;
 use crate::jetstream::home::operations::{Applied, Denied, Operation, Outcome};
 use crate::jetstream::home::positions::Position;
 use crate::jetstream::home::{Context, Home};
 use crate::log::{Incarnation, Pending};
 use crate::store::Messages;
 use crate::stream::{Admitted, Inbound, Numbering, RefusalReason, Stamp};
+use crate::wire::headers::header_value;
 
 /// Where messages come from.
 #[derive(Clone, Copy, Debug)]
@@ -102,7 +102,7 @@ impl Home {
             self.grown.push(of);
         }
         let with_id = all.last().filter(|last| last.id.is_some());
-        entry.note_last_id(with_id.and_then(|last| headers::value(last.headers, "Nats-Msg-Id")));
+        entry.note_last_id(with_id.and_then(|last| header_value(last.headers, "Nats-Msg-Id")));
         if !planned.is_empty() {
             planned.into_iter().for_each(|(subject, due)| entry.schedules.set(subject, due));
             entry.schedules.await_next(context.now, &mut self.leader.timers, of);
