@@ -1,5 +1,6 @@
 //! JetStream on one shard: takes what has arrived apart, and gives it to whoever it is for.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -96,19 +97,27 @@ macro_rules! office {
 }
 
 impl JetStream {
-    /// The instance of a shard with these logs, and the channels that they hold.
+    /// The instance of a shard with these logs. It serves the streams that are `named`, and the channels.
     pub(super) fn new(
         server: Server,
         places: Arc<Places>,
         shard: u16,
         logs: &[SharedLog],
         catalog: Option<Catalog>,
+        named: &HashSet<(LogId, Incarnation)>,
         channels: &[KnownChannel],
     ) -> Self {
         let domain = server.options.domain.as_deref();
         let home = |(place, log): (usize, &SharedLog)| {
             let channels = channels.iter().filter(|channel| channel.is_in(log.id));
-            Home::open(log.id, STREAMS | (place as u64) << LOG_BITS, &log.store, domain, channels)
+            Home::open(
+                log.id,
+                STREAMS | (place as u64) << LOG_BITS,
+                &log.store,
+                domain,
+                |of| named.contains(&(log.id, of)),
+                channels,
+            )
         };
         let homes = logs.iter().enumerate().map(home).collect();
         let domain_api = domain.map(|domain| format!("$JS.{domain}.API.").into_bytes());

@@ -1,6 +1,10 @@
 //! From the logs of a store to an instance for each shard.
 
+use std::collections::HashSet;
 use std::sync::Arc;
+
+use indexmap::IndexMap;
+use indexmap::map::Entry;
 
 use super::accounts::{Accounts, Ledger};
 use super::api::config::stream::StreamConfig;
@@ -36,7 +40,7 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
         let stream = KnownStream::decode(log.store.stream_meta(of)?).filter(|stream| !stream.is_restoring)?;
         Some(known(log.id, of, stream))
     });
-    let mut own = own.collect::<Vec<_>>();
+    let mut own = newest_of_each_name(own);
     if !options.serves_channels {
         return own;
     }
@@ -56,6 +60,36 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
     own
 }
 
+/// If damage has taken the record of a deletion, the deleted stream is back beside its successor. It is kept, and not
+/// served.
+fn newest_of_each_name(streams: impl Iterator<Item = Known>) -> Vec<Known> {
+    let mut newest = IndexMap::<(String, String), Known>::new();
+    for mut known in streams {
+        match newest.entry((known.stream.account.clone(), known.stream.config.name.clone())) {
+            Entry::Vacant(place) => drop(place.insert(known)),
+            Entry::Occupied(mut other) => {
+                // A restored stream has the creation time of its backup, so within a log the numbers decide.
+                let other = other.get_mut();
+                let is_newer = if known.log == other.log {
+                    known.of > other.of
+                } else {
+                    known.stream.created > other.stream.created
+                };
+                if is_newer {
+                    std::mem::swap(other, &mut known);
+                }
+                tracing::warn!(
+                    "JetStream: stream {} of log {} is kept and not served: a newer one has its name {:?}",
+                    known.of.get(),
+                    known.log.0,
+                    known.stream.config.name,
+                );
+            }
+        }
+    }
+    newest.into_values().collect()
+}
+
 /// A channel of NATS Streaming that is served as a stream.
 #[derive(Clone, Debug)]
 pub(super) struct KnownChannel {
@@ -71,6 +105,8 @@ pub(crate) struct Instances<'a> {
     ledger: Ledger,
     places: &'a Arc<Places>,
     known: Vec<Known>,
+    /// The streams that have their names.
+    named: HashSet<(LogId, Incarnation)>,
     channels: Vec<KnownChannel>,
     serves_streaming: bool,
 }
@@ -87,6 +123,7 @@ impl<'a> Instances<'a> {
             options: Arc::new(options.clone()),
             ledger: Ledger::default(),
             places,
+            named: known.iter().map(|known| (known.log, known.of)).collect(),
             known,
             channels,
             serves_streaming,
@@ -107,7 +144,7 @@ impl<'a> Instances<'a> {
         let catalog = is_catalog.then(|| Catalog::new(self.known.drain(..).map(|known| known.stream)));
         let is_here = |channel: &mut KnownChannel| logs.iter().any(|log| log.id == channel.log);
         let channels = self.channels.extract_if(.., is_here).collect::<Vec<_>>();
-        JetStream::new(server, self.places.clone(), shard, logs, catalog, &channels)
+        JetStream::new(server, self.places.clone(), shard, logs, catalog, &self.named, &channels)
     }
 }
 

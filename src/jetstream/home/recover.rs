@@ -13,13 +13,14 @@ use crate::log::{Incarnation, LogId};
 use crate::store::{ConsumerKey, Store};
 
 impl Home {
-    /// Takes over the streams of a store, and `channels` that are served as such. They are served when their accounts are
+    /// Takes over the streams of a store that have their names, and `channels` that are served as such. They are served when their accounts are
     /// known: [`Home::learn_accounts`].
     pub(in crate::jetstream) fn open<'a>(
         log: LogId,
         tag: u64,
         store: &Store,
         domain: Option<&str>,
+        has_name: impl Fn(Incarnation) -> bool,
         channels: impl Iterator<Item = &'a KnownChannel>,
     ) -> Self {
         let known = store.streams().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)));
@@ -27,7 +28,7 @@ impl Home {
         // The record that is lost may be the one that has completed the restore.
         let is_certain = |of: &Incarnation| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
         let schedule_notes = Notes::open(store, schedules::IDENTITY);
-        let streams = known.into_iter().map(|(of, known)| {
+        let streams = known.into_iter().filter(|(of, _)| has_name(*of)).map(|(of, known)| {
             let KnownStream { account, created, config, .. } = known;
             let mut entry = StreamEntry::new(None, account.into(), config, created, domain);
             entry.schedules = Schedules::from_notes(schedule_notes.of_stream(store, of));
@@ -103,6 +104,10 @@ impl Home {
         for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {
             let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);
             let Some(KnownConsumer { name, created, config: of_consumer }) = known else { continue };
+            if let Some(older) = self.find_consumer(of, name.as_bytes()) {
+                // Damage has taken the record of its deletion.
+                self.remove_consumer(context, older);
+            }
             self.add_consumer(context, key, &name, of_consumer, created);
             if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut()) {
                 push.is_told = true;

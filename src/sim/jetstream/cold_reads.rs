@@ -4,6 +4,9 @@
 use serde_json::{Value, json};
 
 use super::world::{API, SECOND, Served, World, error_of};
+use crate::clock::Clock;
+use crate::consumer::Origin;
+use crate::store::Opened;
 use crate::wire::headers::header_value;
 
 /// The general error of a stream.
@@ -132,4 +135,36 @@ fn a_schedule_outlasts_a_failing_device() {
     fail_reads(&mut world, false);
     world.pass(2 * SECOND);
     world.done(0, "STREAM.MSG.GET.S", &json!({"last_by_subj": "S.fired"}));
+}
+
+/// A store has two streams or consumers of one name if the record that deleted the older one is lost.
+#[test]
+fn the_newer_of_two_with_one_name_is_served() {
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    for name in ["S", "T"] {
+        world.done(0, &format!("STREAM.CREATE.{name}"), &json!({"name": name}));
+    }
+    world.request(0, "S", b"old").unwrap();
+    world.done(0, "CONSUMER.CREATE.T.c", &json!({"stream_name": "T", "config": {"durable_name": "c"}}));
+    let double = |opened: &mut Opened, now: &Clock| {
+        let store = &mut opened.store;
+        let [s, t] = store.streams().collect::<Vec<_>>()[..] else { panic!("two streams") };
+        let (config, meta) = (store.stream(s).unwrap().config().clone(), store.stream_meta(s).unwrap().to_vec());
+        store.create_stream(now, config, &meta);
+        let key = store.consumers(t).next().unwrap();
+        let (config, meta) =
+            (store.consumer(key).unwrap().config().clone(), store.consumer_meta(key).unwrap().to_vec());
+        store.create_consumer(now, t, config, Origin::at(7), &meta).unwrap();
+    };
+    world.kill_with(1, double).unwrap();
+    for seq in 1..=4 {
+        let answer: Value = serde_json::from_slice(&world.request(0, "S", b"new").unwrap()).unwrap();
+        assert_eq!(answer["seq"], seq);
+        assert_eq!(world.done(0, "STREAM.INFO.S", &Value::Null)["state"]["messages"], seq);
+        assert_eq!(world.done(0, "CONSUMER.INFO.T.c", &Value::Null)["delivered"]["stream_seq"], 6);
+        let has_one = |opened: &mut Opened, _: &Clock| {
+            assert_eq!(opened.store.streams().flat_map(|of| opened.store.consumers(of)).count(), 1);
+        };
+        world.kill_with(1, has_one).unwrap();
+    }
 }
