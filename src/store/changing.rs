@@ -215,8 +215,10 @@ impl Store {
         let pending = slot.draft.pending();
         if pending.is_none() {
             self.commit(of, None, stored);
-        } else if pending > std::mem::replace(&mut slot.awaited, pending) {
-            self.unproven.push_back((pending, Wake::Stream(of)));
+        } else if pending > slot.awaited {
+            // One call may have filled several batches, and each of them may be flushed alone.
+            let before = std::mem::replace(&mut slot.awaited, pending);
+            self.unproven.extend(slot.draft.pending_after(before).map(|pending| (pending, Wake::Stream(of))));
         }
     }
 

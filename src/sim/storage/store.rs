@@ -4,7 +4,7 @@ use super::disk::{Disk, Faults};
 use super::world::{Shape, World};
 use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin, Target};
-use crate::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot};
+use crate::log::{DiskFault, Durable, Incarnation, Message, Position, RECORD_BYTES_MAX, Slot};
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::store::{ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
 use crate::stream::{self, Inbound, Purge, Rollup};
@@ -588,4 +588,31 @@ fn all_configurations_on_failing_disks() {
     for seed in seeds(10) {
         run_rich(seed, Faults { commits: 30, prepares: 30, reads: 30, ..Faults::default() });
     }
+}
+
+/// Publishes what may have to wait for a read.
+fn publish_when_settled(world: &mut World, of: Incarnation, message: &Inbound<'_>) {
+    while let Err(refused) = world.store.publish(&Clock::at(world.now), of, message) {
+        assert_eq!(refused.why, stream::RefusalReason::Unsettled);
+        world.settle();
+    }
+}
+
+/// The markers of one settle fill several segments, whose batches are flushed one by one.
+#[test]
+fn a_burst_of_markers_is_committed_batch_by_batch() {
+    let mut world = World::new(6, Faults::default(), Shape::Bare);
+    let marker = stream::Marker { headers: "NATS/1.0\r\n\r\n".into(), lifetime: 1 << 50, not_after: Vec::new() };
+    let config = stream::Config { allow_expiry: true, marker: Some(Box::new(marker)), ..Default::default() };
+    let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+    let expires = Some(world.now + 100_000_000_000);
+    for key in 0..1000 {
+        let subject = format!("{key:04000}");
+        publish_when_settled(&mut world, of, &Inbound { subject: subject.as_bytes(), expires, ..Default::default() });
+    }
+    world.settle();
+    world.now += 101_000_000_000;
+    world.settle();
+    let state = world.store.state(of).unwrap().expect("it has settled");
+    assert_eq!((state.first_seq, state.last_seq), (1001, 2000));
 }

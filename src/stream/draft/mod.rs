@@ -214,6 +214,12 @@ impl Draft {
         self.latest
     }
 
+    /// Each commit after `before` that something is waiting for, ascending.
+    pub(crate) fn pending_after(&self, before: Pending) -> impl Iterator<Item = Pending> {
+        let earlier = self.queue.pending_after(before).filter(|pending| *pending < self.latest);
+        earlier.chain(Some(self.latest).filter(|latest| *latest > before))
+    }
+
     /// What a reader has to wait for, because a client may know of it already: publishes that were acknowledged early,
     /// and the removal of what is too old or consumed.
     #[must_use]

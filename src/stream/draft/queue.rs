@@ -178,6 +178,11 @@ impl Queue {
         self.commits.get(at).map_or(Pending::NONE, |commit| commit.after)
     }
 
+    /// What the entries wait for that are committed later than `before`, ascending.
+    pub(super) fn pending_after(&self, before: Pending) -> impl Iterator<Item = Pending> {
+        self.commits.range(self.commits.partition_point(|commit| commit.after <= before)..).map(|commit| commit.after)
+    }
+
     /// Takes out the changes of the entries that wait for nothing, or for what `proof` covers.
     #[inline]
     pub(super) fn commit(&mut self, proof: Option<&Durable>, mut apply: impl FnMut(Change<&[u8]>)) {
