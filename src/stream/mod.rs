@@ -26,7 +26,7 @@
 //! Cost: a message that is one of many on few subjects costs nothing but its share of an index entry (`index.rs`: 24
 //! bytes per 64 KiB of log); a subject 65 to 80 bytes and its text (`subjects.rs`); a removed message between others 2
 //! bytes at most (`seqs.rs`); a remembered id 22 to 24 bytes (`dedup.rs`); the oldest messages of a limited stream 32
-//! bytes each, for at most 1,024 of them (`head.rs`).
+//! bytes each, for 1,024 of them and those that its greatest age has passed over (`head.rs`).
 
 mod apply;
 mod change;

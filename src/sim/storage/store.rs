@@ -616,3 +616,18 @@ fn a_burst_of_markers_is_committed_batch_by_batch() {
     let state = world.store.state(of).unwrap().expect("it has settled");
     assert_eq!((state.first_seq, state.last_seq), (1001, 2000));
 }
+
+/// Messages that never expire do not hide a later one from the greatest age.
+#[test]
+fn age_goes_on_behind_many_exempt_messages() {
+    let mut world = World::new(7, Faults::default(), Shape::Bare);
+    let config = stream::Config { allow_expiry: true, max_age: Some(100_000_000_000), ..Default::default() };
+    let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+    for expires in std::iter::repeat_n(Some(stream::NEVER), 3000).chain([None]) {
+        publish_when_settled(&mut world, of, &Inbound { subject: b"s", expires, ..Default::default() });
+    }
+    world.settle();
+    world.now += 101_000_000_000;
+    world.settle();
+    assert_eq!(world.store.state(of).unwrap().map(|state| state.messages), Some(3000));
+}

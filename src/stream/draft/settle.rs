@@ -138,7 +138,7 @@ impl Decider<'_> {
         if let Some(seq) = oldest.or(unknown_age) {
             // The head has no gaps, and is not worth filling with many messages that are about to go.
             let from = stream.head.upto().max(stream.first - 1) + 1;
-            let is_near = stream.live_in(from..=seq - 1) <= stream.grain.head as u64;
+            let is_near = stream.live_in(from..=seq - 1) <= self.live_in(from..=seq - 1) + stream.grain.head as u64;
             return Some((Target::Head, stream.block_from(from, stream.last).filter(|_| is_near)));
         }
         vague.map(|id| (Target::Last(id), None))
