@@ -147,17 +147,31 @@ impl Stream {
             count += subject.count;
             true
         });
-        self.is_settled().then_some(count)
+        self.owed.is_empty().then_some(count)
     }
 
     /// Visits the subjects that `filter` matches, in order, with their number of messages and the number of their last
     /// one, until `each` says `false`. `None`, and nothing is visited, if that is not [settled](Draft::settle).
     pub fn subjects(&self, filter: &[u8], mut each: impl FnMut(&[u8], u64, u64) -> bool) -> Option<()> {
-        if !self.is_settled() || self.subjects.first_vague().is_some() {
+        if !self.owed.is_empty() || self.subjects.first_vague().is_some() {
             return None;
         }
         self.subjects.visit(filter, |id, subject| each(self.subjects.text(id), subject.count, subject.last));
         Some(())
+    }
+
+    /// The same without the numbers of messages, so it need not wait for the accounts of the oldest ones. After `None`
+    /// some subjects may have been visited.
+    pub(crate) fn last_messages(&self, filter: &[u8], mut each: impl FnMut(&[u8], u64) -> bool) -> Option<()> {
+        let mut is_known = true;
+        self.subjects.visit(filter, |id, subject| {
+            if subject.last < self.first {
+                return true;
+            }
+            is_known = subject.is_exact && !self.owed.contains(subject.last);
+            is_known && each(self.subjects.text(id), subject.last)
+        });
+        is_known.then_some(())
     }
 
     /// The first part of a range that can be read at once; `None` if nothing of it is committed.

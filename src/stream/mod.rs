@@ -255,10 +255,12 @@ impl Stream {
     /// The numbers; `None` while some of them are not exact.
     #[must_use]
     pub(crate) fn state(&self) -> Option<State> {
-        if !self.is_settled() {
-            return None;
-        }
-        Some(State {
+        self.is_settled().then(|| self.rough_state())
+    }
+
+    /// The numbers, with owed messages still counted in bytes and subjects, and perhaps without the first time.
+    fn rough_state(&self) -> State {
+        State {
             messages: self.messages,
             bytes: self.bytes,
             first_seq: if self.last == 0 { self.config.first_seq } else { self.first },
@@ -267,7 +269,7 @@ impl Stream {
             last_time: self.last_time,
             subjects: self.subjects.len(),
             deleted: self.last + 1 - self.first - self.messages,
-        })
+        }
     }
 
     /// Whether all numbers are exact.

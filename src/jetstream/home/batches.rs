@@ -233,10 +233,10 @@ fn last_of_subjects(stream: &Stream, filters: &[String]) -> Option<Vec<(Vec<u8>,
     } else {
         let mut patterns = PatternMap::default();
         wildcards.iter().filter(|filter| is_valid_subscription(filter)).for_each(|filter| patterns.push(filter, ()));
-        stream.subjects(b">", |subject, _, last| patterns.matching(subject).is_empty() || note(subject, last))?;
+        stream.last_messages(b">", |subject, last| patterns.matching(subject).is_empty() || note(subject, last))?;
     }
     for filter in one_by_one {
-        stream.subjects(filter, |subject, _, last| note(subject, last))?;
+        stream.last_messages(filter, &mut note)?;
     }
     Some(found.into_iter().collect())
 }

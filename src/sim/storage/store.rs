@@ -6,7 +6,7 @@ use crate::clock::Clock;
 use crate::consumer::{self, AckPolicy, Origin, Target};
 use crate::log::{DiskFault, Durable, Incarnation, Message, Position, RECORD_BYTES_MAX, Slot};
 use crate::sim::seeds::{are_fixed, seeds};
-use crate::store::{ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
+use crate::store::{Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
 use crate::stream::{self, Inbound, Purge, Rollup};
 
 fn run(seed: u64, faults: Faults) {
@@ -630,4 +630,32 @@ fn age_goes_on_behind_many_exempt_messages() {
     world.now += 101_000_000_000;
     world.settle();
     assert_eq!(world.store.state(of).unwrap().map(|state| state.messages), Some(3000));
+}
+
+/// The numbers of a stream are told although thousands of messages that replace its oldest ones are always under way.
+#[test]
+fn state_is_told_under_a_flood() {
+    const KEYS: u64 = 3000;
+    for (max_messages, max_per_subject) in [(Some(KEYS), None), (None, Some(1))] {
+        let mut world = World::new(8, Faults::default(), Shape::Bare);
+        let config = stream::Config { max_messages, max_per_subject, ..Default::default() };
+        let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+        let flood = |world: &mut World, keys: std::ops::Range<u64>| {
+            for subject in keys.map(|key| format!("{:04}", key % KEYS)) {
+                let message = Inbound { subject: subject.as_bytes(), ..Default::default() };
+                world.store.publish(&Clock::at(world.now), of, &message).unwrap();
+            }
+        };
+        flood(&mut world, 0..KEYS);
+        world.settle();
+        let (before, mut barrier) = (world.store.state(of).unwrap().unwrap(), Barrier::default());
+        let state = (0..200).find_map(|round| {
+            flood(&mut world, round * 1500..(round + 1) * 1500);
+            world.step();
+            (round >= 10).then(|| world.store.state_after(of, &mut barrier).unwrap()).flatten()
+        });
+        let state = state.expect("it is told");
+        assert_eq!((state.messages, state.bytes, state.subjects), (KEYS, before.bytes, KEYS));
+        assert!(state.first_time.is_some());
+    }
 }

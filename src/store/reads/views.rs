@@ -92,14 +92,26 @@ impl Store {
     pub fn state_after(&mut self, of: Incarnation, barrier: &mut Barrier) -> Result<Option<State>, NotFound> {
         let slot = self.slot(of).ok_or(NotFound)?;
         let is_decided = barrier.0.is_some() || slot.draft.is_settled() && !slot.doubtful.delays_state();
-        let (pending, state) = (slot.draft.pending(), slot.stream.state());
+        let pending = slot.draft.pending();
         if is_decided && !self.has_passed(barrier, pending) {
             return Ok(None);
         }
-        if !is_decided || state.is_none() {
+        let state = is_decided.then(|| self.committed_state(of)).flatten();
+        if state.is_none() {
             self.wake_stream(of);
         }
-        Ok(state.filter(|_| is_decided))
+        Ok(state)
+    }
+
+    fn committed_state(&mut self, of: Incarnation) -> Option<State> {
+        let slot = self.slot(of)?;
+        let mut state = slot.draft.committed_state(&slot.stream)?;
+        if state.messages > 0 && state.first_time.is_none() {
+            // A settle does not read for a message that is about to go, and under steady traffic the first one always is.
+            self.get(of, state.first_seq, |message| state.first_time = Some(message.time)).ok()?;
+            state.first_time?;
+        }
+        Some(state)
     }
 
     /// As [`Store::state_after`], for those who change nothing meanwhile.

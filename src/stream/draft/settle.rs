@@ -65,6 +65,29 @@ impl Draft {
         self.on(stream).use_reading(now, &reading, &target, recorder);
     }
 
+    /// The numbers of the committed stream, perhaps without the time of its first message. Under steady traffic it always
+    /// owes accounts, so those are taken from the entries that wait. `None` if some are still to be read for.
+    #[must_use]
+    pub(crate) fn committed_state(&self, stream: &Stream) -> Option<State> {
+        let mut state = stream.rough_state();
+        if stream.owed.is_empty() {
+            return Some(state);
+        }
+        let mut gone = HashMap::<&[u8], u64, RandomState>::default();
+        for change in self.queue.since(self.queue.applied()) {
+            if let Change::Account { seq, size, subject, .. } = change
+                && stream.owed.contains(seq)
+            {
+                state.bytes -= u64::from(size);
+                let count = gone.entry(subject).or_default();
+                *count += 1;
+                let counted = stream.subjects.find(subject).map(|id| stream.subjects.get(id).count);
+                state.subjects -= u64::from(counted == Some(*count));
+            }
+        }
+        (gone.values().sum::<u64>() == stream.owed.len()).then_some(state)
+    }
+
     /// Whether all is decided that the limits demand, and every removed message has its account.
     #[must_use]
     pub(crate) fn is_settled(&self) -> bool {

@@ -661,7 +661,7 @@ fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> 
         DeliverPolicy::LastPerSubject => {
             let mut each = Vec::new();
             for filter in config.filters() {
-                let visited = stream.subjects(filter.as_bytes(), |_, _, last| {
+                let visited = stream.last_messages(filter.as_bytes(), |_, last| {
                     each.push(last);
                     true
                 });

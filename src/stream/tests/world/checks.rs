@@ -44,6 +44,7 @@ impl World {
         );
         assert_eq!((stream.subjects.len(), first_time), (subjects, model.state().first_time));
         assert!(stream.state().is_none_or(|state| state == model.state()));
+        assert_eq!(self.draft.committed_state(stream).map(|state| State { first_time, ..state }), Some(model.state()));
         let visible = stream.last_seq();
         for seq in model.first().saturating_sub(2)..=model.last + 2 {
             let is_live = model.messages.contains_key(&seq);
@@ -65,7 +66,7 @@ impl World {
         }
         for filter in FILTERS.map(str::as_bytes) {
             let all: Vec<u64> = model.matching(filter).filter(|seq| *seq <= visible).collect();
-            assert_eq!(stream.count_matching(filter), stream.is_settled().then_some(all.len() as u64));
+            assert_eq!(stream.count_matching(filter), stream.owed.is_empty().then_some(all.len() as u64));
             let mut from = 0;
             for expected in all.iter().copied().map(Some).chain([None]) {
                 let found = self.find_next(filter, from);
