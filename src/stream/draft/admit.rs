@@ -111,6 +111,7 @@ impl Decider<'_> {
 
         // Nothing is refused from here on.
         if messages.first().is_some_and(|message| message.rollup == Rollup::Stream) {
+            self.remove_missing(self.draft.last);
             self.clear(Cause::Other);
         }
         for (seq, message) in (first.seq..).zip(messages) {

@@ -72,6 +72,9 @@ impl Decider<'_> {
         let first = self.draft.first;
         let live = self.live_in(first..=upto);
         let count = live.saturating_sub(keep);
+        if count > 0 || keep == 0 {
+            self.remove_missing(upto);
+        }
         if count == 0 {
             return;
         }
@@ -82,6 +85,16 @@ impl Decider<'_> {
             if self.live_in(first..=middle) > count { high = middle - 1 } else { low = middle }
         }
         self.evict_range(first..=high, Cause::Other);
+    }
+
+    /// Records the removal of the messages up to a number that damage has taken from the front. That they are missing is
+    /// not recorded, so that they are back when their file is: but not after a purge.
+    pub(super) fn remove_missing(&mut self, upto: u64) {
+        let is_damaged = !self.stream.damaged.is_empty() || self.draft.missed_upto > self.draft.queue.applied();
+        let last = upto.min(self.draft.first - 1);
+        if is_damaged && last > 0 {
+            self.draft.queue.push(&Change::Remove { first: 1, last, cause: Cause::Other });
+        }
     }
 
     /// What messages are going to replace, subject by subject. Nothing is changed yet, but searches may have been begun.
