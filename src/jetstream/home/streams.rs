@@ -444,7 +444,7 @@ impl Home {
         if last == 0 && request.seq == 0 && request.keep == 0 && matches!(&*request.filter, "" | ">") {
             self.begin_at_one(context, of);
         }
-        let below = if request.seq > 0 { request.seq } else { last + 1 };
+        let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
         let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep };
         self.purge(context, asker, of, Box::new(wish));
     }
