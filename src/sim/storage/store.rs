@@ -659,3 +659,16 @@ fn state_is_told_under_a_flood() {
         assert!(state.first_time.is_some());
     }
 }
+
+/// The limit on bytes holds roughly also while the oldest messages of subjects are looked for.
+#[test]
+fn crowded_subjects_do_not_suspend_the_other_limits() {
+    const MAX: u64 = 200_000;
+    let mut world = World::new(9, Faults::default(), Shape::Bare);
+    let config = stream::Config { max_per_subject: Some(100), max_bytes: Some(MAX), ..Default::default() };
+    let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+    for (subject, bytes) in std::iter::repeat_n((b"a", 0), 110).chain(std::iter::repeat_n((b"b", 10_000), 90)) {
+        publish_when_settled(&mut world, of, &Inbound { subject, payload: &vec![0; bytes], ..Default::default() });
+        assert!(world.store.draft(of).unwrap().bytes() < MAX + MAX / 4);
+    }
+}

@@ -201,6 +201,9 @@ impl Decider<'_> {
         if !self.stream.subjects.has_room() {
             return Err(RefusalReason::Full);
         }
+        if self.draft.is_overrun() {
+            return Err(RefusalReason::Unsettled);
+        }
         if config.refuses_when_full() {
             self.check_room(message, size, ahead)?;
         }

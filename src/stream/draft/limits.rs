@@ -105,6 +105,14 @@ impl Decider<'_> {
 }
 
 impl Draft {
+    /// Whether publishes have to wait: the limits on size rest while subjects are read for, and are exceeded by an eighth.
+    #[inline]
+    pub(super) fn is_overrun(&self) -> bool {
+        let is_far_above = |amount: u64, max: Option<u64>| max.is_some_and(|max| amount.saturating_sub(max) > max / 8);
+        !self.crowded.is_empty()
+            && (is_far_above(self.messages, self.config.max_messages) || is_far_above(self.bytes, self.config.max_bytes))
+    }
+
     #[inline]
     pub(super) fn has_too_many(&self) -> bool {
         self.config.max_messages.is_some_and(|max| self.messages > max) && self.config.discard == Discard::Old
