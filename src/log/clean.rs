@@ -175,7 +175,7 @@ impl Log {
 
     /// The segment whose cleaning gains most, if any is worth it and can be done.
     #[must_use]
-    pub(crate) fn cleaning_candidate(&self) -> Option<Candidate> {
+    pub(crate) fn cleaning_candidate(&self, is_held: impl Fn(SegmentNo) -> bool) -> Option<Candidate> {
         // Transactions that are flushed in part keep their segments: streams learn of the messages in them only when
         // the last part is flushed, and would call them dead until then.
         let unfinished = self.unfinished_from();
@@ -184,6 +184,7 @@ impl Log {
                 && segment.spared_at != Some(segment.dead)
                 && unfinished.is_none_or(|unfinished| **no < unfinished)
                 && !is_retired(&self.retired, **no)
+                && !is_held(**no)
         };
         let sealed = self.segments.in_use.iter().filter(may_be_cleaned);
         // Erased messages must leave the disk soon, whatever that gains.

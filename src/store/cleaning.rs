@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::reads::Fetched;
 use super::reads::cache::{DecodedRun, Looked, NotMessages};
-use super::reads::views::Holders;
 use super::{Stopping, Store, Wake, reads};
 use crate::clock::{Clock, Tick};
 use crate::log::clean::Candidate;
@@ -39,8 +38,6 @@ struct Work {
     moved: Pending,
     /// Messages in parts that were moved: each of their parts is met.
     in_parts: BTreeSet<(Incarnation, u64)>,
-    /// The readers that may still look into the segment, once the streams need nothing of it.
-    holders: Option<Holders>,
 }
 
 impl Cleaner {
@@ -50,8 +47,7 @@ impl Cleaner {
 
     /// When it goes on, if it has anything to do.
     pub(super) fn deadline(&self) -> Option<Tick> {
-        // A hold ends in a turn, so there is nothing to wake up for.
-        self.work.as_ref().filter(|work| self.awake && work.holders.is_none()).map(|_| self.not_before)
+        self.work.as_ref().filter(|_| self.awake).map(|_| self.not_before)
     }
 }
 
@@ -63,31 +59,24 @@ impl Store {
     /// 1. Every message in it that is needed is appended again at the end of the log.
     /// 2. Those copies are flushed. If the file were given away before, a power cut would leave a message in neither
     ///    place: its old one overwritten, its new one never written.
-    /// 3. Readers that [hold](super::Hold) messages at their old places have finished. A full disk does not wait for
-    ///    them.
+    /// 3. Readers that [hold](super::Hold) messages at their old places have finished. Other segments are cleaned
+    ///    meanwhile. A full disk does not wait for them.
     /// 4. The segment is retired. The log uses its file again when what was appended before that is flushed.
     pub(super) fn clean(&mut self, now: &Clock) {
+        self.cleaner.awake |= self.leases.take_ended();
         if !self.cleaner.awake || now.tick() < self.cleaner.not_before || self.stopping != Stopping::No {
             return;
         }
-        let mut work = match self.cleaner.work.take() {
+        let is_held = |segment| !self.log.is_full() && self.leases.keep(segment);
+        let mut work = match self.cleaner.work.take().filter(|work| work.at.is_some() || !is_held(work.segment)) {
             Some(work) => work,
             None => {
-                let Some(Candidate { segment, end, live }) = self.log.cleaning_candidate() else {
+                let Some(Candidate { segment, end, live }) = self.log.cleaning_candidate(is_held) else {
                     self.cleaner.awake = false;
                     return;
                 };
                 let at = self.is_occupied(segment).then(|| (reads::first_batch(segment), 0));
-                Work {
-                    segment,
-                    end,
-                    live,
-                    at,
-                    batch: None,
-                    moved: Pending::NONE,
-                    in_parts: BTreeSet::new(),
-                    holders: None,
-                }
+                Work { segment, end, live, at, batch: None, moved: Pending::NONE, in_parts: BTreeSet::new() }
             }
         };
         // Copies take space before they give any back.
@@ -111,15 +100,11 @@ impl Store {
                 false
             }
             None => {
-                let holders = work.holders.get_or_insert_with(|| Holders::of(&mut self.lease));
-                let waits = !holders.are_gone() && !self.log.is_full();
-                if !waits {
-                    holders.revoke();
-                    self.log.retire(work.segment);
-                    // Nobody is going to look there.
-                    self.cache.forget(work.segment);
-                }
-                waits
+                self.leases.revoke(work.segment);
+                self.log.retire(work.segment);
+                // Nobody is going to look there.
+                self.cache.forget(work.segment);
+                false
             }
         };
         self.cleaner.work = goes_on.then_some(work);

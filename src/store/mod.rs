@@ -251,8 +251,8 @@ pub struct Store {
     proof: Option<Durable>,
     /// For records that are put together.
     scratch: Vec<u8>,
-    /// What holds of readers are taken under.
-    lease: Arc<reads::views::Lease>,
+    /// The segments that readers hold.
+    leases: reads::views::Leases,
     /// Consumers may not deliver at present.
     withholds: bool,
     /// Whoever was told to ask again may get further now.
@@ -301,7 +301,7 @@ impl Store {
             cleaner: Cleaner::new(options.cleaning_bytes_per_second),
             proof: None,
             scratch: Vec::new(),
-            lease: Arc::default(),
+            leases: reads::views::Leases::default(),
             withholds: false,
             has_found: false,
             access: Access::ReadWrite,

@@ -66,6 +66,8 @@ struct Backup {
     window: u64,
     /// The messages that are still to be packed.
     messages: Hold,
+    /// The stream's last number when it began.
+    last_seq: u64,
     archive: ArchiveWriter,
     is_packed: bool,
     sent: u64,
@@ -131,9 +133,6 @@ impl Home {
             }
             limits::check_subjects([("deliver subject", &request.deliver_subject)])
                 .map_err(|text| ApiError::snapshot(&text))?;
-            if self.leader.backups.by_number.len() >= BACKUPS_MAX {
-                return Err(ApiError::snapshot("too many are under way"));
-            }
             Ok((of, request))
         });
         match found {
@@ -157,6 +156,13 @@ impl Home {
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
             return self.leader.tasks.push(Task::Snapshot(asker, of, request, barrier));
         };
+        let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
+        let mut others = self.leader.backups.by_number.values();
+        // A backup keeps what a stream in memory removes, and no limit counts that: so only one state of it is kept.
+        if others.len() >= BACKUPS_MAX || is_memory && others.any(|other| other.of == of && other.last_seq != last_seq)
+        {
+            return self.leader.answers.refuse(context, &asker, &ApiError::snapshot("too many are under way"));
+        }
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
         let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.created);
         self.leader.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
@@ -188,6 +194,7 @@ impl Home {
             chunk_bytes,
             window: (request.window_size.clamp(0, 32 << 20) as u64 / chunk_bytes as u64).max(1),
             messages,
+            last_seq,
             archive,
             is_packed: false,
             sent: 0,
@@ -285,8 +292,8 @@ impl Backups {
         let numbers = index.and_then(|index| index.parse().ok()).zip(number.and_then(|number| number.parse().ok()));
         let Some((index, number)) = numbers else { return };
         let Some(backup) = self.by_number.get_mut(&number) else { return };
-        backup.heard_at = context.now.tick();
         if (backup.acknowledged + 1..=backup.sent).contains(&index) {
+            backup.heard_at = context.now.tick();
             backup.acknowledged = index;
             self.go_on(context, number);
         }

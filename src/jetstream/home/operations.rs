@@ -210,6 +210,7 @@ macro_rules! forward {
 // Reads, which may have to begin one of the disk, or to ask for a flush.
 forward! {
     fn get(of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
+    fn hold(of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold>;
     fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
     fn last_on(of: Incarnation, subject: &[u8]) -> Option<u64>;
     fn first_match(of: Incarnation, filter: &[u8], from: &mut u64) -> Search;

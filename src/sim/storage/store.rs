@@ -395,6 +395,19 @@ fn a_hold_outlasts_removal_and_cleaning() {
     let mut hold = world.store.hold(of, None).unwrap();
     world.store.purge(&Clock::at(world.now), of, &Purge::default()).unwrap().unwrap();
     assert!(!world.clean_all(), "the held segments stay");
+    let other = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
+    for _ in 0..60 {
+        publish_when_settled(
+            &mut world,
+            other,
+            &Inbound { subject: b"s", payload: &[0; 60_000], ..Default::default() },
+        );
+        world.settle();
+    }
+    let segments = world.store.log().segments().count();
+    world.store.purge(&Clock::at(world.now), other, &Purge::default()).unwrap().unwrap();
+    world.clean_all();
+    assert!(world.store.log().segments().count() < segments, "other segments are cleaned meanwhile");
     let mut read = Vec::new();
     loop {
         match world.store.next_held(&mut hold, |message| read.push(message.payload[0])).unwrap() {

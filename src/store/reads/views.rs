@@ -3,13 +3,13 @@
 //! A [`Barrier`] holds a reader back until what its client may know of is committed. A [`Hold`] keeps messages readable
 //! that are removed while a reader needs several turns for them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::Fetched;
 use super::cache::DecodedRun;
-use crate::log::{Incarnation, Message, Pending};
+use crate::log::{Incarnation, Message, Pending, SegmentNo};
 use crate::store::{Got, NotFound, ReadError, Store, Wake};
 use crate::stream::{Durability, Extent, Lookup, State};
 
@@ -30,30 +30,43 @@ pub(crate) struct Hold {
     lease: Arc<Lease>,
 }
 
-/// Shared by the holds that were taken between the cleaning of two segments.
-#[derive(Debug, Default)]
-pub(in crate::store) struct Lease {
+/// The segments that one hold reads from.
+#[derive(Debug)]
+struct Lease {
+    segments: BTreeSet<SegmentNo>,
     is_revoked: AtomicBool,
 }
 
-/// The holds that a segment waits for.
-#[derive(Debug)]
-pub(in crate::store) struct Holders(Weak<Lease>);
+/// The leases of a store. Each ends with its hold.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Leases(Vec<Weak<Lease>>);
 
-impl Holders {
-    /// Those of a lease. Later holds get another one.
-    pub(in crate::store) fn of(lease: &mut Arc<Lease>) -> Self {
-        Self(Arc::downgrade(&std::mem::take(lease)))
-    }
-
-    pub(in crate::store) fn are_gone(&self) -> bool {
-        self.0.strong_count() == 0
-    }
-
-    pub(in crate::store) fn revoke(&self) {
-        if let Some(lease) = self.0.upgrade() {
-            lease.is_revoked.store(true, Ordering::Relaxed);
+impl Leases {
+    fn take(&mut self, segments: BTreeSet<SegmentNo>) -> Arc<Lease> {
+        let lease = Arc::new(Lease { segments, is_revoked: AtomicBool::new(false) });
+        if !lease.segments.is_empty() {
+            self.0.push(Arc::downgrade(&lease));
         }
+        lease
+    }
+
+    fn on(&self, segment: SegmentNo) -> impl Iterator<Item = Arc<Lease>> {
+        self.0.iter().filter_map(Weak::upgrade).filter(move |lease| lease.segments.contains(&segment))
+    }
+
+    pub(in crate::store) fn keep(&self, segment: SegmentNo) -> bool {
+        self.on(segment).any(|lease| !lease.is_revoked.load(Ordering::Relaxed))
+    }
+
+    pub(in crate::store) fn revoke(&self, segment: SegmentNo) {
+        self.on(segment).for_each(|lease| lease.is_revoked.store(true, Ordering::Relaxed));
+    }
+
+    /// Whether any has ended since the last call.
+    pub(in crate::store) fn take_ended(&mut self) -> bool {
+        let before = self.0.len();
+        self.0.retain(|lease| lease.strong_count() > 0);
+        self.0.len() < before
     }
 }
 
@@ -151,12 +164,16 @@ impl Store {
     }
 
     /// Holds these messages of a stream, which are ascending, as far as they are there; all for `None`.
-    pub(crate) fn hold(&self, of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold> {
+    pub(crate) fn hold(&mut self, of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold> {
         let slot = self.slot(of)?;
         let extent = seqs.map_or_else(|| slot.stream.extent(), |seqs| slot.stream.extent_of(seqs.iter().copied()));
         let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
         let memory = in_memory.filter_map(|seq| slot.memory.first_from(seq).cloned()).collect();
-        Some(Hold { of, extent, memory, near: None, lease: Arc::clone(&self.lease) })
+        let segments = match seqs {
+            Some(seqs) => seqs.iter().flat_map(|seq| slot.stream.segments_of(*seq)).collect(),
+            None => slot.stream.occupied().map(|(segment, _)| segment).collect(),
+        };
+        Some(Hold { of, extent, memory, near: None, lease: self.leases.take(segments) })
     }
 
     /// Hands the next message of a hold to `take`, as [`Store::get`] does. [`Got::Nothing`] at the end.

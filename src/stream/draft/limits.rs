@@ -110,7 +110,8 @@ impl Draft {
     pub(super) fn is_overrun(&self) -> bool {
         let is_far_above = |amount: u64, max: Option<u64>| max.is_some_and(|max| amount.saturating_sub(max) > max / 8);
         !self.crowded.is_empty()
-            && (is_far_above(self.messages, self.config.max_messages) || is_far_above(self.bytes, self.config.max_bytes))
+            && (is_far_above(self.messages, self.config.max_messages)
+                || is_far_above(self.bytes, self.config.max_bytes))
     }
 
     #[inline]
