@@ -53,7 +53,10 @@ fn watch(worker: &mut Worker, filter: &str) -> (Client, u64) {
     let config = json!({"deliver_subject": inbox, "filter_subject": filter, "deliver_policy": "last_per_subject",
         "ack_policy": "none", "mem_storage": true});
     let info = worker.api.expect("CONSUMER.CREATE.K", &json!({"stream_name": "K", "config": config}));
-    (client, info["num_pending"].as_u64().unwrap() + info["delivered"]["consumer_seq"].as_u64().unwrap())
+    (
+        client,
+        info["num_pending"].as_u64().expect("a number") + info["delivered"]["consumer_seq"].as_u64().expect("a number"),
+    )
 }
 
 fn gets_and_new_watchers_find_every_key(shards: usize) {
@@ -69,7 +72,7 @@ fn gets_and_new_watchers_find_every_key(shards: usize) {
                 while keys.len() < 10 {
                     let value = watcher.next_msg();
                     keys.insert(value.subject);
-                    assert!(keys.len() == 10 || !value.reply.unwrap().ends_with(".0"), "only {keys:?}");
+                    assert!(keys.len() == 10 || !value.reply.expect("a delivery").ends_with(".0"), "only {keys:?}");
                 }
             }
         });
@@ -109,7 +112,7 @@ fn a_backup_has_the_keys_that_are_overwritten_meanwhile(shards: usize) {
     }
     worker.api.expect("STREAM.DELETE.K", &Value::Null);
     let begun = worker.api.expect("STREAM.RESTORE.K", &json!({"config": begun["config"], "state": begun["state"]}));
-    let subject = begun["deliver_subject"].as_str().unwrap();
+    let subject = begun["deliver_subject"].as_str().expect("a subject");
     for chunk in chunks {
         worker.api.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), &chunk, b"\r\n"].concat());
         worker.api.0.next_msg();

@@ -94,6 +94,8 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(seed: u64) -> Self {
+        // JetStream forks its generator from that of the thread.
+        fastrand::seed(seed);
         let mut rng = fastrand::Rng::with_seed(seed);
         let shards = rng.u16(1..4);
         let served = if rng.bool() { Served::JetStream } else { Served::Both };
