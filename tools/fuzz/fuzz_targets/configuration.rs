@@ -11,7 +11,7 @@
 use std::io;
 use std::path::Path;
 
-use leat::auth::Directory;
+use leat::auth::AccessTable;
 use leat::config::{SecretOrigin, diff, grammar::Sources, load};
 use libfuzzer_sys::fuzz_target;
 
@@ -35,8 +35,8 @@ fuzz_target!(|data: &[u8]| {
             let options = options.with_defaults_for_zeroes();
             if options.check().is_ok() {
                 options.advice(SecretOrigin::File);
-                let directory = Directory::new(&options);
-                assert_eq!(directory.successor(&options).accounts().len(), directory.accounts().len());
+                let table = AccessTable::new(&options);
+                assert_eq!(table.successor(&options).accounts().len(), table.accounts().len());
             }
         }
     }
