@@ -40,7 +40,7 @@ fn await_precedence(site: &Site, flooder: &mut Client, flood: &str) {
         flooder.fence();
         operator.send(&burst);
         let pending = |answer: &Msg| {
-            let queues: Value = serde_json::from_str(&answer.text()).expect("answers are JSON");
+            let queues: Value = serde_json::from_str(answer.text()).expect("answers are JSON");
             queues["data"]["System requests"]["pending"].as_u64().unwrap_or(0)
         };
         let pending: Vec<u64> = operator.next_msgs(BURST).iter().map(pending).collect();
