@@ -10,8 +10,8 @@ use std::env;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use leat::ring::{Consumer, Producer, ring_with_budget};
-use leat::subject::{Index, Matches};
+use leat::base::ring::{Consumer, Producer, ring_with_budget};
+use leat::base::subject::{Index, Matches};
 use leat::wire::parser::{Limits, Step, parse, parse_canonical_pub};
 
 fn main() {

@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use leat::clock::Clock;
-use leat::disk::engine::Engine;
+use leat::base::clock::Clock;
+use leat::io::disk::engine::Engine;
 use storage::bare::{Prototype, fio};
 use storage::memory::allocated;
 use storage::work::{Face, Flood, SMALL, create, publish_all, replay};
@@ -248,7 +248,7 @@ fn open(store: &Path) -> (f64, Engine, usize) {
     let begin = Instant::now();
     let (engine, report) = Engine::open(store, Default::default()).unwrap();
     let seconds = begin.elapsed().as_secs_f64();
-    assert!(!report.repairs.iter().any(leat::log::recovery::Repair::is_damage), "{report:?}");
+    assert!(!report.repairs.iter().any(leat::storage::log::recovery::Repair::is_damage), "{report:?}");
     (seconds, engine, allocated() - before)
 }
 

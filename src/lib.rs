@@ -1,8 +1,8 @@
 //! Leat: a message broker for Linux that speaks the NATS protocol.
 //!
 //! This page is the architecture: what the parts are, in which order things happen and why, and where to read on. The
-//! pages for those who run a broker are in [`manual`]. The library exists for the two executables, the tests and the
-//! benchmarks of this repository; it promises no stable interface to anybody else.
+//! pages for those who run a broker are in [`cli::manual`]. The library exists for the two executables, the tests and
+//! the benchmarks of this repository; it promises no stable interface to anybody else.
 //!
 //! ```text
 //!          clients                     clients                     HTTP, signals
@@ -30,8 +30,8 @@
 //! A [`shard::Shard`] is one core's share of the broker. It has a thread pinned to its core and everything it works
 //! with: its connections, its subscription index, its buffers, its counters. Shards share no mutable state but the
 //! rings between them and a few counters that are touched when a connection comes or goes ([`shard::ServerState`]).
-//! What one shard has for another travels through a [`ring`]. There are no locks on the path of a message, and code in
-//! a shard may use plain, unsynchronised data.
+//! What one shard has for another travels through a [`base::ring`]. There are no locks on the path of a message, and
+//! code in a shard may use plain, unsynchronised data.
 //!
 //! The kernel spreads connections over the shards' listening sockets by hash. A shard that has accepted a connection
 //! while it clearly has more of them than another shard hands it over at once, before its first byte
@@ -82,9 +82,9 @@
 //! # Services
 //!
 //! A *service* ([`shard::service::Service`]) is server code that subscribes and publishes like a client, but has no
-//! socket. [`persistence`] is one: each shard has its own instance, which owns the stores of some logs, and lends them
-//! to the protocols that clients speak to them, [`jetstream`] and [`streaming`]. Its subscriptions are in the same
-//! indexes as those of clients, and both rules above apply to it.
+//! socket. [`server::persistence`] is one: each shard has its own instance, which owns the stores of some logs, and
+//! lends them to the protocols that clients speak to them, [`jetstream`] and [`streaming`]. Its subscriptions are in
+//! the same indexes as those of clients, and both rules above apply to it.
 //!
 //! # Other servers
 //!
@@ -97,7 +97,7 @@
 //!
 //! `PUB orders.new 5\r\nhello\r\n` arrives at shard 0. One subscriber is there too, one is on shard 1.
 //!
-//! 1. The socket becomes readable, and the poller names its connection (`poller/mod.rs`, `io/net/sockets.rs`). The
+//! 1. The socket becomes readable, and the poller names its connection (`io/poller/mod.rs`, `io/net/sockets.rs`). The
 //!    driver calls [`shard::Shard::turn`].
 //! 2. `serve` and `read` (`shard/connection/input.rs`) receive into the shard's one read buffer, after what was left
 //!    over from the last time ([`shard::io::Io::recv`]), then `look` at the rings, then call `run`.
@@ -111,9 +111,9 @@
 //!    it came.
 //! 5. For shard 1 `publish_to_groups_and_siblings` appends one item to the open batch (`shard/links/batch.rs`), and
 //!    notes that this connection feeds shard 1.
-//! 6. The turn ends (`finish`): `settle` publishes interest, then the batch ([`ring::Producer::push_with_bytes`]);
-//!    shard 1 is rung if it sleeps; `flush_dirty` writes the subscriber's buffer to its socket
-//!    ([`shard::io::Io::send`]). What the socket does not take waits until it is writable again.
+//! 6. The turn ends (`finish`): `settle` publishes interest, then the batch
+//!    ([`base::ring::Producer::push_with_bytes`]); shard 1 is rung if it sleeps; `flush_dirty` writes the subscriber's
+//!    buffer to its socket ([`shard::io::Io::send`]). What the socket does not take waits until it is writable again.
 //! 7. Shard 1 takes a turn, or is in the middle of one and looks before it parses. `look` finds the batch, and
 //!    `receive_message` (`shard/routing/receive.rs`) does what step 4 did, with its own destinations and its own
 //!    subscribers. Its turn ends with the write to the second subscriber.
@@ -128,16 +128,17 @@
 //! 1. The delivery (`shard/routing/deliver.rs`) finds the service's subscription and appends the message to the shard's
 //!    intake. If the stream is at home on another shard, the message goes there like any other, and is found there.
 //! 2. At the end of the turn `run_service` (`shard/service/hosted.rs`) hands it to the service
-//!    (`persistence/service.rs`), and that to JetStream (`jetstream/service.rs`).
-//! 3. `Home::publish` (`jetstream/home/publish/mod.rs`) reads the headers and calls [`store::Store::publish`]. The
-//!    stream admits the message (limits, duplicates, the next sequence number) and appends a record to the log's open
-//!    batch. The result is a [`Pending`](log::Pending): a position that is not on disk yet. The answer waits under it.
-//! 4. The store's turn ends with one [`Request::Commit`](log::Request) for all that was appended. `disk/files.rs`
-//!    passes it on, and the shard goes on with other turns. **This is where a publish is flushed:** a write and an
-//!    `fdatasync` linked to it in `poller/operations.rs`, or the same two calls in `poller/file_threads.rs` where epoll
-//!    is used.
+//!    (`server/persistence/service.rs`), and that to JetStream (`jetstream/service.rs`).
+//! 3. `Home::publish` (`jetstream/home/publish/mod.rs`) reads the headers and calls [`storage::store::Store::publish`].
+//!    The stream admits the message (limits, duplicates, the next sequence number) and appends a record to the log's
+//!    open batch. The result is a [`Pending`](storage::log::Pending): a position that is not on disk yet. The answer
+//!    waits under it.
+//! 4. The store's turn ends with one [`Request::Commit`](storage::log::Request) for all that was appended.
+//!    `io/disk/files.rs` passes it on, and the shard goes on with other turns. **This is where a publish is flushed:**
+//!    a write and an `fdatasync` linked to it in `io/poller/operations.rs`, or the same two calls in
+//!    `io/poller/file_threads.rs` where epoll is used.
 //! 5. When the flush has ended, the next turn tells the log (`begin_service_turn` in `shard/service/hosted.rs`,
-//!    `Log::completed`). Only there a [`Durable`](log::Durable) is made, and only a `Durable` releases
+//!    `Log::completed`). Only there a [`Durable`](storage::log::Durable) is made, and only a `Durable` releases
 //!    acknowledgements: those of the positions it covers.
 //! 6. `Home::turn` (`jetstream/home/mod.rs`) publishes the answers that it covers to the inboxes of their clients, and
 //!    they leave with the turn's writes to sockets (`flush_dirty`, `shard/turn.rs`).
@@ -161,10 +162,10 @@
 //!
 //! *Monitoring* has one more thread, with an HTTP server. It asks for a [`shard::snapshot`] by order, gets plain
 //! values back, and makes JSON of them where no message waits for it. *Log lines* are queued for a thread that writes
-//! them; when that queue is full lines are dropped and counted, and nobody waits ([`logging`]).
+//! them; when that queue is full lines are dropped and counted, and nobody waits ([`host::logging`]).
 //!
-//! The *system account* has a thread too ([`system`]). Shards hand it the requests to `$SYS.REQ`, and events if anybody
-//! listens; it makes the same documents as monitoring, and a shard publishes them.
+//! The *system account* has a thread too ([`monitor::system`]). Shards hand it the requests to `$SYS.REQ`, and events
+//! if anybody listens; it makes the same documents as monitoring, and a shard publishes them.
 //!
 //! # Where to read on
 //!
@@ -200,40 +201,40 @@
 //!
 //! | Module | Is about |
 //! |---|---|
-//! | [`clock`], [`version`], `compact`, `text` | monotonic time and timestamps; version numbers; small collections; text files |
+//! | [`base::clock`], [`base::version`], `compact`, `text` | monotonic time and timestamps; version numbers; small collections; text files |
 //! | `sys` | safe wrappers of system calls |
-//! | [`subject`] | tokens, wildcards, the subscription index |
+//! | [`base::subject`] | tokens, wildcards, the subscription index |
 //! | [`wire`] | the protocols of clients and between servers: bytes to values and back; CONNECT and INFO; error texts |
 //! | `s2` | the framing of S2, for connections between servers and for snapshots |
-//! | [`websocket`] | the request that becomes a WebSocket, and frames |
-//! | [`ring`] | single-producer single-consumer rings and the agreement on doorbells |
-//! | [`jwt`] | signed tokens of operators, accounts and users |
-//! | [`tls`] | certificates and what a handshake needs; what it found out |
+//! | [`wire::websocket`] | the request that becomes a WebSocket, and frames |
+//! | [`base::ring`] | single-producer single-consumer rings and the agreement on doorbells |
+//! | [`wire::jwt`] | signed tokens of operators, accounts and users |
+//! | [`wire::tls`] | certificates and what a handshake needs; what it found out |
 //! | [`config`] | options as plain values, their notations, rules and defaults; the configuration file |
 //! | [`host`] | what the machine must offer, and the remedy where it does not |
-//! | [`logging`] | log lines in the reference's format |
+//! | [`host::logging`] | log lines in the reference's format |
 //! | [`auth`] | who may connect, and what they may do |
-//! | [`log`] | the segmented log of stored messages: format, group commit, faults, checkpoints, cleaning, recovery |
-//! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |
-//! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
-//! | [`store`] | log, streams and consumers together: all that a service sees of storage |
-//! | [`shared`] | what both protocols share of the stores: the logs of a shard, and which of them has a stream |
+//! | [`storage::log`] | the segmented log of stored messages: format, group commit, faults, checkpoints, cleaning, recovery |
+//! | [`storage::stream`] | what a stream admits and keeps: limits, subjects, index, removals |
+//! | [`storage::consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
+//! | [`storage::store`] | log, streams and consumers together: all that a service sees of storage |
+//! | [`storage::shared`] | what both protocols share of the stores: the logs of a shard, and which of them has a stream |
 //! | [`shard`] | one core's share: turns, connections, routing, delivery, links to other shards, neighbours, the service inside |
-//! | [`poller`] | what a shard waits for: readiness, operations on files, doorbells; by io_uring or epoll |
-//! | [`disk`] | the files of a store: names, owners, reads, writes and flushes |
+//! | [`io::poller`] | what a shard waits for: readiness, operations on files, doorbells; by io_uring or epoll |
+//! | [`io::disk`] | the files of a store: names, owners, reads, writes and flushes |
 //! | [`io`] | the loop of a shard: the driver; and connections, from a port to bytes of the protocol |
 //! | [`streaming`] | NATS Streaming, on a shard's stores |
 //! | [`jetstream`] | JetStream, likewise |
 //! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes |
 //! | [`monitor`] | the HTTP endpoints, made of the values that shards report |
-//! | [`system`] | events and services of the system account |
-//! | [`persistence`] | the service in each shard that has the stores, and the protocols that share them |
+//! | [`monitor::system`] | events and services of the system account |
+//! | [`server::persistence`] | the service in each shard that has the stores, and the protocols that share them |
 //! | [`server`] | shards on their threads, and the handle to steer them |
 //! | [`server::control`] | start, signals, drain, lame duck, reload |
-//! | [`manual`] | the pages for those who run a broker, as `leat manual` prints them |
+//! | [`cli::manual`] | the pages for those who run a broker, as `leat manual` prints them |
 //! | [`cli`] | arguments and file to options: the table of flags, help |
-//! | [`store_tool`] | looking at a stopped store: inspect, verify, dump; import from nats-server |
-//! | [`launch`] | from arguments to exit code |
+//! | [`cli::store_tool`] | looking at a stopped store: inspect, verify, dump; import from nats-server |
+//! | [`cli::launch`] | from arguments to exit code |
 //! | [`verify`] | histories of what clients saw, and the checks that `leat-bench verify` and the simulator apply to them |
 //! | `sim` | simulated clocks, sockets, networks and disks, under which tests run shards and stores |
 
@@ -244,41 +245,19 @@
 )]
 
 pub mod auth;
-mod cli;
-pub mod clock;
-mod compact;
+pub mod base;
+pub mod cli;
 pub mod config;
-pub mod consumer;
-pub mod disk;
 pub mod host;
 pub mod io;
 mod jetstream;
-mod jwt;
-pub mod launch;
-pub mod log;
-mod logging;
-pub mod manual;
 pub mod monitor;
-mod persistence;
-mod poller;
-pub mod ring;
-mod s2;
 pub mod server;
 pub mod shard;
-mod shared;
 #[cfg(test)]
 mod sim;
-pub mod store;
-pub mod store_tool;
-pub mod stream;
+pub mod storage;
 mod streaming;
-pub mod subject;
-mod sys;
-mod system;
-mod text;
-mod tls;
 mod topology;
 pub mod verify;
-mod version;
-pub mod websocket;
 pub mod wire;

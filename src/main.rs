@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    leat::launch::main(std::env::args_os().skip(1))
+    leat::cli::launch::main(std::env::args_os().skip(1))
 }

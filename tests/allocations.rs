@@ -103,15 +103,15 @@ impl Io for Buffers {
         panic!("no shard sleeps");
     }
 
-    fn calendar(&mut self) -> leat::log::Time {
+    fn calendar(&mut self) -> leat::storage::log::Time {
         panic!("no shard has a service");
     }
 
-    fn file(&mut self, _log: leat::log::LogId, _request: leat::log::Request) {
+    fn file(&mut self, _log: leat::storage::log::LogId, _request: leat::storage::log::Request) {
         panic!("no shard has a service");
     }
 
-    fn file_answers(&mut self, _answers: &mut Vec<leat::log::Answer>) {
+    fn file_answers(&mut self, _answers: &mut Vec<leat::storage::log::Answer>) {
         panic!("no shard has a service");
     }
 }

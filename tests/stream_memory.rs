@@ -4,9 +4,11 @@
 
 use std::ops::RangeInclusive;
 
-use leat::clock::Clock;
-use leat::log::{Incarnation, Kind, Message, Pending, PlacedRun, Position, SegmentNo};
-use leat::stream::{Config, Draft, Entry, Full, Inbound, Marked, Observer, Purge, RecordBytes, Recorder, Stream};
+use leat::base::clock::Clock;
+use leat::storage::log::{Incarnation, Kind, Message, Pending, PlacedRun, Position, SegmentNo};
+use leat::storage::stream::{
+    Config, Draft, Entry, Full, Inbound, Marked, Observer, Purge, RecordBytes, Recorder, Stream,
+};
 use memory::allocated;
 
 #[path = "../benches/storage/memory.rs"]

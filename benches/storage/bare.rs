@@ -13,7 +13,7 @@ use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{IoUring, opcode};
 use leat::config::IoMethod;
 use leat::host::usable_io;
-use leat::log::{AlignedBuf, BLOCK_BYTES};
+use leat::storage::log::{AlignedBuf, BLOCK_BYTES};
 
 use super::work::SMALL;
 

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use leat::clock::Clock;
-use leat::consumer::{self, AckPolicy, Delivery, Origin, Target};
-use leat::disk::engine::Engine;
-use leat::log::{Durable, Incarnation, Message, Waiting};
-use leat::store::{ConsumerKey, Notice, Outlet};
-use leat::stream::{Config, Inbound};
+use leat::base::clock::Clock;
+use leat::io::disk::engine::Engine;
+use leat::storage::consumer::{self, AckPolicy, Delivery, Origin, Target};
+use leat::storage::log::{Durable, Incarnation, Message, Waiting};
+use leat::storage::store::{ConsumerKey, Notice, Outlet};
+use leat::storage::stream::{Config, Inbound};
 
 /// The payload of most messages.
 pub(crate) const SMALL: [u8; 128] = [b'x'; 128];
@@ -163,7 +163,7 @@ impl Flood {
     ) -> Histogram<u64> {
         let mut histogram = Histogram::new(3).unwrap();
         let begin = Instant::now();
-        let mut single: Option<(Instant, leat::log::Pending)> = None;
+        let mut single: Option<(Instant, leat::storage::log::Pending)> = None;
         let mut proof = Proof::default();
         while begin.elapsed() < time {
             if single.is_none() {

@@ -26,8 +26,8 @@ use crate::config::access::permissions as config;
 use crate::config::jetstream::{StorageLimits, Tiers};
 use crate::config::leafnodes::domains;
 use crate::config::{DEFAULT_ACCOUNT, Options, Secret};
-use crate::jwt::{moment, unix_seconds};
-use crate::tls::{Subject, SubjectKey, TlsOptions};
+use crate::wire::jwt::{moment, unix_seconds};
+use crate::wire::tls::{Subject, SubjectKey, TlsOptions};
 
 /// An account, by its place in the [`AccessTable`]: what connections, interest and messages between shards carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

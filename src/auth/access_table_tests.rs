@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use super::*;
 use crate::auth::{Client, LoginVerdict, Review};
-use crate::tls::{PeerNames, Subject};
 use crate::wire::connect::Connect;
+use crate::wire::tls::{PeerNames, Subject};
 
 const CLIENT: Client<'static> = Client {
     kind: ConnectionType::Standard,

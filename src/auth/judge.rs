@@ -10,8 +10,8 @@ use super::user_token::Presented;
 use super::verify::{Check, Proof, Task, equal};
 use crate::config::Secret;
 use crate::config::access::authorization::ConnectionType;
-use crate::tls::PeerNames;
 use crate::wire::connect::Connect;
+use crate::wire::tls::PeerNames;
 
 /// The outcome of a CONNECT.
 #[derive(Debug)]

@@ -12,9 +12,9 @@
 //! been replaced meanwhile does not count. What a user may publish and subscribe to is decided by
 //! [`crate::auth::rights::permissions`], whose verdicts a connection remembers.
 //!
-//! Where operators vouch for accounts, these come from signed tokens ([`crate::jwt`]) instead of the file, and become
-//! the same values; a user is what its token says, in an account that knows who has signed it. When a token begins or
-//! ceases to be in force the control thread makes a new access table, as for a reload.
+//! Where operators vouch for accounts, these come from signed tokens ([`crate::wire::jwt`]) instead of the file, and
+//! become the same values; a user is what its token says, in an account that knows who has signed it. When a token
+//! begins or ceases to be in force the control thread makes a new access table, as for a reload.
 
 pub(crate) mod access_table;
 pub(crate) mod accounts;

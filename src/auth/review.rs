@@ -9,8 +9,8 @@ use super::user_token::TokenUser;
 use super::verify::equal;
 use crate::config::Secret;
 use crate::config::access::authorization::{ConnectionType, Identity};
-use crate::jwt::unix_seconds;
 use crate::wire::errors::Lapse;
+use crate::wire::jwt::unix_seconds;
 
 /// The outcome of a reload for a client that is connected.
 #[derive(Debug)]

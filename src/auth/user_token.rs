@@ -12,8 +12,8 @@ use super::verify::holds_signature;
 use crate::config;
 use crate::config::access::authorization::ConnectionType;
 use crate::config::access::claims;
-use crate::jwt::claims::{Permissions as PermissionClaims, User, UserRules};
-use crate::jwt::{self, Token, Values, moment, unix_seconds};
+use crate::wire::jwt::claims::{Permissions as PermissionClaims, User, UserRules};
+use crate::wire::jwt::{self, Token, Values, moment, unix_seconds};
 
 /// A token that a client has presented, and what it is judged by.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::flags::{self, Effect, Flag};
-use crate::version::{COMPATIBLE_WITH, VERSION};
+use crate::base::version::{COMPATIBLE_WITH, VERSION};
 
 /// Column at which explanations start.
 const TEXT_COLUMN: usize = 37;

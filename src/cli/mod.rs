@@ -1,16 +1,22 @@
-//! The command line: arguments in, a [`Command`] out.
+//! The executable: its command line, and the commands beside serving.
 //!
-//! Owns the table of flags, most of which come from the tables of keys of the configuration file, and by it reads
-//! arguments in Go's style and writes the help text. Never acts: it reads the configuration file, but sends nothing and
-//! prints nothing, so that every outcome is a value a test can look at. (The signal command lives in [`signal`] and is
-//! run by `main`.)
+//! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, and [`manual`] has the pages for
+//! operators.
+//!
+//! [`parse()`] makes a [`Command`] of the arguments. It owns the table of flags, most of which come from the tables of
+//! keys of the configuration file, and by it reads arguments in Go's style and writes the help text. It never acts: it
+//! reads the configuration file, but sends nothing and prints nothing, so that every outcome is a value a test can look
+//! at. (The signal command lives in [`signal`] and is run by `main`.)
 
 mod arguments;
 mod flags;
 mod help;
+pub mod launch;
+pub mod manual;
 mod parse;
 pub(crate) mod signal;
 pub(crate) mod store;
+pub mod store_tool;
 #[cfg(test)]
 mod streaming_tests;
 #[cfg(test)]

@@ -7,9 +7,9 @@ use super::arguments::{Arguments, FlagValue};
 use super::flags::{self, Action, Effect};
 use super::signal::SignalCommand;
 use super::{CliError, Command, help, store};
+use crate::cli::manual;
 use crate::config::grammar::System;
 use crate::config::{self, Loaded, Options, SecretOrigin, values};
-use crate::manual;
 
 /// Reads arguments, the program's name not among them.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command, CliError> {

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::sys;
+use crate::base::sys;
 
 /// The signals of the command, in the order of the help text.
 const SIGNALS: &[(&str, i32)] = &[

@@ -3,7 +3,7 @@
 use super::flags::{self, Effect};
 use super::{CliError, Command, help, parse};
 use crate::config::{IoMethod, Options, PortSpec, Secret};
-use crate::tls::{Certificate, TlsOptions};
+use crate::wire::tls::{Certificate, TlsOptions};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;

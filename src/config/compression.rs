@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::grammar::Value;
 use super::keys::{Item, Key, KeyReader, read};
-use crate::s2::Level;
+use crate::wire::s2::Level;
 
 /// The ways to write the setting, for the sample file.
 pub(crate) const FORMS: &str = "string, boolean, or { mode, rtt_thresholds }";

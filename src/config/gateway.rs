@@ -4,7 +4,7 @@ use super::grammar::{Map, Value};
 use super::keys::{Item, Key, KeyDescription, KeyReader, rows};
 use super::links::{self, LinkOptions, ServerUrl};
 use super::listeners::tls::{self, TlsPeers};
-use crate::tls::TlsOptions;
+use crate::wire::tls::TlsOptions;
 
 /// Port of other clusters where an address has none.
 const DEFAULT_PORT: u16 = 7222;

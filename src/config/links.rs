@@ -9,7 +9,7 @@ use super::keys::{Item, Key, KeyReader, read};
 use super::listeners::address;
 use super::listeners::tls::{self, TlsPeers};
 use super::{PortSpec, Secret, host_and_port, options};
-use crate::tls::TlsOptions;
+use crate::wire::tls::TlsOptions;
 
 /// Settings of connections to other servers.
 #[derive(Clone, Debug, Default, PartialEq)]

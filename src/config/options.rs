@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::base::sys;
 use crate::config::access::accounts::Access;
 use crate::config::cluster::ClusterOptions;
 use crate::config::gateway::GatewayOptions;
@@ -16,8 +17,7 @@ use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::reload::LogValue as _;
 use crate::config::values::{self, duration};
 use crate::config::{jetstream, streaming};
-use crate::sys;
-use crate::tls::TlsOptions;
+use crate::wire::tls::TlsOptions;
 
 /// Login timeout if the options do not say, and none of it is for a TLS handshake.
 const AUTH_TIME: Duration = Duration::from_secs(2);

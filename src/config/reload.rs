@@ -13,7 +13,7 @@ use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::server;
 use crate::config::values::duration;
 use crate::config::{ListenAddress, Options, PortSpec, host_and_port, streaming};
-use crate::tls::{HandshakeFirst, TlsOptions};
+use crate::wire::tls::{HandshakeFirst, TlsOptions};
 
 /// A change that has been or can be applied, as the log line says it.
 #[derive(Clone, Debug, PartialEq, Eq)]

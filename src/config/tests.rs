@@ -15,7 +15,7 @@ use crate::config::grammar::{self, Sources};
 use crate::config::keys::{KeyDescription, Status};
 use crate::config::server::SECTIONS;
 use crate::config::{ConfigError, IoMethod, Loaded, Options, PortSpec, Secret, diff, load, sample};
-use crate::tls::{Certificate, HandshakeFirst, TlsVersion};
+use crate::wire::tls::{Certificate, HandshakeFirst, TlsVersion};
 
 /// One file, whatever its name.
 pub(super) struct Text(pub(super) String);

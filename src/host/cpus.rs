@@ -65,7 +65,7 @@ mod tests {
         let problem = check(&[0, 9, 8, 9], &[0, 1, 2]).unwrap_err();
         assert_eq!(problem.what, "this process may not run on processor 8-9");
         assert!(problem.remedy.starts_with("choose --cores from 0-2 "));
-        assert!(!crate::sys::allowed_processors().is_empty());
+        assert!(!crate::base::sys::allowed_processors().is_empty());
     }
 
     /// Half a processor gets one shard, and a part beside whole ones gets none.

@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 
 use super::{Problem, sandbox};
+use crate::base::sys;
 use crate::config::IoMethod;
-use crate::sys;
 
 /// The oldest kernel with all io_uring operations that the shards use: multishot polls came with 5.13.
 const OLDEST_KERNEL: (u32, u32) = (5, 13);

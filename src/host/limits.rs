@@ -4,9 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Problem;
+use crate::base::sys::{self, Limit, LockTrial, Resource, UNLIMITED};
 use crate::config::Options;
 use crate::config::options::IO_MEMORY_MIN;
-use crate::sys::{self, Limit, LockTrial, Resource, UNLIMITED};
 
 /// The executor of a shard has this many rings, and registers its io_memory with each.
 const EXECUTOR_RINGS: u64 = 3;

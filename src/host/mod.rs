@@ -1,12 +1,16 @@
-//! Start-up checks: what the machine must offer before shards are started.
+//! The process on its machine: start-up checks, the files that announce it, and its log output.
 //!
 //! Owns the questions put to the kernel and the one-line remedies. [`prepare`] runs once, on the main thread, before
 //! any other thread exists (the log's included); it may raise this process's own limits and reduce the number of
-//! shards, and changes nothing else. Nothing here runs on a shard or after start.
+//! shards, and changes nothing else.
+//!
+//! [`patience`] waits for what a predecessor still holds, [`ports`] writes the ports file, and [`logging`] writes log
+//! lines in the reference's format.
 
 mod cpus;
 mod kernel;
 mod limits;
+pub(crate) mod logging;
 pub(crate) mod patience;
 mod pid_file;
 pub(crate) mod ports;
@@ -25,8 +29,8 @@ pub(crate) use sandbox::may_wait_precisely;
 
 use std::fmt;
 
+use crate::base::sys;
 use crate::config::{IoMethod, Options};
-use crate::sys;
 use cpus::Reason;
 
 /// Something about the machine that prevents or harms a run, and how to mend it.

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::OnceLock;
 
 use super::Problem;
-use crate::sys;
+use crate::base::sys;
 
 /// Whether a thread may choose its processor (`sched_setaffinity`).
 pub(super) fn may_pin() -> bool {

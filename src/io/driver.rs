@@ -17,18 +17,18 @@ use super::net::sockets::{Link, ListenerNumber, Sockets};
 use super::net::tls::handshakes::{Handshakes, Opening, Outcome, Place};
 use super::net::upgrades::{Upgraded, Upgrades};
 use crate::auth::Grant;
-use crate::clock::Clock;
+use crate::base::clock::Clock;
 use crate::config::IoMethod;
-use crate::disk::log_directory::LogDirectory;
-use crate::disk::store_directory::StoreDirectory;
-use crate::log::LogId;
-use crate::poller::doorbell::Doorbell;
+use crate::io::disk::log_directory::LogDirectory;
+use crate::io::disk::store_directory::StoreDirectory;
+use crate::io::poller::doorbell::Doorbell;
 use crate::shard::connection::secure::{Failure, Severity};
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Instruction};
 use crate::shard::service::Service;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::shard::{Config, Next, ServerState, Shard};
+use crate::storage::log::LogId;
 
 /// What other threads ask of a shard. Followed by a ring of its doorbell.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use super::home::post;
 use super::relay::{Passed, RelayMessage};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
-use crate::log::Pending;
 use crate::shard::service::{Outbox, Source};
-use crate::shared::SharedLog;
+use crate::storage::log::Pending;
+use crate::storage::shared::SharedLog;
 
 /// Follows the prefix of the API in the subject of a request.
 pub(super) const PATTERN: &[u8] = b"ACCOUNT.PURGE.*";
@@ -48,7 +48,8 @@ impl AccountPurges {
         if memchr::memmem::find(request.headers, b"Nats-Request-Info").is_some() {
             return;
         }
-        let account = &*String::from_utf8_lossy(crate::subject::tokens(request.subject).last().unwrap_or_default());
+        let account =
+            &*String::from_utf8_lossy(crate::base::subject::tokens(request.subject).last().unwrap_or_default());
         let streams = catalog.forget_account(office.server, account);
         let change = office.server.accounts.number_of(account).map(|account| office.uncommitted.begin(account));
         let has_account = change.is_some();

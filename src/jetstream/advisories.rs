@@ -8,9 +8,9 @@ use super::api::time::WireTime;
 use super::audit::{Audit, SUBJECT};
 use super::home::Context;
 use crate::auth::AccountNo;
-use crate::clock::{Clock, Time};
-use crate::consumer::Touched;
+use crate::base::clock::{Clock, Time};
 use crate::shard::service::{Letter, Outbox, Source};
+use crate::storage::consumer::Touched;
 
 /// Characters of an advisory's id.
 const ID_CHARS: usize = 22;

@@ -12,7 +12,7 @@ use super::Server;
 use super::advisories;
 use super::relay::RelayMessage;
 use crate::auth::AccountNo;
-use crate::clock::Clock;
+use crate::base::clock::Clock;
 use crate::shard::service::{Interest, Outbox, Source};
 
 /// Where audits are published.

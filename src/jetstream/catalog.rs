@@ -26,12 +26,12 @@ use super::relay::RelayMessage;
 use super::uncommitted::{Uncommitted, tells_of_streams};
 use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
-use crate::clock::Time;
+use crate::base::clock::Time;
+use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::{Options, StorageLimits, TIER};
 use crate::shard::service::{Outbox, Source};
-use crate::shared::Places;
-use crate::subject::{OverlapSet, is_valid_subscription, overlaps};
+use crate::storage::shared::Places;
 
 /// The shard of the catalog.
 pub(super) const CATALOG: u16 = 0;

@@ -5,7 +5,7 @@
 //! where it is at home. Its only subject is the channel's name; where another stream takes that already, it has none.
 //! Its limits are those of the channel.
 
-use crate::stream;
+use crate::storage::stream;
 
 use super::api::config::stream::{StorageType, StreamConfig};
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::StreamConfig;
-use crate::clock::Time;
+use crate::base::clock::Time;
 
 /// What the meta of a stream begins with.
 const STREAM: &[u8] = b"js\0";

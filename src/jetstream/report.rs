@@ -7,7 +7,7 @@ use super::api::answers::{SequencePair, StreamState};
 use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::StreamConfig;
 use super::api::time::WireTime;
-use crate::log::{Incarnation, LogId};
+use crate::storage::log::{Incarnation, LogId};
 
 /// Streams and consumers of one log that one snapshot shows: copying them out takes a millisecond or two.
 pub(crate) const PLACES_AT_ONCE: usize = 512;

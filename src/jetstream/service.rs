@@ -16,13 +16,13 @@ use super::start::KnownChannel;
 use super::uncommitted::{Change, Uncommitted};
 use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
-use crate::clock::{Clock, Tick};
-use crate::consumer::Consumer;
-use crate::log::{Incarnation, LogId, Pending};
+use crate::base::clock::{Clock, Tick};
 use crate::shard;
 use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
-use crate::shared::{ChannelChange, Places, SharedLog};
-use crate::store::{Barrier, ConsumerKey};
+use crate::storage::consumer::Consumer;
+use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::shared::{ChannelChange, Places, SharedLog};
+use crate::storage::store::{Barrier, ConsumerKey};
 use crate::wire::headers::header_value;
 
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.

@@ -12,13 +12,13 @@ use super::catalog::{Catalog, place_key};
 use super::home::channel_config;
 use super::records::KnownStream;
 use super::{JetStream, Server};
-use crate::clock::Time;
+use crate::base::clock::Time;
+use crate::base::subject::OverlapSet;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::Options;
-use crate::log::{Incarnation, LogId};
-use crate::shared::{Places, SharedLog};
+use crate::storage::log::{Incarnation, LogId};
+use crate::storage::shared::{Places, SharedLog};
 use crate::streaming;
-use crate::subject::OverlapSet;
 
 /// A stream of before.
 pub(crate) struct Known {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Facts, MonitorServer, Readiness, Reporter, ServiceReport, ServiceWant, Source, serve};
 use crate::auth::AccessTable;
-use crate::clock::{Moment, Tick};
+use crate::base::clock::{Moment, Tick};
 use crate::config::Options;
 use crate::shard::snapshot::{ConnKind, ConnSnapshot, Counters, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
 

@@ -4,6 +4,8 @@
 //! Owns the monitoring listener, with or without TLS, and the thread that serves it. It never touches a shard's state:
 //! all numbers come through [`Source`] as plain values. The thread runs on its own and slow or hostile HTTP clients can
 //! harm only it: connections, their silence and waiting questions to the shards are bounded (see the listener module).
+//!
+//! The [`system`] account has a thread of its own, which answers with the same pages and publishes events.
 
 #[cfg(test)]
 mod fake;
@@ -13,6 +15,7 @@ mod process;
 mod reporter;
 mod services;
 mod streaming;
+pub(crate) mod system;
 mod text;
 
 pub(crate) use http::query::Query;
@@ -25,7 +28,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::auth::AccessTable;
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::topology::Overview;

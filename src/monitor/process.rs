@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::sys::{self, Resource, UNLIMITED};
+use crate::base::sys::{self, Resource, UNLIMITED};
 
 /// Processor load is the mean since a sample that is at least this old.
 const SAMPLE_AGE_MIN: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use super::pages::subsz::{SubszParams, subsz};
 use super::pages::varz::{self, Surroundings, varz};
 use super::process::ProcessUsage;
 use super::{Query, Source};
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 
 /// The source of the numbers, and what is remembered from one document to the next.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::config::values::duration;
 
 const MINUTE: u64 = 60;
@@ -38,7 +38,7 @@ pub(super) fn rtt(nanos: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Tick;
+    use crate::base::clock::Tick;
     use std::time::SystemTime;
 
     fn at(nanos: u64) -> SystemTime {

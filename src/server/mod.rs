@@ -1,6 +1,9 @@
 //! A running broker: shards on their threads ([`start`]), and the handle by which the control thread steers them.
+//!
+//! [`persistence`] makes the service in each shard that joins the stores, JetStream and NATS Streaming.
 
 pub(crate) mod control;
+pub(crate) mod persistence;
 mod start;
 
 use std::io;
@@ -16,17 +19,17 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use tokio::sync::watch;
 
 use crate::auth::AccessTable;
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::io::driver::Order;
 use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
 use crate::io::net::upgrades::Upgrades;
-use crate::poller::doorbell::Doorbell;
+use crate::io::poller::doorbell::Doorbell;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
-use crate::tls::{Context, Current, HandshakeFirst, LoadError, TlsOptions};
 use crate::topology::{Certificates, Outer, Overview, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
+use crate::wire::tls::{Context, Current, HandshakeFirst, LoadError, TlsOptions};
 
 /// Longest wait for a shard's answer to the control thread.
 const ANSWER_TIME: Duration = Duration::from_secs(2);

@@ -11,25 +11,28 @@ use glommio::{LocalExecutorBuilder, Placement};
 
 use super::{Server, advertised, first_address, load_tls, notice, opening};
 use crate::auth::AccessTable;
-use crate::clock::{self, Moment};
+use crate::base::clock::{self, Moment};
+use crate::base::sys;
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::{IoMethod, ListenAddress, Options, PortSpec, host_and_port, jetstream};
+use crate::host;
 use crate::host::patience::UNTIL_GONE;
 use crate::io::driver::{self, Order, Plan, ServicePlan};
 use crate::io::net::listen;
 use crate::io::net::logins::Logins;
 use crate::io::net::tls::handshakes::Handshakes;
 use crate::io::net::upgrades::{self, Upgrades};
-use crate::log::segments::Sizes;
-use crate::persistence::start::{self, CannotStart, Protocols};
-use crate::poller::doorbell::Doorbell;
+use crate::io::poller::doorbell::Doorbell;
+use crate::server::persistence::start::{self, CannotStart, Protocols};
 use crate::shard::links::siblings;
 use crate::shard::{ServerState, Shard};
-use crate::tls::LoadError;
+use crate::storage::log;
+use crate::storage::log::segments::Sizes;
+use crate::storage::store;
 use crate::topology::{Certificates, Listeners, Outer, Settings, Shards, Topology};
-use crate::websocket::{self, Rules};
 use crate::wire::info::{ServerInfo, TlsNotice};
-use crate::{host, log, store, sys};
+use crate::wire::tls::LoadError;
+use crate::wire::websocket::{self, Rules};
 
 /// How long the request for a WebSocket may take.
 const UPGRADE_TIME: Duration = Duration::from_secs(2);

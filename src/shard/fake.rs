@@ -9,9 +9,9 @@ use super::links::siblings;
 use super::slots::ConnSlot;
 use super::{Config, Next, ServerState, Shard};
 use crate::auth::{AccessTable, Check};
-use crate::clock::Time;
+use crate::base::clock::Time;
 use crate::config::Options;
-use crate::log::{Answer, LogId, Request, RequestId};
+use crate::storage::log::{Answer, LogId, Request, RequestId};
 use crate::wire::info::{ServerInfo, TlsNotice};
 
 /// Nanoseconds from the zero of the shards' clock to that of the calendar.

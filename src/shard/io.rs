@@ -4,16 +4,16 @@
 use std::io::IoSlice;
 
 use crate::auth::Check;
-use crate::clock::Time;
-use crate::log::{Answer, LogId, Request};
+use crate::base::clock::Time;
 use crate::shard::slots::ConnSlot;
+use crate::storage::log::{Answer, LogId, Request};
 use crate::wire::errors::CloseReason;
 
 /// Sockets, clocks, doorbells and files of one shard.
 ///
 /// Calls never block. Connections are named by the index that [`super::Shard::accept`] gave out.
 pub trait Io {
-    /// Nanoseconds of the monotonic clock that all shards share: see [`Tick`](crate::clock::Tick).
+    /// Nanoseconds of the monotonic clock that all shards share: see [`Tick`](crate::base::clock::Tick).
     fn now(&mut self) -> u64;
     /// Calendar time, which may be set, back too. Only shards with a service ask for it.
     fn calendar(&mut self) -> Time;

@@ -337,7 +337,7 @@ impl Shard {
             system: None,
             scratch: Vec::new(),
             hasher: RandomState::default(),
-            traces: crate::logging::trace_enabled(),
+            traces: crate::host::logging::trace_enabled(),
             pending_max: config.max_pending,
             gate_bytes: config.max_pending / 4 * 3,
             flush_shift: routing::deliver::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
@@ -383,7 +383,7 @@ impl Shard {
 
     /// This shard's sleep flag, for the driver that parks it.
     #[must_use]
-    pub(crate) fn sleeper(&self) -> &crate::ring::Sleeper {
+    pub(crate) fn sleeper(&self) -> &crate::base::ring::Sleeper {
         self.siblings.sleeper()
     }
 

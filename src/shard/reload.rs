@@ -12,7 +12,7 @@ use super::io::Io;
 use super::routing::account::Account;
 use super::rules::{Rule, broken};
 use crate::auth::{AccessTable, AccountNo, Grant, Permits, Receives, Review};
-use crate::logging;
+use crate::host::logging;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::{CloseReason, Lapse, Quoted, Violation};
 

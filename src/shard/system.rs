@@ -1,4 +1,5 @@
-//! A shard's side of the system account: what it hands to the thread of [`crate::system`], and what it does for it.
+//! A shard's side of the system account: what it hands to the thread of [`crate::monitor::system`], and what it does
+//! for it.
 //!
 //! The subscriptions of that thread stand in the system account's index of every shard. Each shard takes what its own
 //! connections bring, so other shards are not told of them, and whatever else is among the destinations is somebody who
@@ -20,7 +21,7 @@ use super::service::{Outbox, ServiceAction, Source};
 use super::slots::{ConnSlot, SubSlot};
 use super::snapshot::{ConnKind, ConnSnapshot, Want};
 use crate::auth::AccountNo;
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
 

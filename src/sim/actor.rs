@@ -196,15 +196,15 @@ impl Io for SimIo {
         with(|world| world.places[usize::from(shard)].rung = true);
     }
 
-    fn calendar(&mut self) -> crate::log::Time {
+    fn calendar(&mut self) -> crate::storage::log::Time {
         panic!("no shard has a service");
     }
 
-    fn file(&mut self, _log: crate::log::LogId, _request: crate::log::Request) {
+    fn file(&mut self, _log: crate::storage::log::LogId, _request: crate::storage::log::Request) {
         panic!("no shard has a service");
     }
 
-    fn file_answers(&mut self, _answers: &mut Vec<crate::log::Answer>) {
+    fn file_answers(&mut self, _answers: &mut Vec<crate::storage::log::Answer>) {
         panic!("no shard has a service");
     }
 }

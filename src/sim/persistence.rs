@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::auth::{AccessTable, AccountNo};
-use crate::clock::{Clock, Tick, Time};
+use crate::base::clock::{Clock, Tick, Time};
+use crate::base::subject::matches;
 use crate::config::jetstream;
 use crate::config::streaming::{Options, StoreType};
-use crate::log::{LogId, StoreId};
 use crate::monitor::{ServiceReport, ServiceWant};
-use crate::persistence::start::{CannotStart, Protocols, assemble};
+use crate::server::persistence::start::{CannotStart, Protocols, assemble};
 use crate::shard;
 use crate::shard::service::{
     Interest, Outbox, Service, ServiceAction, ServiceMessage, Source, Subscription, Surroundings,
 };
 use crate::shard::slots::ConnSlot;
 use crate::sim::storage::disk::Disk;
-use crate::store::{self, Opened, Store};
-use crate::subject::matches;
+use crate::storage::log::{LogId, StoreId};
+use crate::storage::store::{self, Opened, Store};
 use crate::wire::info::{ServerInfo, TlsNotice};
 
 const STORE: StoreId = StoreId([7; 16]);
@@ -118,13 +118,13 @@ fn config_of_shards(shards: usize) -> shard::Config {
 }
 
 fn assert_sound(opened: &Opened) {
-    let is_damaged = opened.report.repairs.iter().any(crate::log::recovery::Repair::is_damage);
+    let is_damaged = opened.report.repairs.iter().any(crate::storage::log::recovery::Repair::is_damage);
     assert!(!is_damaged && opened.report.senseless == 0, "{:?}", opened.report);
 }
 
 fn options_of_store() -> store::Options {
-    let sizes = crate::log::segments::Sizes { min: 1 << 20, max: 2 << 20 };
-    let log = crate::log::Options { sizes, ..Default::default() };
+    let sizes = crate::storage::log::segments::Sizes { min: 1 << 20, max: 2 << 20 };
+    let log = crate::storage::log::Options { sizes, ..Default::default() };
     store::Options { log, ..Default::default() }
 }
 

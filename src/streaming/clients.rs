@@ -13,10 +13,10 @@ use super::protocol::errors;
 use super::protocol::pb::{CloseResponse, ConnectRequest, ConnectResponse};
 use super::records::{ClientRecord, client_key};
 use super::relay::{Closing, RelayMessage};
-use crate::clock::{Clock, Tick};
+use crate::base::clock::{Clock, Tick};
 use crate::config::streaming::Options;
-use crate::log::Pending;
 use crate::shard::service::{Outbox, Source};
+use crate::storage::log::Pending;
 
 /// How long the holder of a client id may take to show that it is there when another one wants the id.
 const CHECK_NS: i64 = 500_000_000;

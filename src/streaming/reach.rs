@@ -4,7 +4,7 @@
 //! other server has sent it back, and so has read everything before it.
 
 use crate::auth::AccountNo;
-use crate::clock::Tick;
+use crate::base::clock::Tick;
 use crate::shard::service::{Interest, Outbox};
 
 /// A turn that has delivered so much ends, since only the next one knows whether to pause.

@@ -10,7 +10,7 @@
 //!
 //! Stored as protobuf, so that fields can be added.
 
-use crate::store::ConsumerKey;
+use crate::storage::store::ConsumerKey;
 
 /// What the meta of a channel's stream begins with.
 pub(super) const CHANNEL: &[u8] = b"stan\0";
@@ -132,7 +132,7 @@ pub(super) fn member_key(group: ConsumerKey, number: u64) -> Vec<u8> {
 pub(super) fn group_of(key: &[u8]) -> Option<ConsumerKey> {
     let (stream, rest) = key.strip_prefix(&[MEMBER])?.split_first_chunk()?;
     let (number, _) = rest.split_first_chunk()?;
-    let stream = crate::log::Incarnation::new(u64::from_be_bytes(*stream))?;
+    let stream = crate::storage::log::Incarnation::new(u64::from_be_bytes(*stream))?;
     Some(ConsumerKey { stream, number: u32::from_be_bytes(*number) })
 }
 
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn keys() {
-        let group = ConsumerKey { stream: crate::log::Incarnation::new(7).unwrap(), number: 9 };
+        let group = ConsumerKey { stream: crate::storage::log::Incarnation::new(7).unwrap(), number: 9 };
         assert_eq!(group_of(&member_key(group, 3)), Some(group));
         assert_eq!(group_of(&client_key("abcdefghijklmnop")), None);
         assert_eq!(group_of(b"M"), None);

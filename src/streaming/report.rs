@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::base::subject;
 use crate::config::streaming::{ChannelLimits, Options, StoreLimits, StoreType};
-use crate::subject;
 
 /// The subjects of the service, for those who debug.
 pub(crate) fn subjects(options: &Options) -> [String; 6] {

@@ -22,14 +22,14 @@ use super::registry::Registry;
 use super::relay::{Closing, RelayMessage};
 use super::snapshot::{StreamingClient, StreamingSnapshot};
 use crate::auth::AccountNo;
-use crate::clock::{Clock, Tick};
+use crate::base::clock::{Clock, Tick};
+use crate::base::subject::channel::channel_name_is_valid;
 use crate::config::streaming::Options;
-use crate::consumer::Presence;
-use crate::log::LogId;
 use crate::shard::Config;
 use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, Source, Subscription};
-use crate::shared::{ChannelChange, Places, SharedLog};
-use crate::subject::channel::channel_name_is_valid;
+use crate::storage::consumer::Presence;
+use crate::storage::log::LogId;
+use crate::storage::shared::{ChannelChange, Places, SharedLog};
 
 /// The shard of the client manager.
 const CLIENT_MANAGER: u16 = 0;
@@ -380,7 +380,7 @@ impl Streaming {
         if self.options.partitioning {
             // A publish elsewhere is to find nobody here.
             let patterns = self.options.limits.overrides.patterns();
-            let patterns = patterns.filter(|pattern| crate::subject::is_valid_subscription(pattern.as_bytes()));
+            let patterns = patterns.filter(|pattern| crate::base::subject::is_valid_subscription(pattern.as_bytes()));
             all.extend(patterns.map(|pattern| own(format!("_STAN.pub.{id}.{pattern}"), PUBLISH)));
         } else {
             all.push(own(format!("_STAN.pub.{id}.>"), PUBLISH));

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::home::{Home, SharedCounters};
 use super::records::ClientRecord;
 use super::service::Streaming;
-use crate::clock::Clock;
+use crate::base::clock::Clock;
 use crate::config::streaming::{Options, StoreType};
-use crate::log::LogId;
-use crate::shared::{Places, SharedLog};
+use crate::storage::log::LogId;
+use crate::storage::shared::{Places, SharedLog};
 
 /// The store belongs to a service of another name.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use std::path::Path;
 use data_encoding::BASE64URL_NOPAD;
 use nkeys::KeyPair;
 
-use crate::disk::regular_file;
-use crate::text::without_mark;
+use crate::base::text::without_mark;
+use crate::io::disk::regular_file;
 
 /// Longest file of credentials.
 const FILE_BYTES_MAX: u64 = 1 << 20;

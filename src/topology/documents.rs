@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::settings::Settings;
+use crate::base::version::COMPATIBLE_WITH;
 use crate::config::access::permissions::{self, Direction, SubjectRule, SubjectRules};
-use crate::version::COMPATIBLE_WITH;
 
 /// The protocol with accounts. The next one would announce message tracing.
 const PROTOCOL: i32 = 2;

@@ -27,8 +27,8 @@ use crate::config::gateway::{GatewayOptions, gateway_url};
 use crate::config::host_and_port;
 use crate::config::links::{LinkOptions, ServerUrl};
 use crate::shard::neighbours::handover::{Event, Instruction, LinkSettings, Role};
-use crate::tls::ClientContext;
 use crate::wire::errors::CloseReason;
+use crate::wire::tls::ClientContext;
 
 const GATEWAY: Kind = Kind { id: "gid", title: "Gateway", name: "gateway" };
 /// Longest time between pings.

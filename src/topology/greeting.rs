@@ -16,8 +16,8 @@ use super::documents::{Connect, Info};
 use super::node::Node;
 use super::transport::{Connection, Finished};
 use crate::config::links::{LinkOptions, ServerUrl};
-use crate::tls::{ClientContext, Context};
 use crate::wire::errors::CloseReason;
+use crate::wire::tls::{ClientContext, Context};
 
 /// Longest line of a handshake: INFO may list many permissions and URLs.
 const LINE_BYTES_MAX: usize = 256 << 10;

@@ -12,8 +12,8 @@ use crate::auth::verify::equal;
 use crate::config::Secret;
 use crate::config::links::{Credentials, LinkOptions, ServerUrl};
 use crate::io::net::tls::handshakes::not_pinned;
-use crate::tls::TlsFacts;
 use crate::wire::errors::CloseReason;
+use crate::wire::tls::TlsFacts;
 
 /// What another server has shown of itself. It is kept to be judged again after a reload.
 #[derive(Debug)]

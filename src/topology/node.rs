@@ -10,7 +10,7 @@ use super::overview::Overview;
 use super::settings::Settings;
 use super::transport::Finished;
 use crate::io::driver::Order;
-use crate::poller::doorbell::Doorbell;
+use crate::io::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
 

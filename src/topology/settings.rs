@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::auth::AccessTable;
 use crate::config::Options;
 use crate::config::links::LinkOptions;
-use crate::tls::{ClientContext, Context, LoadError, TlsOptions};
 use crate::wire::info::ServerInfo;
+use crate::wire::tls::{ClientContext, Context, LoadError, TlsOptions};
 
 /// The options in force, and what has been made of them.
 #[derive(Debug)]

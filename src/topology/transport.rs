@@ -21,8 +21,8 @@ use crate::io::net::sockets::Link;
 use crate::io::net::tls::handshakes::{describe, not_pinned};
 use crate::io::net::websocket::{Scratch, WebSocket};
 use crate::shard::io::{Recv, Sent};
-use crate::tls::{ClientContext, Context, TlsFacts};
-use crate::websocket::client::{Extensions, Request};
+use crate::wire::tls::{ClientContext, Context, TlsFacts};
+use crate::wire::websocket::client::{Extensions, Request};
 
 /// Protocol text read at once.
 const READ_BYTES: usize = 4 << 10;

@@ -136,7 +136,7 @@ pub(crate) fn parse_canonical<'a>(
     beginning: &[u8],
     dialect: Dialect,
 ) -> Option<(CanonicalPub<'a>, usize)> {
-    if !crate::subject::is_same(buf.get(..beginning.len())?, beginning) {
+    if !crate::base::subject::is_same(buf.get(..beginning.len())?, beginning) {
         return None;
     }
     let skipped = beginning.len() - b"PUB ".len();

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
-use crate::version::{COMPATIBLE_WITH, VERSION};
+use crate::base::version::{COMPATIBLE_WITH, VERSION};
 
 /// What INFO says of the server, the same for all connections.
 #[derive(Clone, Debug)]

@@ -1,8 +1,11 @@
-//! The NATS client protocol: bytes to values and values to bytes.
+//! The protocols and formats of connections: bytes to values and values to bytes.
 //!
-//! Nothing here knows of sockets, connections or time. [`parser`] turns a buffer into commands that borrow
-//! from it, [`message`] is a message on its way to subscribers, [`info`] and [`connect`] are the two JSON
-//! documents, [`headers`] finds fields in a block of headers, [`errors`] has the texts that clients compare.
+//! Nothing here touches a socket. In the NATS client protocol, [`parser`] turns a buffer into commands that borrow from
+//! it, [`message`] is a message on its way to subscribers, [`info`] and [`connect`] are the two JSON documents,
+//! [`headers`] finds fields in a block of headers, [`errors`] has the texts that clients compare.
+//!
+//! [`cluster`] is the protocol between servers. Both may travel inside [`tls`] and [`websocket`] frames; [`s2`]
+//! compresses links between servers, and snapshots. [`jwt`] reads the signed tokens of operators, accounts and users.
 
 pub(crate) mod cluster;
 pub(crate) mod connect;
@@ -10,5 +13,9 @@ pub(crate) mod errors;
 pub(crate) mod headers;
 pub mod info;
 mod json;
+pub(crate) mod jwt;
 pub(crate) mod message;
 pub mod parser;
+pub(crate) mod s2;
+pub(crate) mod tls;
+pub mod websocket;

@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use leat::clock::Clock;
-use leat::consumer::Event;
-use leat::disk::engine::Engine;
-use leat::log::segments::Sizes;
-use leat::log::{Durable, Incarnation, Message};
-use leat::store::{ConsumerKey, Got, Notice, Options, Outlet, Report};
-use leat::stream::{self, Inbound, RefusalReason, State};
+use leat::base::clock::Clock;
+use leat::io::disk::engine::Engine;
+use leat::storage::consumer::Event;
+use leat::storage::log::segments::Sizes;
+use leat::storage::log::{Durable, Incarnation, Message};
+use leat::storage::store::{ConsumerKey, Got, Notice, Options, Outlet, Report};
+use leat::storage::stream::{self, Inbound, RefusalReason, State};
 
 /// Nothing may take longer.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -23,7 +23,14 @@ pub(crate) struct Face {
 }
 
 impl Outlet for Face {
-    fn deliver(&mut self, _: ConsumerKey, _: leat::consumer::Target, _: &Message<'_>, _: &leat::consumer::Delivery) {}
+    fn deliver(
+        &mut self,
+        _: ConsumerKey,
+        _: leat::storage::consumer::Target,
+        _: &Message<'_>,
+        _: &leat::storage::consumer::Delivery,
+    ) {
+    }
 
     fn event(&mut self, _: ConsumerKey, _: Event) {}
 
@@ -38,7 +45,7 @@ impl Outlet for Face {
 
 /// Small segments, so that there are many, and a small cache, so that messages come from the disk.
 pub(crate) fn options() -> Options {
-    let log = leat::log::Options { sizes: Sizes { min: 1 << 20, max: 2 << 20 }, ..Default::default() };
+    let log = leat::storage::log::Options { sizes: Sizes { min: 1 << 20, max: 2 << 20 }, ..Default::default() };
     Options { log, cache_bytes: 4 << 20, ..Default::default() }
 }
 
@@ -84,7 +91,7 @@ pub(crate) fn publish(
     engine: &mut Engine,
     of: Incarnation,
     name: usize,
-) -> Result<(u64, leat::log::Pending), RefusalReason> {
+) -> Result<(u64, leat::storage::log::Pending), RefusalReason> {
     let seq = engine.store().stream(of).ok_or(RefusalReason::NotFound)?.last_seq() + 1;
     let (subject, payload) = message(name, seq);
     let message = Inbound { subject: subject.as_bytes(), payload: &payload, ..Default::default() };

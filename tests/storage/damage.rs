@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use leat::clock::Clock;
-use leat::disk::engine::{Engine, Failure};
-use leat::disk::store_directory::StoreDirectory;
-use leat::log::recovery::Repair;
-use leat::log::{Incarnation, Kind, Note};
+use leat::base::clock::Clock;
+use leat::io::disk::engine::{Engine, Failure};
+use leat::io::disk::store_directory::StoreDirectory;
+use leat::storage::log::recovery::Repair;
+use leat::storage::log::{Incarnation, Kind, Note};
 
 use super::content::{Face, ask, get, message, open, options, publish, state, streams};
 use crate::disk;
@@ -119,7 +119,7 @@ impl Whole {
             Err(unusable) => return Found { refused: Some(unusable.to_string()), told: Vec::new(), lost: 0 },
         };
         let mut told = directory.oddities().iter().map(ToString::to_string).collect::<Vec<_>>();
-        let opened = Engine::open_log(&directory.into(), leat::log::LogId(0), options());
+        let opened = Engine::open_log(&directory.into(), leat::storage::log::LogId(0), options());
         let (mut engine, report) = match opened {
             Ok(opened) => opened,
             Err(Failure::Log(refusal)) => {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use leat::store::Notice;
+use leat::storage::store::Notice;
 
 use super::content::options;
 use super::journal::Journal;

@@ -7,8 +7,8 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-use leat::store::{Notice, Options};
-use leat::stream::RefusalReason;
+use leat::storage::store::{Notice, Options};
+use leat::storage::stream::RefusalReason;
 
 use super::content::options;
 use super::journal::Journal;

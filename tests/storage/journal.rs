@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use leat::log::recovery::Repair;
-use leat::store::{Notice, Options};
+use leat::storage::log::recovery::Repair;
+use leat::storage::store::{Notice, Options};
 
 use super::content::{Face, LIMIT, get, message, open_with, state, streams};
 

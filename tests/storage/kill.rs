@@ -10,9 +10,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use leat::clock::Clock;
-use leat::log::{Pending, Waiting};
-use leat::stream::Purge;
+use leat::base::clock::Clock;
+use leat::storage::log::{Pending, Waiting};
+use leat::storage::stream::Purge;
 
 use super::content::{Face, message, open, options, publish, streams};
 use super::journal::{Journal, KEPT};
@@ -39,7 +39,7 @@ fn child_of_the_kill_loop() {
     let purge = Purge { keep: KEPT, ..Default::default() };
     let (below, after) = super::content::ask(&mut engine, &mut face, |engine| {
         match engine.store_mut().purge(&Clock::start(), streams[0], &purge) {
-            Ok(Some(leat::stream::Purged { after, .. })) => {
+            Ok(Some(leat::storage::stream::Purged { after, .. })) => {
                 Some((engine.store().draft(streams[0]).unwrap().first_seq(), after))
             }
             _ => None,

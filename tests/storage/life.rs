@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use leat::clock::Clock;
-use leat::disk::engine::Engine;
-use leat::log::{Durable, Incarnation, Waiting};
-use leat::store::{Notice, Options};
-use leat::stream::{Purge, Purged, RefusalReason};
+use leat::base::clock::Clock;
+use leat::io::disk::engine::Engine;
+use leat::storage::log::{Durable, Incarnation, Waiting};
+use leat::storage::store::{Notice, Options};
+use leat::storage::stream::{Purge, Purged, RefusalReason};
 
 use super::content::{Face, get, message, open_with, publish, streams};
 use super::journal::{Journal, KEPT};

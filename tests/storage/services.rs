@@ -6,19 +6,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leat::auth::AccountNo;
-use leat::clock::Clock;
+use leat::base::clock::Clock;
 use leat::config::{Options, PortSpec};
-use leat::consumer::{self, Delivery, Target};
-use leat::disk::engine::Engine;
-use leat::disk::log_directory::LogReader;
-use leat::disk::store_directory::{StoreDirectory, Unusable};
+use leat::io::disk::engine::Engine;
+use leat::io::disk::log_directory::LogReader;
+use leat::io::disk::store_directory::{StoreDirectory, Unusable};
 use leat::io::driver::ServicePlan;
-use leat::log::{Durable, Incarnation, LogId, Message, Outcome, Request, RequestId, Waiting};
 use leat::server::{Server, store_options};
 use leat::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
 use leat::shard::snapshot::{Opaque, ServiceSnapshot};
-use leat::store::{ConsumerKey, Notice, Outlet, Store};
-use leat::stream::{self, Inbound};
+use leat::storage::consumer::{self, Delivery, Target};
+use leat::storage::log::{Durable, Incarnation, LogId, Message, Outcome, Request, RequestId, Waiting};
+use leat::storage::store::{ConsumerKey, Notice, Outlet, Store};
+use leat::storage::stream::{self, Inbound};
 use serde_json::json;
 
 use crate::support::{Client, seccomp, skip_on_peer};
@@ -214,11 +214,11 @@ fn a_service_stores_and_answers() {
     assert_eq!(*notices.lock().expect("nobody panics with it"), ["stopped"; SHARDS as usize]);
     let directory = Arc::new(StoreDirectory::open(dir.path(), SHARDS).expect("the store is free again"));
     for log in 0..SHARDS {
-        let opened = Engine::open_log(&directory, LogId(log), leat::store::Options::default());
+        let opened = Engine::open_log(&directory, LogId(log), leat::storage::store::Options::default());
         let (engine, report) = opened.expect("the log opens");
         assert_eq!(report.repairs, []);
         let of = engine.store().streams().next().expect("the stream");
-        let last = engine.store().stream(of).map(leat::stream::Stream::last_seq);
+        let last = engine.store().stream(of).map(leat::storage::stream::Stream::last_seq);
         assert_eq!(last, Some(MESSAGES));
         engine.stop(&mut Face::default()).expect("it stops again");
     }

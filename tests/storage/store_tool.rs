@@ -7,12 +7,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use leat::clock::Clock;
-use leat::log::recovery::survey::survey;
-use leat::log::{Depth, Kind, LogId, Note, Step};
-use leat::store_tool::directory::StoreDirectory;
-use leat::store_tool::verify::verify;
-use leat::stream::{Config, Inbound};
+use leat::base::clock::Clock;
+use leat::cli::store_tool::directory::StoreDirectory;
+use leat::cli::store_tool::verify::verify;
+use leat::storage::log::recovery::survey::survey;
+use leat::storage::log::{Depth, Kind, LogId, Note, Step};
+use leat::storage::stream::{Config, Inbound};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -46,7 +46,7 @@ fn orders(clean: bool) -> TempDir {
     let set = writer.store.create_set();
     writer
         .store
-        .put(&Clock::at(writer.now), set, b"key", b"value", leat::log::Urgency::Now)
+        .put(&Clock::at(writer.now), set, b"key", b"value", leat::storage::log::Urgency::Now)
         .expect("there should be a set");
     for seq in 1..=12_000 {
         assert_eq!(writer.publish(orders, &format!("orders.{}", seq % 3), &payload(seq)), seq);
@@ -403,7 +403,7 @@ fn verify_finds_what_is_missing() {
     damaged(true, |directory| flip(&directory.join("store.json"), 30), &["store.json: damaged"]);
     damaged(
         true,
-        |directory| write_identity(&log_path(directory, 0), leat::log::StoreId([1; 16]), 1),
+        |directory| write_identity(&log_path(directory, 0), leat::storage::log::StoreId([1; 16]), 1),
         &["log-000/store.json: belongs to another store"],
     );
 }

@@ -4,12 +4,12 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use leat::clock::{Clock, Tick};
-use leat::consumer::{self, Delivery, MemberId, Origin, Target};
-use leat::log::segments::Sizes;
-use leat::log::{Durable, Incarnation, LogId, Message, Outcome, Request, Slot, StoreId, Time};
-use leat::store::{ConsumerKey, Next, Notice, Options, Outlet, Store};
-use leat::stream::{self, Inbound};
+use leat::base::clock::{Clock, Tick};
+use leat::storage::consumer::{self, Delivery, MemberId, Origin, Target};
+use leat::storage::log::segments::Sizes;
+use leat::storage::log::{Durable, Incarnation, LogId, Message, Outcome, Request, Slot, StoreId, Time};
+use leat::storage::store::{ConsumerKey, Next, Notice, Options, Outlet, Store};
+use leat::storage::stream::{self, Inbound};
 use tempfile::TempDir;
 
 pub(crate) const STORE: StoreId = StoreId(*b"store of a test.");
@@ -84,7 +84,7 @@ impl Writer {
     pub(crate) fn with_segments(directory: &Path, log: u16, bytes: u32) -> Self {
         let sizes = Sizes { min: bytes, max: bytes };
         let options = Options {
-            log: leat::log::Options { sizes, ..Default::default() },
+            log: leat::storage::log::Options { sizes, ..Default::default() },
             cleaning_bytes_per_second: 1 << 30,
             ..Options::default()
         };
@@ -180,7 +180,7 @@ impl Writer {
         options.open(path).expect("a segment should be there")
     }
 
-    fn carry_out(&self, request: Request) -> (leat::log::RequestId, Outcome) {
+    fn carry_out(&self, request: Request) -> (leat::storage::log::RequestId, Outcome) {
         match request {
             Request::Prepare { id, slot, bytes, .. } => {
                 let file = self.file(slot, true);

@@ -27,7 +27,7 @@ fn the_binary_needs_nothing_beside_it() {
     // a file that somebody may write to.
     output(Command::new("cp").arg(env!("CARGO_BIN_EXE_leat")).arg(&binary));
     let page = output(Command::new(&binary).args(["manual", "streaming"]).env_clear().current_dir(dir.path()));
-    assert_eq!(page, include_str!("../../src/manual/streaming.md"));
+    assert_eq!(page, include_str!("../../src/cli/manual/streaming.md"));
 
     let mut server = streaming_on_files(1).installed(&binary).start();
     let mut stan = Stan::connect(&server, "c1");
@@ -82,7 +82,7 @@ fn the_package_has_every_file_that_the_build_reads() {
             }
         }
     }
-    for expected in ["src/lib.rs", "src/main.rs", "src/manual/store.md", "tools/leat-bench/main.rs"] {
+    for expected in ["src/lib.rs", "src/main.rs", "src/cli/manual/store.md", "tools/leat-bench/main.rs"] {
         assert!(read.contains(expected), "{expected} is not in the notes in {}", results.display());
     }
     let readme = include_str!("../../README.md");

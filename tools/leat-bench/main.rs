@@ -26,7 +26,7 @@ const BROKER: &str = "embedded-broker";
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next().is_some_and(|first| first == BROKER) {
-        return leat::launch::main(arguments);
+        return leat::cli::launch::main(arguments);
     }
     match program::run(&args::Cli::parse()) {
         Ok(program::Verdict::Sound) => ExitCode::SUCCESS,

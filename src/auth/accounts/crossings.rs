@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::mapping::{Mappings, Transform};
 use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
+use crate::base::subject::{PatternMap, has_wildcard, intersection, is_subset};
 use crate::config::access::accounts::Account;
 use crate::config::access::exports::{ExportKind, Import, ImportKind, ResponseType, Service};
-use crate::subject::{PatternMap, has_wildcard, intersection, is_subset};
 
 /// How long answers of an imported service are waited for, unless the export says otherwise.
 const RESPONSE_TIME: Duration = Duration::from_secs(120);

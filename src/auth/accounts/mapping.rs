@@ -1,8 +1,8 @@
 //! Subjects made from other subjects: mappings of an account, and renamed imports.
 
+use crate::base::subject::{PatternMap, has_wildcard, is_subset, tokens};
 use crate::config::access::mappings as config;
 use crate::config::access::mappings::{SliceFunction, TransformToken};
-use crate::subject::{PatternMap, has_wildcard, is_subset, tokens};
 
 /// Makes a subject from one that matches its source.
 #[derive(Clone, Debug, PartialEq, Eq)]

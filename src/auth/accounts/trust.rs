@@ -12,8 +12,8 @@ use crate::config::Secret;
 use crate::config::access::accounts::{Access, Account};
 use crate::config::access::claims::{self, DecodedAccount};
 use crate::config::access::exports::{self, AcceptedImports, Export};
-use crate::jwt::Token;
-use crate::jwt::claims::{Account as AccountClaims, Activation, SigningKey, UserRules};
+use crate::wire::jwt::Token;
+use crate::wire::jwt::claims::{Account as AccountClaims, Activation, SigningKey, UserRules};
 
 /// Stands for all users or accounts in a list of revocations.
 const EVERYBODY: &str = "*";

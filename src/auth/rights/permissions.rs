@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::rules::{Looks, Rules};
+use crate::base::subject::{has_wildcard, is_same};
 use crate::config::access::permissions as config;
-use crate::subject::{has_wildcard, is_same};
 
 /// The rules of one user.
 #[derive(Debug)]

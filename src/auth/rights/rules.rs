@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 
 use smallvec::{SmallVec, smallvec};
 
+use crate::base::subject::{ONE, REST, tokens};
 use crate::config::access::permissions::SubjectRule;
-use crate::subject::{ONE, REST, tokens};
 
 /// Parts of a list that a search for an overlap looks at, at most. Whoever asks for more is told "perhaps".
 const PARTS_MAX: usize = 256;

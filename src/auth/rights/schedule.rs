@@ -7,7 +7,7 @@ use jiff::civil::Time;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan, ZonedDateTime};
 
-use crate::jwt::claims::TimeRange;
+use crate::wire::jwt::claims::TimeRange;
 
 /// Whether `ip` is in one of the networks, in CIDR notation; also if there are none.
 ///

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use nkeys::KeyPairType;
 
+use crate::base::subject;
 use crate::config::access::authorization::{self, AuthCallout, Identity, User};
 use crate::config::access::exports::{self, Export, Import};
 use crate::config::access::mappings::{self, Mapping};
@@ -13,7 +14,6 @@ use crate::config::grammar::{Map, Value};
 use crate::config::jetstream::{self, StorageLimits, Tiers};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
-use crate::subject;
 
 /// Users and accounts with their permissions, beyond one user or token for everybody.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use nkeys::KeyPairType;
 
+use crate::base::subject;
 use crate::config::access::accounts::{Account, AccountLimits};
 use crate::config::access::authorization::{self, ConnectionType};
 use crate::config::access::exports::{self, Export, ExportKind, Import, ImportKind, ResponseType, Service};
@@ -12,9 +13,8 @@ use crate::config::access::mappings::{self, Destination, Mapping, TransformPurpo
 use crate::config::access::permissions::{Direction, Permissions, ResponsePermission, SubjectRules, rule};
 use crate::config::jetstream::{StorageLimits, TIER};
 use crate::config::keys::read;
-use crate::jwt::claims::{self, Activation, Shared, SigningKey};
-use crate::jwt::{Token, is_key};
-use crate::subject;
+use crate::wire::jwt::claims::{self, Activation, Shared, SigningKey};
+use crate::wire::jwt::{Token, is_key};
 
 /// An account as its token says it.
 #[derive(Debug)]

@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use crate::base::subject;
 use crate::config::access::accounts::Account;
 use crate::config::access::exports::Import;
 use crate::config::access::mappings::TransformToken;
-use crate::subject;
 
 /// Longest way that is followed. Subjects can become longer on the way without end.
 const STEPS_MAX: usize = 64;

@@ -7,13 +7,13 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::time::Duration;
 
+use crate::base::subject;
 use crate::config::access::accounts::Account;
 use crate::config::access::cycles;
 use crate::config::access::mappings::{self, Transform, TransformPurpose, TransformToken};
 use crate::config::grammar::{Node, Value};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
-use crate::subject;
 
 /// Something an account offers.
 #[derive(Clone, Debug, PartialEq, Eq)]

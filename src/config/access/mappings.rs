@@ -6,10 +6,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use crate::base::subject;
 use crate::config::grammar::{Node, Value};
 use crate::config::keys::read;
 use crate::config::keys::{Diagnostic, Item, Key, KeyReader};
-use crate::subject;
 
 /// The mapping of one source subject.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,15 +4,15 @@
 
 use nkeys::KeyPairType;
 
+use crate::base::text::without_mark;
+use crate::base::version::COMPATIBLE_WITH;
 use crate::config::Secret;
 use crate::config::access::accounts::Access;
 use crate::config::grammar::Value;
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyReader};
-use crate::jwt::claims::{Account, Operator, User};
-use crate::jwt::{Token, is_key};
-use crate::text::without_mark;
-use crate::version::COMPATIBLE_WITH;
+use crate::wire::jwt::claims::{Account, Operator, User};
+use crate::wire::jwt::{Token, is_key};
 
 /// Operators and accounts. Without operators and trusted keys, tokens of clients do not count.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::parser::Parser;
 use super::scanner::error_at;
 use super::{GrammarError, Map, Position};
-use crate::text;
+use crate::base::text;
 
 /// Largest file that is read.
 const FILE_BYTES_MAX: u64 = 16 << 20;

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use crate::base::subject;
 use crate::config::grammar::{Node, Value};
 use crate::config::values::duration;
 use crate::config::{ListenAddress, PortSpec};
-use crate::subject;
 
 fn expected(what: &str, node: &Node) -> String {
     let text = if let Value::Text(text) = &node.value { text } else { "" };

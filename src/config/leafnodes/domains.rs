@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use super::check_account;
+use crate::base::subject::is_valid_literal;
 use crate::config::access::accounts::Account;
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
 use crate::config::{DEFAULT_ACCOUNT, Options};
-use crate::subject::is_valid_literal;
 
 /// The subjects of JetStream's clients, and what stands for each behind `$JS.<domain>.API.`.
 pub(crate) const CLIENT_SUBJECTS: [(&str, &str); 3] = [("$JS.API.>", ">"), ("$KV.>", "$KV.>"), ("$OBJ.>", "$OBJ.>")];

@@ -18,7 +18,7 @@ use super::keys::{Item, Key, KeyDescription, KeyReader, read, rows};
 use super::links::{self, LinkOptions};
 use super::listeners::tls::{self, TlsPeers};
 use super::{DEFAULT_ACCOUNT, Secret};
-use crate::tls::TlsOptions;
+use crate::wire::tls::TlsOptions;
 
 /// The default of each pause and timeout of dialling.
 const DEFAULT_TIME: Duration = Duration::from_secs(1);
@@ -152,7 +152,7 @@ impl LeafnodeOptions {
 /// What is wrong with the name of an account at `place`.
 fn check_account(name: &str, place: &str, access: &Access) -> Option<String> {
     if access.operators.are_asked() {
-        let is_key = crate::jwt::is_key(name, &KeyPairType::Account);
+        let is_key = crate::wire::jwt::is_key(name, &KeyPairType::Account);
         return (!is_key)
             .then(|| format!("operator mode requires the public nkey of an account in {place}, got {name:?}"));
     }

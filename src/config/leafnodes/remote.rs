@@ -13,8 +13,8 @@ use crate::config::keys::{Item, Key, read, rows};
 use crate::config::links::{self, ServerUrl};
 use crate::config::listeners::tls::{self, TlsPeers};
 use crate::config::{DEFAULT_ACCOUNT, Secret};
-use crate::tls::TlsOptions;
-use crate::websocket::client::Extensions;
+use crate::wire::tls::TlsOptions;
+use crate::wire::websocket::client::Extensions;
 
 /// Port of a hub whose URL has none, whatever its scheme.
 pub(crate) const DEFAULT_PORT: u16 = 7422;

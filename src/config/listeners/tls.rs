@@ -10,7 +10,7 @@ use crate::config::Options;
 use crate::config::grammar::{Map, Node, Value};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
-use crate::tls::{Certificate, HandshakeFirst, TlsOptions, TlsVersion, load_authorities, load_certificate};
+use crate::wire::tls::{Certificate, HandshakeFirst, TlsOptions, TlsVersion, load_authorities, load_certificate};
 
 /// Time that `handshake_first: auto` waits for the client.
 const AUTO_FALLBACK: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@ use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
 use crate::config::listeners::tls::{self, TlsPeers};
 use crate::config::{PortSpec, Secret};
-use crate::tls::TlsOptions;
+use crate::wire::tls::TlsOptions;
 
 /// A listener for NATS over WebSocket.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -86,7 +86,7 @@ impl WebsocketOptions {
         if self.tls.is_none() && !self.no_tls {
             errors.push("websocket requires TLS configuration".to_owned());
         }
-        let strange = self.allowed_origins.iter().filter(|text| crate::websocket::origin(text).is_none());
+        let strange = self.allowed_origins.iter().filter(|text| crate::wire::websocket::origin(text).is_none());
         errors.extend(strange.map(|text| format!("websocket: not an origin: \"{}\"", text.escape_debug())));
         let broken = |text: &String| text.contains(['\r', '\n']);
         if self.headers.iter().any(|(name, value)| name.contains([':', ' ']) || broken(name) || broken(value)) {

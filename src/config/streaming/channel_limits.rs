@@ -11,8 +11,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::subject::channel::channel_pattern_is_valid;
-use crate::subject::{self, ONE, PatternMap, REST};
+use crate::base::subject::channel::channel_pattern_is_valid;
+use crate::base::subject::{self, ONE, PatternMap, REST};
 
 /// Limits of the service as a whole and of its channels.
 #[derive(Clone, Debug, PartialEq, Eq)]

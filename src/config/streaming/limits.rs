@@ -124,7 +124,7 @@ fn channels(options: &mut Options, item: &Item<'_>, reader: &mut KeyReader) -> R
         };
         let mut own = ChannelOverride::default();
         reader.keys(limits, CHANNEL, &mut own);
-        match crate::subject::channel::channel_pattern_is_valid(name) {
+        match crate::base::subject::channel::channel_pattern_is_valid(name) {
             true => read.push((name.to_owned(), own)),
             false => reader.error(&entry.key_at, format!("invalid channel name \"{}\"", name.escape_debug())),
         }

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{ChannelLimits, StoreLimits};
+use crate::base::subject;
 use crate::config::Secret;
 use crate::config::streaming::outer::OuterOptions;
-use crate::subject;
 
 /// Settings of NATS Streaming.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
+use crate::base::sys::{self, Resource};
 use crate::host::FILES_KEPT_BACK;
-use crate::sys::{self, Resource};
 
 /// Pause after a failed accept: 10 ms doubling to 1 s, as the reference server has it.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);

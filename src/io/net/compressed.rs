@@ -1,4 +1,4 @@
-//! A connection between servers that carries frames of [S2](crate::s2), seen as a stream of bytes.
+//! A connection between servers that carries frames of [S2](crate::wire::s2), seen as a stream of bytes.
 //!
 //! Up to `PART_BYTES` of output become a frame. They count as not sent until the link below has taken all of the frame,
 //! as with records of TLS, so the shard keeps offering them. Input is unpacked a frame at a time, and nothing is read
@@ -14,9 +14,9 @@ use super::sockets::Link;
 use super::tls::session::Wire;
 use super::websocket::{Scratch, WebSocket, part};
 use crate::config::compression::Agreement;
-use crate::s2::{self, Damaged, Level, Packer};
 use crate::shard::io::{Recv, Sent};
 use crate::wire::errors::CloseReason;
+use crate::wire::s2::{self, Damaged, Level, Packer};
 
 /// Output in one frame.
 const PART_BYTES: usize = 64 << 10;

@@ -7,7 +7,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use crate::auth::Check;
 use crate::host;
 use crate::io::driver::Order;
-use crate::poller::doorbell::Doorbell;
+use crate::io::poller::doorbell::Doorbell;
 use crate::shard::slots::ConnSlot;
 
 /// More threads would only take the processors from the shards.

@@ -9,11 +9,11 @@
 //! # WebSocket
 //!
 //! What comes to the WebSocket listener goes to a thread of its own first ([`crate::io::net::upgrades`]), which makes
-//! the TLS handshake and answers the HTTP request ([`crate::websocket`]). A connection that has become a WebSocket gets
-//! its id and its shard then, and `io/net/websocket.rs` takes frames off and puts them on, below everything that a
-//! shard knows. Compression, where it has been agreed on, happens there too. The connections of a shard share its
-//! buffers and codecs, since no window is kept from one message to the next, and what may be compressed in a turn is
-//! bounded.
+//! the TLS handshake and answers the HTTP request ([`crate::wire::websocket`]). A connection that has become a
+//! WebSocket gets its id and its shard then, and `io/net/websocket.rs` takes frames off and puts them on, below
+//! everything that a shard knows. Compression, where it has been agreed on, happens there too. The connections of a
+//! shard share its buffers and codecs, since no window is kept from one message to the next, and what may be compressed
+//! in a turn is bounded.
 
 pub(crate) mod acceptor;
 pub(crate) mod admission;

@@ -13,15 +13,15 @@ use super::tls::handshakes::{Handshakes, Opening, Place, Ticket};
 use super::tls::session::{Session, Wire};
 use super::websocket::{Scratch, WebSocket};
 use crate::auth::Check;
-use crate::clock::{self, Time};
+use crate::base::clock::{self, Time};
 use crate::config::IoMethod;
-use crate::disk::files::Files;
-use crate::disk::log_directory::LogDirectory;
-use crate::log::{Answer, DiskFault, LogId, Outcome, Request};
-use crate::poller::doorbell::Doorbell;
-use crate::poller::{Event, Poller, Token};
+use crate::io::disk::files::Files;
+use crate::io::disk::log_directory::LogDirectory;
+use crate::io::poller::doorbell::Doorbell;
+use crate::io::poller::{Event, Poller, Token};
 use crate::shard::io::{Io, Recv, Sent};
 use crate::shard::slots::ConnSlot;
+use crate::storage::log::{Answer, DiskFault, LogId, Outcome, Request};
 use crate::wire::errors::CloseReason;
 
 /// What carries a connection.

@@ -24,10 +24,10 @@ use super::tls::handshakes;
 use super::tls::session::Session;
 use super::websocket::WebSocket;
 use crate::io::driver::Order;
-use crate::poller::doorbell::Doorbell;
+use crate::io::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
-use crate::tls::{Context, Current, TlsFacts};
-use crate::websocket::{self, Accepted, Facts, FrameLimits, Refusal, Rules};
+use crate::wire::tls::{Context, Current, TlsFacts};
+use crate::wire::websocket::{self, Accepted, Facts, FrameLimits, Refusal, Rules};
 
 /// Connections that are no WebSockets yet.
 const WAITING_MAX: usize = 4096;

@@ -16,12 +16,12 @@ use smallvec::SmallVec;
 
 use super::tls::session::{Session, Wire};
 use crate::shard::io::{Recv, Sent};
-use crate::websocket::client::Extensions;
-use crate::websocket::{
+use crate::wire::errors::CloseReason;
+use crate::wire::websocket::client::Extensions;
+use crate::wire::websocket::{
     Control, DEFLATED_BYTES_MIN, Deflater, FrameError, FrameLimits, FrameReader, Inflater, close_code, close_frame,
     data_frames, data_header, deflated_frames, mask_frames, pong_frame,
 };
-use crate::wire::errors::CloseReason;
 
 /// Answers to pings that wait; a client that asks faster than it reads gets no more.
 const PONGS_BYTES_MAX: usize = 4096;

@@ -6,9 +6,9 @@
 
 use std::ops::Range;
 
-use crate::clock::Time;
-use crate::log::format::varint::{ReadError, Reader, put, put_signed};
-use crate::s2;
+use crate::base::clock::Time;
+use crate::storage::log::format::varint::{ReadError, Reader, put, put_signed};
+use crate::wire::s2;
 
 const MAGIC: &[u8] = b"NATSARC1";
 /// The entry with the state of the stream.

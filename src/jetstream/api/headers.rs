@@ -3,9 +3,9 @@
 use super::errors::{self, ApiError};
 use super::subjects::number;
 use super::time::WireTime;
-use crate::clock::Time;
+use crate::base::clock::Time;
 use crate::config::values::duration;
-use crate::stream::NEVER;
+use crate::storage::stream::NEVER;
 use crate::wire::headers::header_fields;
 
 /// Begins a block of headers.

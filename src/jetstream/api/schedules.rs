@@ -5,9 +5,9 @@ use jiff::tz::TimeZone;
 use super::cron::Cron;
 use super::errors::{self, ApiError};
 use super::headers::Ttl;
-use crate::clock::Time;
+use crate::base::clock::Time;
+use crate::base::subject::{has_wildcard, is_valid_subscription, matches};
 use crate::config::values::duration;
-use crate::subject::{has_wildcard, is_valid_subscription, matches};
 use crate::wire::headers::header_value;
 
 const SECOND: i64 = 1_000_000_000;

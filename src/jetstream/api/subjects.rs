@@ -2,9 +2,9 @@
 
 use smallvec::SmallVec;
 
-use crate::clock::Time;
+use crate::base::clock::Time;
+use crate::base::subject::tokens;
 use crate::shard::neighbours::replies::name_hash;
-use crate::subject::tokens;
 
 /// Begins the subjects of requests.
 pub(crate) const API: &[u8] = b"$JS.API.";

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::clock::Time;
+use crate::base::clock::Time;
 
 /// What stands for no time at all.
 const ZERO: &str = "0001-01-01T00:00:00Z";

@@ -13,9 +13,9 @@ use crate::jetstream::advisories::Advisory;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::audit;
-use crate::log::{Incarnation, Pending};
 use crate::shard::service::{Letter, Outbox, Purpose};
-use crate::store::WaitingAnswers;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::WaitingAnswers;
 
 /// What a home has to say.
 #[derive(Debug, Default)]

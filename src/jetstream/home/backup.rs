@@ -13,7 +13,8 @@ use super::consumers::pull::status;
 use super::messages::status_of;
 use super::{Asker, COPIES, Context, Home, Task, Timer, Timers};
 use crate::auth::AccountNo;
-use crate::clock::{Tick, Time};
+use crate::base::clock::{Tick, Time};
+use crate::base::subject::is_valid_literal;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::StreamState;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
@@ -23,10 +24,9 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
 use crate::jetstream::api::requests::{self, SnapshotRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::log::{Incarnation, Message, Pending};
 use crate::shard::service::{Letter, Subscription, Surroundings};
-use crate::store::{Barrier, Got, Hold};
-use crate::subject::is_valid_literal;
+use crate::storage::log::{Incarnation, Message, Pending};
+use crate::storage::store::{Barrier, Got, Hold};
 
 /// Begins the subjects of acknowledgements.
 pub(super) const ACKS: &[u8] = b"$JS.SNAPSHOT.ACK.";

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::consumers::pull::status;
 use super::messages::{send, status_of};
 use super::{Asker, Context, Home, Task};
-use crate::clock::Time;
+use crate::base::clock::Time;
+use crate::base::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
 use crate::jetstream::api::requests::GetRequest;
-use crate::log::{Incarnation, Message};
-use crate::store::{Barrier, Got, Hold, ReadError, Search};
-use crate::stream::{Lookup, Stream};
-use crate::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
+use crate::storage::log::{Incarnation, Message};
+use crate::storage::store::{Barrier, Got, Hold, ReadError, Search};
+use crate::storage::stream::{Lookup, Stream};
 
 /// Wildcard filters that get a scan of their own, each of which may visit all subjects. More share one scan.
 const SCANS_MAX: usize = 16;

@@ -8,10 +8,10 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::catalog::{CATALOG, ChannelNews};
 use crate::jetstream::channels::config_of;
 use crate::jetstream::relay::RelayMessage;
-use crate::log::Incarnation;
 use crate::shard::service::Source;
-use crate::shared::ChannelChange;
-use crate::store::{ConsumerKey, Store};
+use crate::storage::log::Incarnation;
+use crate::storage::shared::ChannelChange;
+use crate::storage::store::{ConsumerKey, Store};
 
 /// What clients of JetStream see of a channel; `None` if the stream is none.
 pub(in crate::jetstream) fn channel_config(store: &Store, of: Incarnation) -> Option<StreamConfig> {

@@ -12,9 +12,9 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
 use crate::jetstream::api::requests::{self, DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::log::{Incarnation, Message, Pending};
 use crate::shard::service::{Letter, Outbox};
-use crate::store::{Backwards, Barrier, Got, ReadError, Search};
+use crate::storage::log::{Incarnation, Message, Pending};
+use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 
 /// A request for a message.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ enum Which {
     /// The first one of a subject, from a number on.
     Next(Vec<u8>, u64),
     /// The first one that is not older, of a subject if that is not empty.
-    Since(crate::clock::Time, Vec<u8>),
+    Since(crate::base::clock::Time, Vec<u8>),
 }
 
 /// How it is answered.

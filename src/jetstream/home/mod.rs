@@ -61,11 +61,11 @@ use super::api::requests::SnapshotRequest;
 use super::api::subjects::Call;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
-use crate::clock::{Clock, Tick, Time};
-use crate::log::{Durable, Incarnation, LogId, Pending};
+use crate::base::clock::{Clock, Tick, Time};
 use crate::shard::service::{Outbox, Purpose, ServiceMessage, Surroundings};
-use crate::store::{Barrier, ConsumerKey, Store};
-use crate::stream::{Draft, Marked};
+use crate::storage::log::{Durable, Incarnation, LogId, Pending};
+use crate::storage::store::{Barrier, ConsumerKey, Store};
+use crate::storage::stream::{Draft, Marked};
 
 /// What a home needs to carry out a request.
 pub(super) struct Context<'a> {

@@ -5,8 +5,8 @@
 
 use super::Context;
 use super::operations::Operation;
-use crate::log::Incarnation;
-use crate::store::{Store, Values};
+use crate::storage::log::Incarnation;
+use crate::storage::store::{Store, Values};
 
 /// The notes of one kind.
 #[derive(Debug)]

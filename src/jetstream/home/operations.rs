@@ -9,16 +9,16 @@
 
 use std::ops::Deref;
 
-use crate::clock::{Clock, Time};
-use crate::consumer::progress::Progress;
-use crate::consumer::{
+use crate::base::clock::{Clock, Time};
+use crate::storage::consumer::progress::Progress;
+use crate::storage::consumer::{
     self, Consumer, Delivery, Event, MemberId, NotAccepted, Occupied, PullRequest, RequestId, Target,
 };
-use crate::log::{Durable, Incarnation, Message, Pending, Urgency};
-use crate::store::{
+use crate::storage::log::{Durable, Incarnation, Message, Pending, Urgency};
+use crate::storage::store::{
     self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, Store, Values,
 };
-use crate::stream::{self, Admitted, BatchRefused, Purge, Purged, RefusalReason, Refused, State};
+use crate::storage::stream::{self, Admitted, BatchRefused, Purge, Purged, RefusalReason, Refused, State};
 
 /// A change of the store. The streams, consumers and sets that it names exist.
 #[derive(Debug)]

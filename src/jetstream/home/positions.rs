@@ -6,8 +6,8 @@ use prost::Message as _;
 
 use super::Context;
 use super::notes::Notes;
-use crate::log::Incarnation;
-use crate::store::{Store, Values};
+use crate::storage::log::Incarnation;
+use crate::storage::store::{Store, Values};
 
 /// Where the copy of a source goes on.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -8,8 +8,8 @@ use crate::jetstream::Server;
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::log::Incarnation;
-use crate::stream::Inbound;
+use crate::storage::log::Incarnation;
+use crate::storage::stream::Inbound;
 
 /// What an account has been charged for one stream.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::start::KnownChannel;
-use crate::log::{Incarnation, LogId};
-use crate::store::{ConsumerKey, Store};
+use crate::storage::log::{Incarnation, LogId};
+use crate::storage::store::{ConsumerKey, Store};
 
 impl Home {
     /// Takes over the streams of a store that have their names, and `channels` that are served as such. They are served when their accounts are

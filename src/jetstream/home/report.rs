@@ -7,8 +7,8 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::report::{
     ConsumerSnapshot, Found, JetStreamSnapshot, ListWant, PLACES_AT_ONCE, Place, Sought, StreamSnapshot,
 };
-use crate::log::Incarnation;
-use crate::store::ConsumerKey;
+use crate::storage::log::Incarnation;
+use crate::storage::store::ConsumerKey;
 
 impl Home {
     /// Whether the stream and the consumer are here.

@@ -18,7 +18,8 @@ use super::publish::append::{Origin, Rejection};
 use super::publish::hash;
 use super::{Asker, COPIES, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
-use crate::clock::{Tick, Time};
+use crate::base::clock::{Tick, Time};
+use crate::base::subject::is_blank;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, STATE};
@@ -30,11 +31,10 @@ use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::StreamRecord;
 use crate::jetstream::relay::{Passed, RelayMessage};
-use crate::log::{Incarnation, Pending};
 use crate::shard::service::{ServiceMessage, Source, Subscription};
-use crate::store::Messages;
-use crate::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
-use crate::subject::is_blank;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::Messages;
+use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
 
 /// Entries that are looked at in one turn, and their bytes.
 const SLICE: usize = 1024;

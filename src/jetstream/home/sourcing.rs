@@ -26,7 +26,7 @@ use super::publish::{Objection, Publish, Undecided, refusal_of, rollup_of};
 use super::{Context, Home, Timer};
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
-use crate::clock::Tick;
+use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer_rules::COPIER;
 use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
@@ -34,11 +34,11 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders};
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::{AckNumbers, AckSubject, FLOW_CONTROL};
-use crate::log::{Incarnation, Message, Pending};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Letter, ServiceMessage, Subscription};
-use crate::store::{Got, Messages, ReadError};
-use crate::stream::{Inbound, Lookup, Numbering, RefusalReason, Rollup, SUBJECT_BYTES_MAX, Stamp};
+use crate::storage::log::{Incarnation, Message, Pending};
+use crate::storage::store::{Got, Messages, ReadError};
+use crate::storage::stream::{Inbound, Lookup, Numbering, RefusalReason, Rollup, SUBJECT_BYTES_MAX, Stamp};
 use crate::wire::headers::header_value;
 
 /// Longest silence of an origin.

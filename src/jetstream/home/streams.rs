@@ -8,7 +8,8 @@ use super::publish::republish::Republisher;
 use super::quota::Charge;
 use super::{Asker, Context, Home, StreamEntry, Task};
 use crate::auth::AccountNo;
-use crate::clock::Time;
+use crate::base::clock::Time;
+use crate::base::version;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
 use crate::jetstream::api::config::origins::StreamSourceInfo;
@@ -19,11 +20,10 @@ use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{Command, is_channel};
 use crate::jetstream::records::StreamRecord;
-use crate::log::{Incarnation, Pending};
 use crate::shard::service::Subscription;
-use crate::store::Barrier;
-use crate::stream::{Purge, State};
-use crate::version;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::Barrier;
+use crate::storage::stream::{Purge, State};
 
 /// Subjects that one answer tells the numbers of.
 const SUBJECTS_PER_PAGE: usize = 100_000;
@@ -252,7 +252,7 @@ impl Home {
         self.end_restore(context, of);
         let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values().copied());
         for number in numbers.collect::<Vec<_>>() {
-            self.remove_consumer(context, crate::store::ConsumerKey { stream: of, number });
+            self.remove_consumer(context, crate::storage::store::ConsumerKey { stream: of, number });
         }
         self.stop_sourcing(context, of);
         let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
@@ -451,7 +451,7 @@ impl Home {
 
     /// A purge makes the next number the first one, also where no number was given yet and the first shows as 0.
     fn begin_at_one(&self, context: &mut Context<'_>, of: Incarnation) {
-        let config = crate::stream::Config { first_seq: 1, ..context.draft(of).config().clone() };
+        let config = crate::storage::stream::Config { first_seq: 1, ..context.draft(of).config().clone() };
         let meta = context.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
         context.store.force(context.now, Operation::UpdateStream { of, config, meta: &meta });
     }

@@ -1,7 +1,7 @@
 //! The server over real sockets: headers, texts, and the names and types of all JSON fields against the reference's.
 
 use super::*;
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::monitor::fake::{FakeServer, conn, facts, shard, sub};
 use crate::monitor::{Facts, Readiness};
 use crate::shard::snapshot::ServiceSnapshot;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::request_line::RequestLine;
 use super::transport::Transport;
 use crate::io::net::admission::{ConnectionLimit, Permit};
-use crate::tls::Current;
+use crate::wire::tls::Current;
 
 /// Open HTTP connections.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;

@@ -38,7 +38,7 @@ use super::pages::jsz::JszParams;
 use super::pages::leafz::LeafzParams;
 use super::pages::subsz::SubszParams;
 use super::{Page, Reporter, Unmade, streaming};
-use crate::tls::Current;
+use crate::wire::tls::Current;
 
 /// Threads that may wait for shards at the same time.
 const QUESTIONS_MAX: usize = 2;

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use crate::tls::{Current, HANDSHAKE_BYTE};
+use crate::wire::tls::{Current, HANDSHAKE_BYTE};
 
 /// The answer to a request without TLS where TLS is expected, as the reference gives it.
 const IN_CLEAR: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";

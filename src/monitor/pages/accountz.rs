@@ -8,13 +8,13 @@ use serde_json::Value;
 
 use super::accstatz;
 use super::subsz::IndexStats;
-use crate::clock::timestamp;
+use crate::base::clock::timestamp;
 use crate::config::access::exports::{self, ExportKind, ImportKind, ResponseType};
 use crate::config::access::mappings::Mapping;
-use crate::jwt::{moment, unix_seconds};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::shard::snapshot::{ShardSnapshot, Want};
+use crate::wire::jwt::{moment, unix_seconds};
 
 #[derive(Serialize)]
 pub(crate) struct Accountz<'a> {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
-use crate::clock::timestamp;
+use crate::base::clock::timestamp;
 use crate::monitor::Facts;
 use crate::shard::snapshot::{AccountSnapshot, Flow, ShardSnapshot, Want};
 

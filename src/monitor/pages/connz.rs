@@ -5,12 +5,12 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use super::connz_params::{ConnzParams, SortBy, State, Subs};
-use crate::clock::{Moment, timestamp};
+use crate::base::clock::{Moment, timestamp};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, rtt};
 use crate::shard::snapshot::{ConnSnapshot, ShardSnapshot, SubSnapshot};
-use crate::tls;
+use crate::wire::tls;
 
 /// The account of clients that no configuration puts elsewhere. It is not named in answers.
 const GLOBAL_ACCOUNT: &str = "$G";

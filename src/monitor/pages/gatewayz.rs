@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::connz::{Connection, Lists, describe};
 use super::connz_params::{Subs, subs};
 use super::routez::links;
-use crate::clock::{Moment, timestamp};
+use crate::base::clock::{Moment, timestamp};
 use crate::monitor::go_json::is_default;
 use crate::monitor::{Facts, Query};
 use crate::shard::neighbours::handover::Role;

@@ -1,6 +1,6 @@
 //! `/` and `/streaming`: pages of links to what there is.
 
-use crate::version::VERSION;
+use crate::base::version::VERSION;
 
 /// Title and path of each endpoint.
 const LINKS: &[Link] = &[

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde::Serialize;
 
-use crate::clock::timestamp;
+use crate::base::clock::timestamp;
 use crate::config::jetstream::StorageLimits;
 use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::Account;
@@ -16,10 +16,10 @@ use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::report::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
-use crate::log::{Incarnation, LogId};
 use crate::monitor::http::query::Query;
 use crate::monitor::{Facts, ServiceReport, ServiceWant};
 use crate::shard::snapshot::{ShardSnapshot, Want};
+use crate::storage::log::{Incarnation, LogId};
 
 /// Accounts in one answer, if nothing else is said.
 const ACCOUNTS_PER_PAGE: i64 = 1024;

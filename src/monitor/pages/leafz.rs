@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::connz_params::Subs;
 use super::routez::{Link, links};
-use crate::clock::timestamp;
+use crate::base::clock::timestamp;
 use crate::monitor::go_json::is_default;
 use crate::monitor::{Facts, Query};
 use crate::shard::neighbours::handover::Role;

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::connz::Lists;
 use super::connz_params::Subs;
-use crate::clock::{Moment, timestamp};
+use crate::base::clock::{Moment, timestamp};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;

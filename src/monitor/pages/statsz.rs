@@ -6,7 +6,7 @@ use super::accstatz::Amount;
 use super::jsz::Overview;
 use super::routez::links;
 use super::varz::{Surroundings, client_flow, processors, total};
-use crate::clock::timestamp;
+use crate::base::clock::timestamp;
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::shard::neighbours::handover::Role;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant, SystemTime};
 use serde::Serialize;
 
 use super::connz_params::DEFAULT_LIMIT;
-use crate::clock::timestamp;
+use crate::base::clock::timestamp;
+use crate::base::subject;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::monitor::http::query::Query;
 use crate::monitor::{Facts, ServiceReport, ServiceWant};
 use crate::shard::snapshot::{IndexSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
-use crate::subject;
 
 /// How long the shards may be asked for further subscriptions.
 const LISTING_TIME: Duration = Duration::from_secs(8);

@@ -8,13 +8,13 @@ use serde::Serialize;
 use super::jsz::{self, Overview};
 use super::routez::links;
 use super::varz_links::{Cluster, Gateway, Leaf, cluster, gateway, leaf, tls_timeout};
-use crate::clock::{Moment, timestamp};
+use crate::base::clock::{Moment, timestamp};
+use crate::base::version::{COMPATIBLE_WITH, VERSION};
 use crate::config::IoMethod;
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::elapsed;
 use crate::shard::snapshot::{ConnKind, Counters, Flow, PerKind, ShardSnapshot, Want};
-use crate::version::{COMPATIBLE_WITH, VERSION};
 
 /// What `/varz` needs to know about this process and its HTTP requests.
 pub(crate) struct Surroundings {

@@ -5,7 +5,7 @@ use serde::Serialize;
 use crate::config::links::{LinkOptions, ServerUrl};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
-use crate::tls::TlsOptions;
+use crate::wire::tls::TlsOptions;
 
 #[derive(Default, Serialize)]
 pub(super) struct Cluster<'a> {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::clock::{Moment, timestamp};
+use crate::base::clock::{Moment, timestamp};
+use crate::base::version::VERSION;
 use crate::config::streaming::{ChannelLimits, Options, StoreLimits};
 use crate::monitor::http::query::Query;
 use crate::monitor::process::Descriptors;
@@ -12,7 +13,6 @@ use crate::monitor::text::elapsed;
 use crate::monitor::{Facts, ServiceReport};
 use crate::shard::snapshot::ShardSnapshot;
 use crate::streaming::snapshot::{ChannelSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
-use crate::version::VERSION;
 
 /// Clients or channels on a page if no limit is given.
 const DEFAULT_LIMIT: i64 = 1024;

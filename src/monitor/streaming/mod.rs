@@ -19,7 +19,7 @@ use super::http::query::Query;
 use super::http::{Made, Shared, SharedState, from_shards, made};
 use super::pages::index;
 use super::process::Descriptors;
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::shard::snapshot::Want;
 use documents::{ListParams, Service};
 

@@ -134,7 +134,7 @@ fn sums() {
     for (name, value) in [
         ("cluster_id", json!("test-cluster")),
         ("server_id", json!("NAAA")),
-        ("version", json!(crate::version::VERSION)),
+        ("version", json!(crate::base::version::VERSION)),
         ("state", json!("STANDALONE")),
         ("clients", json!(3)),
         ("subscriptions", json!(7)),

@@ -6,7 +6,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::signals::ControlEvent;
 use crate::config::Options;
-use crate::logging::Logging;
+use crate::host::logging::Logging;
 use crate::server::Server;
 
 /// Longest pause between two closes.

@@ -27,22 +27,22 @@ use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 use tokio::sync::watch;
 
 use crate::auth::AccessTable;
-use crate::clock::Moment;
+use crate::base::clock::Moment;
+use crate::base::version;
 use crate::config::{Options, host_and_port};
+use crate::host::logging::{FATAL, Logging};
 use crate::host::patience::{self, UNTIL_DRAINED};
 use crate::host::ports::{self, Ports, PortsFile};
 use crate::host::{self, Prepared, Problem};
 use crate::io::net::listen;
-use crate::logging::{FATAL, Logging};
+use crate::monitor::system::{Announcement, SystemThread};
 use crate::monitor::{self, Facts, MonitorServer, Readiness, Reporter, Source};
 use crate::server::{MonitorHandle, Server};
 use crate::shard::ServerState;
 use crate::shard::snapshot::{ShardSnapshot, Want};
-use crate::system::{Announcement, SystemThread};
-use crate::tls::{Context, Current, HandshakeFirst};
 use crate::topology::{Outer, Overview};
-use crate::version;
 use crate::wire::info::ServerInfo;
+use crate::wire::tls::{Context, Current, HandshakeFirst};
 use signals::ControlEvent;
 use system::{ReloadRequest, Steering};
 

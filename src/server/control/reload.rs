@@ -8,8 +8,8 @@ use std::time::SystemTime;
 use super::{InForce, ReadAgain, Running};
 use crate::config::{self, Options};
 use crate::host;
-use crate::logging::{LogConfig, Logging};
-use crate::system::Announcement;
+use crate::host::logging::{LogConfig, Logging};
+use crate::monitor::system::Announcement;
 
 impl Running {
     /// Reads the configuration again and applies what has changed. The error says why nothing has.

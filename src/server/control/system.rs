@@ -3,9 +3,9 @@
 use crossbeam_channel::{Sender, bounded};
 
 use crate::io::driver::Order;
+use crate::monitor::system::Broker;
 use crate::server::MonitorHandle;
 use crate::shard::system::Task;
-use crate::system::Broker;
 
 /// Asks the control thread for a reload, and gets the outcome.
 pub(super) type ReloadRequest = Sender<Result<(), String>>;

@@ -27,7 +27,7 @@ use smallvec::SmallVec;
 
 use super::outbound::Outbound;
 use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence};
-use crate::clock::{Moment, Tick};
+use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::authorization::ConnectionType;
 use crate::shard::links::masks::SiblingMask;
@@ -35,10 +35,10 @@ use crate::shard::neighbours::Neighbour;
 use crate::shard::slots::ConnSlot;
 use crate::shard::slots::SubSlot;
 use crate::shard::snapshot::ConnKind;
-use crate::tls::TlsFacts;
-use crate::websocket;
 use crate::wire::connect::{Connect, REDACTED};
 use crate::wire::errors::{CloseReason, Quoted};
+use crate::wire::tls::TlsFacts;
+use crate::wire::websocket;
 
 /// Bytes that were read but do not make a whole command yet.
 #[derive(Debug, Default)]

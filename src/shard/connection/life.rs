@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::conn::{Conn, Stage};
 use super::secure::{Arrival, Greeting};
 use super::timers::Timer;
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::config::access::authorization::ConnectionType;
 use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};

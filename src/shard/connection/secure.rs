@@ -10,9 +10,9 @@ use super::life;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::slots::ConnSlot;
-use crate::tls::TlsFacts;
-use crate::websocket;
 use crate::wire::errors::CloseReason;
+use crate::wire::tls::TlsFacts;
+use crate::wire::websocket;
 
 /// Why a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

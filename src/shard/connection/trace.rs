@@ -2,7 +2,7 @@
 //! are not shown, payloads up to `max_traced_msg_len`.
 
 use super::conn::{Conn, Sub};
-use crate::logging::traced_bytes_max;
+use crate::host::logging::traced_bytes_max;
 use crate::wire::cluster::{self, Dialect, Envelope};
 use crate::wire::connect;
 use crate::wire::errors::Quoted;

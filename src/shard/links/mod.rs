@@ -11,8 +11,8 @@
 //! what was read already. Not written to, because its PONG would otherwise claim more than is true. A shard always
 //! drains its ring input, also while it waits for room itself; so some shard can always go on, and lists become empty.
 //!
-//! A shard that sleeps has said so through its [`crate::ring::Sleeper`]. A producer that finds it asleep after
-//! publishing rings its doorbell, an eventfd ([`crate::poller::doorbell::Doorbell`]); nobody rings a shard that is
+//! A shard that sleeps has said so through its [`crate::base::ring::Sleeper`]. A producer that finds it asleep after
+//! publishing rings its doorbell, an eventfd ([`crate::io::poller::doorbell::Doorbell`]); nobody rings a shard that is
 //! awake.
 
 pub(crate) mod batch;

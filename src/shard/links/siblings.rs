@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 
 use super::batch::{Batch, InterestBatch, SiblingInterest};
 use crate::auth::AccountNo;
+use crate::base::ring::{Consumer, Horizon, Producer, Sleeper, ring, ring_with_budget};
 use crate::config::values::SHARDS_MAX;
-use crate::ring::{Consumer, Horizon, Producer, Sleeper, ring, ring_with_budget};
 use crate::shard::io::Io;
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::neighbours::card::Holder;

@@ -1,7 +1,7 @@
 //! Which subjects may pass between two servers, in one direction.
 
+use crate::base::subject::{PatternMap, is_subset, matches, overlaps};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
-use crate::subject::{PatternMap, is_subset, matches, overlaps};
 
 /// Several sets of rules, all of which have to allow a subject.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Filter {
 fn by_subject<'a>(rules: impl IntoIterator<Item = &'a SubjectRule>) -> PatternMap<SubjectRule> {
     let mut map = PatternMap::default();
     // Rules may come from another server. One that is no pattern matches nothing.
-    for rule in rules.into_iter().filter(|rule| crate::subject::is_valid_subscription(rule.subject.as_bytes())) {
+    for rule in rules.into_iter().filter(|rule| crate::base::subject::is_valid_subscription(rule.subject.as_bytes())) {
         map.push(rule.subject.as_bytes(), rule.clone());
     }
     map

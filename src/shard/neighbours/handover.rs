@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::fnv1a;
 use crate::config::access::permissions::SubjectRules;
-use crate::tls::TlsFacts;
 use crate::wire::errors::CloseReason;
+use crate::wire::tls::TlsFacts;
 
 /// A connection to another server whose handshake is over.
 #[derive(Debug)]

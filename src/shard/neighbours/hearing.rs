@@ -15,12 +15,12 @@ use super::handover::{Role, RouteAccounts, RouteSettings};
 use super::sort_if_simulated;
 use super::telling::{LOOP_PREFIX, is_between_servers};
 use crate::auth::AccountNo;
+use crate::base::subject::{self, REST};
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{InterestMode, InterestSnapshot, SubSnapshot};
-use crate::subject::{self, REST};
 use crate::wire::cluster::{Interest, ModeSwitch};
 use crate::wire::errors::{CloseReason, Quoted, Violation};
 

@@ -18,13 +18,13 @@ use sha2::{Digest as _, Sha256};
 use super::card::{Card, Holder, Passage, Side, Stake};
 use super::handover::{Role, RouteAccounts};
 use crate::auth::AccountNo;
+use crate::base::subject::{self, Index};
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::crossing::digit;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
-use crate::subject::{self, Index};
 use crate::wire::message::Message;
 
 pub(super) const PREFIX: &[u8] = b"_GR_.";

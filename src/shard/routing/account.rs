@@ -15,10 +15,10 @@ use smallvec::SmallVec;
 
 use crate::auth::PermissionsId;
 use crate::auth::access_table::AccountFacts;
+use crate::base::subject::{self, Index, Matches};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::slots::SubSlot;
 use crate::shard::snapshot::IndexSnapshot;
-use crate::subject::{self, Index, Matches};
 
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Joined;

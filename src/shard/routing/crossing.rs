@@ -535,7 +535,7 @@ impl Shard {
         if share {
             let identity = conn.identity.as_deref().cloned().unwrap_or_default();
             let given = |text: String| Some(text).filter(|text| !text.is_empty());
-            asker.start = Some(crate::clock::timestamp(conn.start.label));
+            asker.start = Some(crate::base::clock::timestamp(conn.start.label));
             asker.host = Some(conn.peer.ip().to_canonical().to_string());
             asker.id = Some(conn.cid);
             asker.user = identity.user;

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::account::{Destinations, QueueMembers};
 use crate::auth::{AccountNo, PermissionsId};
+use crate::base::subject::is_same;
 use crate::shard::connection::buffers::RunPart;
 use crate::shard::connection::conn::{Conn, Sid};
 use crate::shard::connection::permission::Permission;
@@ -20,7 +21,6 @@ use crate::shard::service::Purpose;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::snapshot::Counters;
 use crate::shard::{Local, Shard};
-use crate::subject::is_same;
 use crate::wire::message::{Message, Tail};
 
 /// A connection with this much queued is written to before the turn ends.

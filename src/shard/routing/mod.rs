@@ -2,9 +2,9 @@
 //!
 //! # Interest and destinations
 //!
-//! A shard has one [`crate::subject::Index`] per account. Its own subscriptions and the other shards' interest stand in
-//! it side by side, so that one look-up tells everything: these subscriptions here, those shards, these queue groups
-//! with so many members here and there. Other shards are told transitions only: a pattern is wanted or no longer
+//! A shard has one [`crate::base::subject::Index`] per account. Its own subscriptions and the other shards' interest
+//! stand in it side by side, so that one look-up tells everything: these subscriptions here, those shards, these queue
+//! groups with so many members here and there. Other shards are told transitions only: a pattern is wanted or no longer
 //! wanted, a queue group has so many members now. Ten thousand subscribers to one subject on one shard are one entry
 //! elsewhere.
 //!
@@ -34,9 +34,9 @@
 //! An account may map subjects. That comes first: what becomes of the subject is what permissions are asked about, and
 //! what is looked up. Where accounts share streams or services, the publisher's shard does all of it
 //! (`shard/routing/crossing.rs`): it looks the message up in each account that it reaches and sends it on from there,
-//! one hop as ever. Mappings and imports are found by subject ([`crate::subject::PatternMap`]), so that a publish costs
-//! the same however many there are. A request to an imported service carries a reply subject that names this shard,
-//! which remembers where the answer belongs.
+//! one hop as ever. Mappings and imports are found by subject ([`crate::base::subject::PatternMap`]), so that a publish
+//! costs the same however many there are. A request to an imported service carries a reply subject that names this
+//! shard, which remembers where the answer belongs.
 
 pub(crate) mod account;
 pub(crate) mod crossing;

@@ -17,8 +17,7 @@ use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::{Due, Letter, Outbox, Service, ServiceAction, Source, Subscription, Surroundings};
 use crate::auth::AccountNo;
-use crate::clock::{Clock, Tick};
-use crate::log::{Answer, LogId, Request, RequestId};
+use crate::base::clock::{Clock, Tick};
 use crate::shard::Shard;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
@@ -30,6 +29,7 @@ use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
+use crate::storage::log::{Answer, LogId, Request, RequestId};
 use crate::wire::message::{self, Message, Tail};
 
 /// A service that always has something more to say to itself goes on in the next turn after so many rounds.

@@ -7,14 +7,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::auth::AccountNo;
-use crate::clock::{Clock, Tick};
+use crate::base::clock::{Clock, Tick};
 use crate::config::Options;
 use crate::config::access::accounts::Account;
-use crate::log::{Answer, LogId, Outcome, Request, RequestId, Slot};
 use crate::shard::fake::{self, EPOCH, Place, World};
 use crate::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot, Want};
 use crate::shard::{Next, Shard};
+use crate::storage::log::{Answer, LogId, Outcome, Request, RequestId, Slot};
 
 /// What the service of one shard has seen and is to do.
 #[derive(Default)]

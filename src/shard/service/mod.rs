@@ -33,8 +33,8 @@
 //! mid-turn, the intake is handed over first. While this shard waits for room in a ring the service is told not to
 //! deliver: responses are bounded by what was read, deliveries are not.
 //!
-//! A service gets a [`crate::clock::Clock`] with each call. Whatever waits counts on the monotonic clock; the calendar
-//! labels messages, and may be set at any time.
+//! A service gets a [`crate::base::clock::Clock`] with each call. Whatever waits counts on the monotonic clock; the
+//! calendar labels messages, and may be set at any time.
 //!
 //! What the stores ask of their files goes to the shard's own poller ([`crate::shard::io::Io::file`]), behind the
 //! turn's work and before its writes to sockets. Outcomes come in at the beginning of a turn, so acknowledgements leave
@@ -54,12 +54,12 @@ pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
 
 use crate::auth::AccountNo;
-use crate::clock::{Clock, Tick};
-use crate::log::{LogId, Outcome, Request, RequestId};
+use crate::base::clock::{Clock, Tick};
 use crate::shard::Config;
 use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
+use crate::storage::log::{LogId, Outcome, Request, RequestId};
 
 /// The sender of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -241,7 +241,7 @@ pub trait Service {
 
     /// Gives up its stores, for a simulated election.
     #[cfg(test)]
-    fn take_stores(&mut self) -> Vec<(LogId, crate::store::Store)> {
+    fn take_stores(&mut self) -> Vec<(LogId, crate::storage::store::Store)> {
         Vec::new()
     }
 

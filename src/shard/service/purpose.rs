@@ -68,7 +68,7 @@ impl ApiSubject {
     }
 
     fn of_reserved(subject: &[u8]) -> Option<Self> {
-        let mut tokens = crate::subject::tokens(without_prefix(subject));
+        let mut tokens = crate::base::subject::tokens(without_prefix(subject));
         match [tokens.next()?, tokens.next()?, tokens.next()?] {
             [b"$JS", b"ACK" | b"FC", _] | [b"$JS", b"SNAPSHOT", b"ACK"] => Some(Self::Acknowledgement),
             [b"$JS", b"API" | b"SNAPSHOT", _]

@@ -1,6 +1,6 @@
 //! Copies out what monitoring asks for.
 
-use crate::clock::Tick;
+use crate::base::clock::Tick;
 use crate::shard::Shard;
 use crate::shard::connection::conn::{Conn, Sub};
 use crate::shard::io::Io;

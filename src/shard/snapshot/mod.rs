@@ -14,9 +14,9 @@ pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 
 use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccountNo, TokenUser};
-use crate::clock::Moment;
+use crate::base::clock::Moment;
 use crate::shard::neighbours::handover::LinkSettings;
-use crate::tls::TlsFacts;
+use crate::wire::tls::TlsFacts;
 
 /// What a monitoring request needs from every shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -15,8 +15,8 @@ use serde_json::Value;
 use super::jetstream::Session;
 use super::notation::{bytes, message, number, words};
 use crate::jetstream::api::archive::ArchiveReader;
-use crate::log::format::varint;
-use crate::s2;
+use crate::storage::log::format::varint;
+use crate::wire::s2;
 
 #[test]
 fn archive() {

@@ -1,5 +1,5 @@
 //! Fuzz targets that need the crate's internals or a simulated server. Those of the importers are in
-//! `store_tool/import/fuzz`.
+//! `cli/store_tool/import/fuzz`.
 //!
 //! An input is a script: lines of text in the [`notation`], from which a target builds frames, files or requests with
 //! valid checksums and lengths. Mutations so reach the code behind those checks, and a failing input is readable. Each

@@ -7,7 +7,7 @@
 //! | `<v300>`, `<z-5>`, `<q7>` | a number as LEB128, as zigzag LEB128, in eight bytes (little-endian) |
 //! | `[Name: value] [Name: value] payload` | headers and payload of a message |
 
-use crate::log::format::varint;
+use crate::storage::log::format::varint;
 
 /// Repetition stops at this length: beyond all 16-bit lengths, and still quick.
 const BYTES_MAX: usize = 140_000;

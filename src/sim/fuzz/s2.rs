@@ -7,8 +7,8 @@
 //! | `frames BYTES` | frames as they are |
 
 use super::notation::{bytes, words};
-use crate::log::format::varint::{self, Reader};
-use crate::s2::{self, Level, Packer};
+use crate::storage::log::format::varint::{self, Reader};
+use crate::wire::s2::{self, Level, Packer};
 
 const DATA_BYTES_MAX: usize = 4 << 20;
 

@@ -4,9 +4,9 @@
 use serde_json::{Value, json};
 
 use super::world::{API, SECOND, Served, World, error_of};
-use crate::clock::Clock;
-use crate::consumer::Origin;
-use crate::store::Opened;
+use crate::base::clock::Clock;
+use crate::storage::consumer::Origin;
+use crate::storage::store::Opened;
 use crate::wire::headers::header_value;
 
 /// The general error of a stream.

@@ -4,12 +4,12 @@ use std::num::NonZeroU32;
 
 use super::disk::Faults;
 use super::world::{Shape, World};
-use crate::clock::{Clock, Time};
-use crate::consumer::{self, AckPolicy, Delivery, Origin, PullRequest, Target};
-use crate::log::{Durable, Incarnation, Message};
-use crate::store::Messages;
-use crate::store::{ConsumerKey, Got, Notice, Outlet, consumers_served};
-use crate::stream::{self, Inbound, Numbering, Retention, Stamp};
+use crate::base::clock::{Clock, Time};
+use crate::storage::consumer::{self, AckPolicy, Delivery, Origin, PullRequest, Target};
+use crate::storage::log::{Durable, Incarnation, Message};
+use crate::storage::store::Messages;
+use crate::storage::store::{ConsumerKey, Got, Notice, Outlet, consumers_served};
+use crate::storage::stream::{self, Inbound, Numbering, Retention, Stamp};
 
 /// Notes what is delivered.
 #[derive(Debug, Default)]

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use super::world::{Shape, World, subject_of};
-use crate::clock::{Clock, Tick};
-use crate::consumer::{self, AckPolicy, Choice, Delivery, MemberId, Origin, PullRequest, Reply, RequestId, Sharing};
-use crate::consumer::{RedeliveryOrder, Target};
-use crate::log::{Durable, Incarnation, Message, Pending, Time};
-use crate::store::{ConsumerKey, Notice, Outlet};
-use crate::stream::Retention;
-use crate::subject::matches;
+use crate::base::clock::{Clock, Tick};
+use crate::base::subject::matches;
+use crate::storage::consumer::{
+    self, AckPolicy, Choice, Delivery, MemberId, Origin, PullRequest, Reply, RequestId, Sharing,
+};
+use crate::storage::consumer::{RedeliveryOrder, Target};
+use crate::storage::log::{Durable, Incarnation, Message, Pending, Time};
+use crate::storage::store::{ConsumerKey, Notice, Outlet};
+use crate::storage::stream::Retention;
 
 const MS: i64 = 1_000_000;
 /// Members and pull requests that a consumer has at most.

@@ -6,10 +6,10 @@ use super::consumers::Face;
 use super::disk::Faults;
 use super::stream::Op;
 use super::world::{EXPIRY_STEP_BITS, ID, STORE, Shape, World};
-use crate::clock::Clock;
-use crate::log::Pending;
-use crate::store::{Opened, Report, Store};
-use crate::stream::tests::model::{Model, Stored};
+use crate::base::clock::Clock;
+use crate::storage::log::Pending;
+use crate::storage::store::{Opened, Report, Store};
+use crate::storage::stream::tests::model::{Model, Stored};
 
 impl World {
     /// Stops, if there is nothing in the way.

@@ -6,14 +6,14 @@ use std::num::NonZeroU32;
 
 use super::disk::Faults;
 use super::world::{Shape, World, subject_of};
-use crate::clock::{Clock, Tick};
-use crate::consumer::{self, Origin, PullRequest};
-use crate::log::Incarnation;
+use crate::base::clock::{Clock, Tick};
+use crate::base::subject::matches;
 use crate::sim::seeds::seeds;
-use crate::store::ConsumerKey;
-use crate::store::Messages;
-use crate::stream::{self, Durability, Inbound, Numbering, Purge, RefusalReason, Retention, Rollup, Stamp};
-use crate::subject::matches;
+use crate::storage::consumer::{self, Origin, PullRequest};
+use crate::storage::log::Incarnation;
+use crate::storage::store::ConsumerKey;
+use crate::storage::store::Messages;
+use crate::storage::stream::{self, Durability, Inbound, Numbering, Purge, RefusalReason, Retention, Rollup, Stamp};
 
 /// Subjects of the stream; of a work queue each has one consumer.
 const SUBJECTS: u8 = 30;

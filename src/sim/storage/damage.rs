@@ -9,13 +9,13 @@ use super::consumers::Face;
 use super::disk::Faults;
 use super::stream::Op;
 use super::world::{Shape, World};
-use crate::clock::Clock;
-use crate::log::recovery::Repair;
-use crate::log::{Kind, Pending};
+use crate::base::clock::Clock;
 use crate::sim::seeds::{are_fixed, seeds};
-use crate::store::{Notice, Report};
-use crate::stream::Config;
-use crate::stream::tests::model::{Model, Stored};
+use crate::storage::log::recovery::Repair;
+use crate::storage::log::{Kind, Pending};
+use crate::storage::store::{Notice, Report};
+use crate::storage::stream::Config;
+use crate::storage::stream::tests::model::{Model, Stored};
 
 /// What a stream holds after a crash, whatever of it that was not proven has survived.
 struct Expected {

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::log::aligned::AlignedBuf;
-use crate::log::recovery::Files;
-use crate::log::{BLOCK_BYTES, DiskFault, Note, Outcome, Request, RequestId, SegmentNo, Slot};
+use crate::storage::log::aligned::AlignedBuf;
+use crate::storage::log::recovery::Files;
+use crate::storage::log::{BLOCK_BYTES, DiskFault, Note, Outcome, Request, RequestId, SegmentNo, Slot};
 
 const SECTOR: usize = 512;
 

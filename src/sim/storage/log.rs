@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::disk::{Disk, Faults};
-use crate::clock::Clock;
-use crate::log::recovery::{Effect, Recovered, Repair, Visitor, recover};
-use crate::log::segments::Sizes;
-use crate::log::{
+use crate::base::clock::Clock;
+use crate::sim::seeds::seeds;
+use crate::storage::log::recovery::{Effect, Recovered, Repair, Visitor, recover};
+use crate::storage::log::segments::Sizes;
+use crate::storage::log::{
     BLOCK_BYTES, BatchNo, Durable, Event, Flaw, Incarnation, Kind, Log, LogId, Message, Options, Pending, PlacedRun,
     SegmentNo, Slot, StoreId, Time, Urgency,
 };
-use crate::sim::seeds::seeds;
 
 const STORE: StoreId = StoreId([7; 16]);
 const ID: LogId = LogId(3);
@@ -117,7 +117,7 @@ impl World {
                 if self.log.reserve(messages).is_err() {
                     return;
                 }
-                let entry = crate::log::Entry {
+                let entry = crate::storage::log::Entry {
                     stream: *stream,
                     first_live: 1,
                     messages,

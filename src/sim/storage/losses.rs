@@ -3,12 +3,12 @@
 
 use super::disk::Faults;
 use super::world::{Shape, World};
-use crate::clock::Clock;
-use crate::consumer::{self, AckPolicy, Origin};
-use crate::log::recovery::Repair;
-use crate::log::{BLOCK_BYTES, Incarnation, Slot};
-use crate::store::{Got, Messages};
-use crate::stream::{Accounting, Config, Counted, Inbound, Retention};
+use crate::base::clock::Clock;
+use crate::storage::consumer::{self, AckPolicy, Origin};
+use crate::storage::log::recovery::Repair;
+use crate::storage::log::{BLOCK_BYTES, Incarnation, Slot};
+use crate::storage::store::{Got, Messages};
+use crate::storage::stream::{Accounting, Config, Counted, Inbound, Retention};
 
 /// A store with one stream of interest.
 struct Case {

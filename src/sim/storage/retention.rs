@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 
 use super::disk::Faults;
 use super::world::{Shape, World};
-use crate::clock::{Clock, Tick};
-use crate::consumer::{self, Origin, PullRequest};
-use crate::log::Incarnation;
-use crate::store::ConsumerKey;
-use crate::stream::{self, Inbound, Retention};
+use crate::base::clock::{Clock, Tick};
+use crate::storage::consumer::{self, Origin, PullRequest};
+use crate::storage::log::Incarnation;
+use crate::storage::store::ConsumerKey;
+use crate::storage::stream::{self, Inbound, Retention};
 
 /// A stream with a consumer for each filter, and 300 messages of 1 KiB on `s.0`, `s.1` and `s.2` in turn.
 fn filled(retention: Retention, filters: &[&str]) -> (World, Incarnation, Vec<ConsumerKey>) {

@@ -2,12 +2,12 @@
 
 use super::disk::{Disk, Faults};
 use super::world::{Shape, World};
-use crate::clock::Clock;
-use crate::consumer::{self, AckPolicy, Origin, Target};
-use crate::log::{DiskFault, Durable, Incarnation, Message, Position, RECORD_BYTES_MAX, Slot};
+use crate::base::clock::Clock;
 use crate::sim::seeds::{are_fixed, seeds};
-use crate::store::{Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
-use crate::stream::{self, Inbound, Purge, Rollup};
+use crate::storage::consumer::{self, AckPolicy, Origin, Target};
+use crate::storage::log::{DiskFault, Durable, Incarnation, Message, Position, RECORD_BYTES_MAX, Slot};
+use crate::storage::store::{Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
+use crate::storage::stream::{self, Inbound, Purge, Rollup};
 
 fn run(seed: u64, faults: Faults) {
     let mut world = World::new(seed, faults, Shape::Plain);

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::consumers::ConsumerUnderTest;
 use super::world::EXPIRY_STEP_BITS;
-use crate::log::{Incarnation, Pending, Time};
-use crate::stream::Inbound;
-use crate::stream::Retention;
-use crate::stream::tests::model::{Model, Stored};
+use crate::storage::log::{Incarnation, Pending, Time};
+use crate::storage::stream::Inbound;
+use crate::storage::stream::Retention;
+use crate::storage::stream::tests::model::{Model, Stored};
 
 /// What a stream was asked to do, or has done by itself.
 #[derive(Clone, Debug)]

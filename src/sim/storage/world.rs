@@ -6,13 +6,13 @@ use std::fmt::Write;
 use super::consumers::Face;
 use super::disk::{Disk, Faults};
 use super::stream::{Op, Sent, StreamUnderTest};
-use crate::clock::{Clock, Tick};
-use crate::log::segments::Sizes;
-use crate::log::{Incarnation, LogId, StoreId, Time};
-use crate::store::Messages;
-use crate::store::{Got, Next, Options, ReadError, Store};
-use crate::stream::tests::model::Model;
-use crate::stream::{self, Discard, Purge, Purged, RefusalReason, Retention};
+use crate::base::clock::{Clock, Tick};
+use crate::storage::log::segments::Sizes;
+use crate::storage::log::{Incarnation, LogId, StoreId, Time};
+use crate::storage::store::Messages;
+use crate::storage::store::{Got, Next, Options, ReadError, Store};
+use crate::storage::stream::tests::model::Model;
+use crate::storage::stream::{self, Discard, Purge, Purged, RefusalReason, Retention};
 
 pub(super) const STORE: StoreId = StoreId([9; 16]);
 pub(super) const ID: LogId = LogId(0);
@@ -60,7 +60,7 @@ pub(super) fn subject_of(number: u8) -> Vec<u8> {
 impl World {
     pub(super) fn new(seed: u64, faults: Faults, shape: Shape) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let log = crate::log::Options { sizes: Sizes { min: 1 << 20, max: 2 << 20 }, ..Default::default() };
+        let log = crate::storage::log::Options { sizes: Sizes { min: 1 << 20, max: 2 << 20 }, ..Default::default() };
         let options =
             Options { log, cache_bytes: [100_000, 64 << 20][rng.usize(..2)], cleaning_bytes_per_second: 1 << 30 };
         let mut disk = Disk::new(seed);

@@ -2,9 +2,9 @@
 
 use super::{Channel, Home};
 use crate::config::streaming::ChannelLimits;
-use crate::log::Incarnation;
-use crate::store::Store;
-use crate::stream::Draft;
+use crate::storage::log::Incarnation;
+use crate::storage::store::Store;
+use crate::storage::stream::Draft;
 use crate::streaming::report::friendly_bytes;
 
 /// Messages until the next look where bytes are limited: exact enough, and not worth mentioning.

@@ -7,12 +7,12 @@ use prost::Message as _;
 
 use super::subscribe::group_config;
 use super::{Home, recover, stream_config};
-use crate::clock::{Clock, Time};
+use crate::base::clock::{Clock, Time};
 use crate::config::streaming::{ChannelLimits, Options, StoreType};
-use crate::consumer::progress::{Progress, Unacknowledged};
-use crate::consumer::{Invalid, Pair};
-use crate::log::{Incarnation, LogId, Urgency};
-use crate::store::Store;
+use crate::storage::consumer::progress::{Progress, Unacknowledged};
+use crate::storage::consumer::{Invalid, Pair};
+use crate::storage::log::{Incarnation, LogId, Urgency};
+use crate::storage::store::Store;
 use crate::streaming::OtherCluster;
 use crate::streaming::protocol::errors;
 use crate::streaming::records::{ClientRecord, GroupRecord, MemberRecord, client_key, member_key};
@@ -73,7 +73,7 @@ impl Importer {
     /// # Errors
     /// Why there can be no such channel.
     pub(crate) fn begin(&mut self, now: &Clock, store: &mut Store, name: &str) -> Result<Incarnation, String> {
-        if !crate::subject::channel::channel_name_is_valid(name) {
+        if !crate::base::subject::channel::channel_name_is_valid(name) {
             return Err("that is no name of a channel".to_owned());
         }
         match self.home.by_name.get(&*name.to_lowercase()).map(|known| &self.home.channels[*known].name) {

@@ -6,9 +6,9 @@ use prost::Message as _;
 
 use super::log_lines::{self, Begins, Text};
 use super::{Home, HomeContext, Quiet, subscribe};
-use crate::consumer::Presence;
-use crate::log::Pending;
-use crate::store::Store;
+use crate::storage::consumer::Presence;
+use crate::storage::log::Pending;
+use crate::storage::store::Store;
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::UnsubscribeRequest;
 use crate::streaming::records::{MemberRecord, member_key};

@@ -33,17 +33,17 @@ use super::protocol::errors;
 use super::protocol::wire::text_bytes;
 use super::records::{GroupRecord, MemberRecord};
 use super::registry::Registry;
-use crate::clock::{Clock, Tick};
-use crate::compact::Interner;
+use crate::base::clock::{Clock, Tick};
+use crate::base::compact::Interner;
+use crate::base::subject;
+use crate::base::subject::channel::channel_name_is_valid;
 use crate::config::streaming::{ChannelLimits, Options, StoreType};
-use crate::consumer::MemberId;
-use crate::log::{Durable, Incarnation, LogId, Pending, Waiting};
 use crate::shard::service::{Joined, Outbox};
-use crate::shared::ChannelChange;
-use crate::store::{ConsumerKey, Store, WaitingAnswers};
-use crate::stream;
-use crate::subject;
-use crate::subject::channel::channel_name_is_valid;
+use crate::storage::consumer::MemberId;
+use crate::storage::log::{Durable, Incarnation, LogId, Pending, Waiting};
+use crate::storage::shared::ChannelChange;
+use crate::storage::store::{ConsumerKey, Store, WaitingAnswers};
+use crate::storage::stream;
 
 use fullness::Fullness;
 pub(crate) use imported::{ImportedGroup, ImportedMember, Importer, stored_at};
@@ -342,7 +342,7 @@ impl Home {
         if self.is_memory {
             return Pending::NONE;
         }
-        let put = context.store.put(context.now, self.set, key, value, crate::log::Urgency::Now);
+        let put = context.store.put(context.now, self.set, key, value, crate::storage::log::Urgency::Now);
         put.unwrap_or(Pending::NONE)
     }
 
@@ -350,7 +350,7 @@ impl Home {
         if self.is_memory {
             return Pending::NONE;
         }
-        let unset = context.store.unset(context.now, self.set, key, crate::log::Urgency::Now);
+        let unset = context.store.unset(context.now, self.set, key, crate::storage::log::Urgency::Now);
         unset.unwrap_or(Pending::NONE)
     }
 
@@ -422,7 +422,7 @@ impl Home {
             let Some(idle) = self.channels.get_mut(channel) else { continue };
             idle.is_watched = false;
             // Clients of JetStream publish too, and have consumers of their own.
-            let last = context.store.draft(idle.stream).map_or(0, crate::stream::Draft::last_seq);
+            let last = context.store.draft(idle.stream).map_or(0, crate::storage::stream::Draft::last_seq);
             let is_others = |key: &ConsumerKey| !self.groups.contains_key(key);
             let has_others = context.store.consumers(idle.stream).any(|key| is_others(&key));
             if std::mem::replace(&mut idle.seen, last) != last || has_others {
@@ -463,21 +463,21 @@ impl Home {
 /// Hears nothing of what ends: clients are told by the service itself.
 struct Quiet;
 
-impl crate::store::Outlet for Quiet {
+impl crate::storage::store::Outlet for Quiet {
     fn deliver(
         &mut self,
         _: ConsumerKey,
-        _: crate::consumer::Target,
-        _: &crate::log::Message<'_>,
-        _: &crate::consumer::Delivery,
+        _: crate::storage::consumer::Target,
+        _: &crate::storage::log::Message<'_>,
+        _: &crate::storage::consumer::Delivery,
     ) {
     }
 
-    fn event(&mut self, _: ConsumerKey, _: crate::consumer::Event) {}
+    fn event(&mut self, _: ConsumerKey, _: crate::storage::consumer::Event) {}
 
     fn flushed(&mut self, _: &Durable) {}
 
-    fn notice(&mut self, _: &crate::store::Notice) {}
+    fn notice(&mut self, _: &crate::storage::store::Notice) {}
 }
 
 /// Why there is no channel.
@@ -574,6 +574,6 @@ mod tests {
         assert_eq!(stored_subject("foo.bar"), "foo.bar");
         assert_eq!(stored_subject("a b%\t\u{7f}é"), "a%20b%25%09%7Fé");
         assert_ne!(stored_subject("a b"), stored_subject("a%20b"));
-        assert!(crate::subject::is_valid_literal(stored_subject("a b\0").as_bytes()));
+        assert!(crate::base::subject::is_valid_literal(stored_subject("a b\0").as_bytes()));
     }
 }

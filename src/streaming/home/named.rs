@@ -5,7 +5,7 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use crate::store::ConsumerKey;
+use crate::storage::store::ConsumerKey;
 use crate::streaming::records::GroupRecord;
 
 type Table = HashMap<Arc<GroupRecord>, ConsumerKey, RandomState>;

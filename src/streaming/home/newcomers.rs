@@ -5,9 +5,9 @@
 
 use super::{Home, HomeContext};
 use crate::auth::AccountNo;
-use crate::clock::Tick;
-use crate::consumer::Presence;
+use crate::base::clock::Tick;
 use crate::shard::service::Interest;
+use crate::storage::consumer::Presence;
 
 /// After this time a subscription gets its messages whether or not anybody listens.
 const PATIENCE_NS: i64 = 2_000_000_000;

@@ -6,10 +6,10 @@ use hashbrown::HashMap;
 use slab::Slab;
 
 use super::{Channel, Group, Member, Recipient, Traffic};
-use crate::consumer::{Delivery, MemberId, Target};
-use crate::log::{Incarnation, Message};
 use crate::shard::service::Outbox;
-use crate::store::ConsumerKey;
+use crate::storage::consumer::{Delivery, MemberId, Target};
+use crate::storage::log::{Incarnation, Message};
+use crate::storage::store::ConsumerKey;
 use crate::streaming::protocol::wire::MsgProto;
 
 /// Takes what a store gives out.

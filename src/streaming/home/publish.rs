@@ -2,11 +2,11 @@
 
 use super::log_lines::Text;
 use super::{Home, HomeContext, NoChannel};
-use crate::clock::Clock;
-use crate::consumer::Consumer;
+use crate::base::clock::Clock;
 use crate::shard::service::{Outbox, Source};
-use crate::store::Store;
-use crate::stream::{Inbound, RefusalReason};
+use crate::storage::consumer::Consumer;
+use crate::storage::store::Store;
+use crate::storage::stream::{Inbound, RefusalReason};
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::wire;
 use crate::streaming::protocol::wire::{Ack, PubMsg};

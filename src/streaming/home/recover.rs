@@ -8,12 +8,12 @@ use slab::Slab;
 
 use super::subscribe::terms;
 use super::{Group, Home, HomeContext, Member, Quiet, Recipient, stream_config};
-use crate::clock::{Clock, Time};
-use crate::compact::Interner;
+use crate::base::clock::{Clock, Time};
+use crate::base::compact::Interner;
 use crate::config::streaming::Options;
-use crate::log::{Incarnation, LogId, Waiting};
-use crate::shared::is_jetstream_consumer;
-use crate::store::{ConsumerKey, Store};
+use crate::storage::log::{Incarnation, LogId, Waiting};
+use crate::storage::shared::is_jetstream_consumer;
+use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::OtherCluster;
 use crate::streaming::records::{
     CHANNEL, CLIENT, ChannelRecord, ClientRecord, GroupRecord, IDENTITY, MEMBER, MemberRecord, ServiceIdentity,
@@ -65,7 +65,7 @@ impl Home {
             // It has come from a server whose name was lost.
             Some((set, identity)) if identity.cluster_id.is_empty() => {
                 let identity = ServiceIdentity { cluster_id: options.cluster_id.clone(), ..identity };
-                let _ = store.put(now, set, IDENTITY, &identity.encode_to_vec(), crate::log::Urgency::Now);
+                let _ = store.put(now, set, IDENTITY, &identity.encode_to_vec(), crate::storage::log::Urgency::Now);
                 (set, identity.ack_tag)
             }
             Some((_, identity)) if identity.cluster_id != options.cluster_id => {
@@ -77,7 +77,7 @@ impl Home {
                 let ack_tag = new_tag();
                 let identity = ServiceIdentity { cluster_id: options.cluster_id.clone(), ack_tag: ack_tag.clone() };
                 if !is_memory {
-                    let _ = store.put(now, set, IDENTITY, &identity.encode_to_vec(), crate::log::Urgency::Now);
+                    let _ = store.put(now, set, IDENTITY, &identity.encode_to_vec(), crate::storage::log::Urgency::Now);
                 }
                 (set, ack_tag)
             }
@@ -130,10 +130,12 @@ impl Home {
             let limits = options.limits_of(&name);
             let channel = self.add_channel(now.tick(), &name, stream, limits);
             self.watch(channel, now.tick());
-            let Some(current) = store.stream(stream).map(crate::stream::Stream::config) else { continue };
+            let Some(current) = store.stream(stream).map(crate::storage::stream::Stream::config) else { continue };
             // How a channel counts its bytes cannot change: what it has was counted so.
-            let config =
-                crate::stream::Config { accounting: current.accounting, ..stream_config(&name, &limits, options) };
+            let config = crate::storage::stream::Config {
+                accounting: current.accounting,
+                ..stream_config(&name, &limits, options)
+            };
             if *current != config && current.validate_update(&config).is_ok() {
                 let meta = store.stream_meta(stream).unwrap_or_default().to_vec();
                 let _ = store.update_stream(now, stream, config, &meta);

@@ -1,7 +1,7 @@
 //! What monitoring wants to know of a log's channels.
 
 use super::{Group, Home};
-use crate::store::{ConsumerKey, Store};
+use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::records::MemberRecord;
 use crate::streaming::snapshot::{ChannelSnapshot, SubscriptionSnapshot};
 

@@ -7,11 +7,11 @@ use prost::Message as _;
 use super::log_lines::{self, Begins};
 use super::newcomers::Newcomer;
 use super::{Channel, Group, Home, HomeContext, Member, NoChannel, PendingAnswer, Recipient, respond};
-use crate::clock::{Clock, Time};
-use crate::compact::First as _;
-use crate::consumer::{self, OnReturn, Origin, RedeliveryOrder, RestartDeadline, Sharing, Terms};
-use crate::log::{Incarnation, Pending};
-use crate::store::{ConsumerKey, Store};
+use crate::base::clock::{Clock, Time};
+use crate::base::compact::First as _;
+use crate::storage::consumer::{self, OnReturn, Origin, RedeliveryOrder, RestartDeadline, Sharing, Terms};
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::{StartPosition, SubscriptionRequest, SubscriptionResponse};
 use crate::streaming::records::{GroupRecord, MemberRecord, member_key};
@@ -59,7 +59,7 @@ pub(in crate::streaming) fn check(request: &SubscriptionRequest) -> Result<(), &
     if StartPosition::try_from(request.start_position).is_err() {
         return Err(errors::INVALID_START);
     }
-    if !crate::subject::channel::channel_name_is_valid(&request.subject) {
+    if !crate::base::subject::channel::channel_name_is_valid(&request.subject) {
         return Err(errors::INVALID_SUBJECT);
     }
     Ok(())

@@ -3,7 +3,7 @@
 //! The same bytes as [`pb`](super::pb) reads and writes, without a copy of each field. As there, unknown fields are
 //! passed over and the last value of a field counts.
 
-use crate::log::format::varint;
+use crate::storage::log::format::varint;
 
 /// A publish, see `PubMsg` in `proto/streaming.proto`. Text is not checked to be UTF-8.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

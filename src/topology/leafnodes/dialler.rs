@@ -11,14 +11,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::KIND;
 use crate::config::leafnodes::remote::{DEFAULT_PORT, Proxy, Remote, RemoteUrl};
 use crate::config::links::ServerUrl;
-use crate::tls::{ClientContext, HandshakeFirst};
 use crate::topology::dial;
 use crate::topology::documents::Info;
 use crate::topology::greeting::{Failure, Greeting, HANDSHAKE_TIME};
 use crate::topology::node::Node;
 use crate::topology::settings::Settings;
 use crate::topology::transport::Connection;
-use crate::websocket::LEAFNODE_PATH;
+use crate::wire::tls::{ClientContext, HandshakeFirst};
+use crate::wire::websocket::LEAFNODE_PATH;
 
 /// Servers of a hub that are remembered beside the configured ones.
 const DISCOVERED_MAX: usize = 256;

@@ -22,7 +22,6 @@ use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::tls::handshakes::not_pinned;
 use crate::io::net::upgrades::Upgraded;
 use crate::shard::neighbours::handover::Event;
-use crate::tls::{HandshakeFirst, TlsFacts};
 use crate::topology::documents::{Info, Rules};
 use crate::topology::greeting::{Failure, Greeting, HANDSHAKE_TIME, after};
 use crate::topology::listen::{Accepted, HANDSHAKES_MAX, Listener, advertised, reachable};
@@ -33,6 +32,7 @@ use crate::topology::settings::Settings;
 use crate::topology::transport::Connection;
 use crate::wire::connect;
 use crate::wire::errors::{CloseReason, Lapse};
+use crate::wire::tls::{HandshakeFirst, TlsFacts};
 
 /// Whether a user's time is over is looked at this often at least, since the clock can be set.
 const EXPIRY_LOOK: Duration = Duration::from_secs(3600);

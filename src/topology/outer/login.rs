@@ -13,16 +13,16 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::translate::{Commands, refusal, unexpected};
+use crate::base::version;
 use crate::config::links::ServerUrl;
 use crate::config::options::DEFAULT_PORT;
 use crate::config::streaming::outer::{OuterOptions, OuterUrl};
 use crate::config::{Options, Secret, streaming};
 use crate::io::net::tls::handshakes::describe;
-use crate::tls::{Certificate, ClientContext, TlsOptions};
 use crate::topology::credentials::Signer;
 use crate::topology::dial;
-use crate::version;
 use crate::wire::cluster::line;
+use crate::wire::tls::{Certificate, ClientContext, TlsOptions};
 
 /// From the look-up of the name to the answer to CONNECT.
 const LOGIN_TIME: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use crate::nodes::reference;
 use crate::scripts::KillOnDrop;
 use crate::support::{PATIENCE, free_port, http_get, wait_for};
 
-const PAGE: &str = include_str!("../../../src/manual/rolling.md");
+const PAGE: &str = include_str!("../../../src/cli/manual/rolling.md");
 const NAMES: [&str; 3] = ["first", "second", "third"];
 
 /// A directory with `node.conf`, and the server that runs there.

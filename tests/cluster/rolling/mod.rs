@@ -1,5 +1,5 @@
-//! A cluster of three nats-servers is changed to Leat and back as `src/manual/rolling.md` says, while clients of four
-//! libraries publish and subscribe, and loses no message that one of them could expect.
+//! A cluster of three nats-servers is changed to Leat and back as `src/cli/manual/rolling.md` says, while clients of
+//! four libraries publish and subscribe, and loses no message that one of them could expect.
 //!
 //! A message is *confirmed* if it has come back to its own publisher. A client *moves* if it is connected to the server
 //! that is told to leave. The whole run is cut into periods, in each of which one server leaves or one joins. For each

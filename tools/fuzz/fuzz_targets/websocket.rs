@@ -9,7 +9,7 @@
 
 mod pieces;
 
-use leat::websocket::{Control, FrameError, FrameReader, Inflater, Rules, check};
+use leat::wire::websocket::{Control, FrameError, FrameReader, Inflater, Rules, check};
 use libfuzzer_sys::fuzz_target;
 use pieces::pieces;
 

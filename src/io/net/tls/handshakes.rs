@@ -21,10 +21,10 @@ use tokio_rustls::TlsAcceptor;
 use super::rate::{self, Admission, Rate};
 use crate::io::driver::Order;
 use crate::io::net::proxy;
-use crate::poller::doorbell::Doorbell;
+use crate::io::poller::doorbell::Doorbell;
 use crate::shard::connection::secure::{Failure, Severity};
 use crate::shard::slots::ConnSlot;
-use crate::tls::{Context, Current, HANDSHAKE_BYTE, TlsFacts, refusal_reason};
+use crate::wire::tls::{Context, Current, HANDSHAKE_BYTE, TlsFacts, refusal_reason};
 
 /// Shards that share a thread for handshakes.
 const SHARDS_PER_THREAD: usize = 4;

@@ -6,9 +6,9 @@ use std::num::{NonZeroU32, NonZeroU64};
 use serde::{Deserialize, Serialize};
 
 use super::stream::{is_default, is_false, is_zero, is_zero_seq};
-use crate::consumer::{self, Counts, OnReturn, Pace, Rate, RestartDeadline, Start};
 use crate::jetstream::api::document::{Inner, Members};
 use crate::jetstream::api::time::WireTime;
+use crate::storage::consumer::{self, Counts, OnReturn, Pace, Rate, RestartDeadline, Start};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

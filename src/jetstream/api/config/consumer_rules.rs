@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
 use super::stream::{OWN_METADATA, REQUIRED_LEVEL, RetentionPolicy, StreamConfig};
 use super::stream_rules::{DESCRIPTION_BYTES_MAX, METADATA_BYTES_MAX, NAME_BYTES_MAX, is_valid_name};
+use crate::base::subject::{OverlapSet, has_wildcard, is_subset, is_valid_subscription, matches};
 use crate::config::values::duration;
-use crate::consumer::{Invalid, LIST_MAX};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
 use crate::jetstream::api::time::WireTime;
-use crate::subject::{OverlapSet, has_wildcard, is_subset, is_valid_subscription, matches};
+use crate::storage::consumer::{Invalid, LIST_MAX};
 
 const SECOND: i64 = 1_000_000_000;
 const MILLISECOND: i64 = 1_000_000;

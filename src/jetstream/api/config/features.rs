@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::origins::{SubjectTransform, mappings};
 use super::stream::{DiscardPolicy, PersistMode, Republish, RetentionPolicy, StorageType, StreamConfig};
 use crate::auth::accounts::mapping::Mappings;
+use crate::base::subject::{is_valid_subscription, overlaps};
 use crate::config::access::mappings::{TransformPurpose, transform};
 use crate::config::values::duration;
 use crate::jetstream::api::errors::ApiError;
-use crate::stream::Marker;
-use crate::subject::{is_valid_subscription, overlaps};
+use crate::storage::stream::Marker;
 
 const SECOND: i64 = 1_000_000_000;
 

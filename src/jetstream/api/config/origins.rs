@@ -9,12 +9,12 @@ use sha2::{Digest, Sha256};
 use super::stream::{StreamConfig, is_zero_seq};
 use super::stream_rules::is_valid_name;
 use crate::auth::accounts::mapping::Mappings;
+use crate::base::subject::{OverlapSet, intersection, is_valid_literal, is_valid_subscription, overlaps};
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
 use crate::jetstream::api::errors::{ApiError, fixed};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS, spend_comparison};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::purpose::ApiSubject;
-use crate::subject::{OverlapSet, intersection, is_valid_literal, is_valid_subscription, overlaps};
 
 /// What becomes of a subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::origins::{StreamSource, SubjectTransform};
 use crate::jetstream::api::document::{Inner, Members};
-use crate::stream::{self, Accounting, Counted, Discard, Durability, Retention};
+use crate::storage::stream::{self, Accounting, Counted, Discard, Durability, Retention};
 
 /// Keys of the metadata that belong to the server begin so.
 pub(crate) const OWN_METADATA: &str = "_nats.";

@@ -3,10 +3,10 @@
 use super::stream::{
     DiscardPolicy, OWN_METADATA, PersistMode, REQUIRED_LEVEL, RetentionPolicy, StorageType, StreamConfig,
 };
+use crate::base::subject::{OverlapSet, is_subset, is_valid_subscription, overlaps};
 use crate::config::values::duration;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
-use crate::subject::{OverlapSet, is_subset, is_valid_subscription, overlaps};
 
 /// Longest name of a stream or a consumer.
 pub(crate) const NAME_BYTES_MAX: usize = 255;

@@ -6,14 +6,14 @@ use super::ConsumerEntry;
 use super::pull::Asked;
 use crate::auth::AccountNo;
 use crate::config::values::duration;
-use crate::consumer::{Consumer, Reply};
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::api::subjects::AckSubject;
 use crate::jetstream::home::{Context, Home};
 use crate::jetstream::relay::Passed;
 use crate::shard::service::Source;
-use crate::store::{Barrier, ConsumerKey};
+use crate::storage::consumer::{Consumer, Reply};
+use crate::storage::store::{Barrier, ConsumerKey};
 
 /// What a client says of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl Home {
         self.leader.answers.push(
             context,
             key.stream,
-            pending.unwrap_or(crate::log::Pending::NONE),
+            pending.unwrap_or(crate::storage::log::Pending::NONE),
             account,
             reply,
             b"",

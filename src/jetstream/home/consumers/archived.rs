@@ -7,14 +7,14 @@ use serde_json::value::RawValue;
 
 use super::ceilings;
 use crate::auth::AccountNo;
-use crate::consumer::Pair;
-use crate::consumer::progress::{Progress, Unacknowledged};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home};
 use crate::jetstream::records::ConsumerRecord;
-use crate::log::{Incarnation, Pending};
-use crate::store::ConsumerKey;
+use crate::storage::consumer::Pair;
+use crate::storage::consumer::progress::{Progress, Unacknowledged};
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::ConsumerKey;
 
 /// Longest configuration, unless `max_payload` is larger. Parsed, it may take many times as much.
 const CONFIG_BYTES_MAX: usize = 2 << 20;

@@ -2,16 +2,16 @@
 
 use super::pull::ended;
 use super::push::{ask_for_flow, flow_control_subject};
-use crate::clock::Clock;
-use crate::consumer::{Delivery, Event, Target, TerminatedBy};
+use crate::base::clock::Clock;
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Home, Leader, Timer};
-use crate::log::Message;
 use crate::shard::service::{Interest, Letter, Outbox, Purpose};
-use crate::store::{ConsumerKey, Takes};
-use crate::stream::Marked;
+use crate::storage::consumer::{Delivery, Event, Target, TerminatedBy};
+use crate::storage::log::Message;
+use crate::storage::store::{ConsumerKey, Takes};
+use crate::storage::stream::Marked;
 
 /// Takes what a store gives out for JetStream.
 pub(crate) struct Outlet<'a> {
@@ -23,7 +23,7 @@ pub(crate) struct Outlet<'a> {
 
 impl Outlet<'_> {
     /// Whether a stream is one of JetStream.
-    pub(crate) fn has(&self, stream: crate::log::Incarnation) -> bool {
+    pub(crate) fn has(&self, stream: crate::storage::log::Incarnation) -> bool {
         self.home.streams.contains_key(&stream)
     }
 
@@ -34,20 +34,20 @@ impl Outlet<'_> {
     }
 
     /// The stream's name, for people.
-    pub(crate) fn name_of(&self, stream: crate::log::Incarnation) -> Option<String> {
+    pub(crate) fn name_of(&self, stream: crate::storage::log::Incarnation) -> Option<String> {
         let entry = self.home.streams.get(&stream)?;
         Some(format!("{} > {}", entry.account_name, entry.config.name))
     }
 
     /// A marker has been stored.
-    pub(crate) fn marked(&mut self, stream: crate::log::Incarnation, marked: &Marked) {
+    pub(crate) fn marked(&mut self, stream: crate::storage::log::Incarnation, marked: &Marked) {
         if self.home.streams.get(&stream).is_some_and(|entry| entry.republisher.is_some()) {
             self.home.leader.marked.push((stream, marked.clone()));
         }
     }
 
     /// A stream needs less room than before.
-    pub(crate) fn shrunk(&mut self, stream: crate::log::Incarnation) {
+    pub(crate) fn shrunk(&mut self, stream: crate::storage::log::Incarnation) {
         self.home.note_growth(stream);
     }
 
@@ -167,7 +167,7 @@ impl Outlet<'_> {
                 advisories::max_deliveries(issuer, out, entry.account, &entry.stream, &entry.name, seq, deliveries);
             }
             Event::Terminated { seq, consumer_seq, deliveries, by: TerminatedBy::Removal } => {
-                let touched = crate::consumer::Touched { consumer_seq, deliveries };
+                let touched = crate::storage::consumer::Touched { consumer_seq, deliveries };
                 let reason = b"Unacknowledged message was deleted";
                 let whose = (entry.account, &*entry.stream, &*entry.name);
                 advisories::terminated(issuer, out, whose, seq, touched, reason);

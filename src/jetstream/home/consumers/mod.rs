@@ -18,8 +18,8 @@ use self::pull::PullInbox;
 use self::push::Push;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
-use crate::clock::{Tick, Time};
-use crate::consumer::Origin;
+use crate::base::clock::{Tick, Time};
+use crate::base::version;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Done, Page, SequencePair};
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
@@ -33,10 +33,10 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
-use crate::log::{Incarnation, Pending};
 use crate::shard::service::Letter;
-use crate::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
-use crate::version;
+use crate::storage::consumer::Origin;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
 
 const NAMES_PER_PAGE: usize = 1024;
 const CONSUMERS_PER_PAGE: usize = 256;
@@ -603,7 +603,7 @@ pub(super) fn info_of<'a>(
     config: &'a ConsumerConfig,
 ) -> Option<ConsumerInfo<'a>> {
     let info = context.store.consumer_info(key)?;
-    let pair = |pair: crate::consumer::Pair, at: Option<Tick>| SequencePair {
+    let pair = |pair: crate::storage::consumer::Pair, at: Option<Tick>| SequencePair {
         consumer_seq: pair.consumer_seq,
         stream_seq: pair.stream_seq,
         last_active: WireTime(at.map(|at| context.now.time_at(at))),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::clock::Time;
+use crate::base::clock::Time;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
 use crate::jetstream::api::document;
@@ -13,7 +13,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Asker, Context, Home, Timer};
 use crate::jetstream::records::ConsumerRecord;
-use crate::store::ConsumerKey;
+use crate::storage::store::ConsumerKey;
 
 /// How long a pause still lasts, nanoseconds; zero if there is none.
 pub(in crate::jetstream::home) fn remaining(until: WireTime, now: Time) -> i64 {

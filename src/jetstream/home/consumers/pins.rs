@@ -1,7 +1,7 @@
 //! Priority groups in which one client gets all messages, until it has not asked for more for too long, or somebody
 //! lets it go. The engine keeps to it; here the client gets its id.
 
-use crate::clock::{Clock, Tick, Time};
+use crate::base::clock::{Clock, Tick, Time};
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::answers::{GroupState, Nothing};
 use crate::jetstream::api::config::consumer::PriorityPolicy;
@@ -10,9 +10,9 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, UnpinRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::{Asker, Context, Home, Timer};
-use crate::log::Pending;
 use crate::shard::service::Outbox;
-use crate::store::ConsumerKey;
+use crate::storage::log::Pending;
+use crate::storage::store::ConsumerKey;
 
 use super::ConsumerEntry;
 

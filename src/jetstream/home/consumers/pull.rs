@@ -4,15 +4,15 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
 use crate::auth::{AccessTable, AccountNo};
-use crate::clock::Tick;
+use crate::base::clock::Tick;
 use crate::config::values::duration;
-use crate::consumer::{Ended, NotAccepted, PullRequest, RequestId};
 use crate::jetstream::api::document;
 use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::service::{Interest, Letter, Outbox, ReturnPath, Source, Surroundings};
-use crate::store::{Barrier, ConsumerKey};
+use crate::storage::consumer::{Ended, NotAccepted, PullRequest, RequestId};
+use crate::storage::store::{Barrier, ConsumerKey};
 
 /// Shorter heartbeat intervals are raised to this, so that one request cannot keep a core busy.
 const HEARTBEAT_NS_MIN: i64 = 1_000_000;

@@ -7,13 +7,13 @@
 //! receiver is also asked when as many messages wait as may, and when nothing more comes.
 
 use super::pull::{last_delivery, status};
-use crate::clock::Tick;
-use crate::consumer::MemberId;
+use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Timer};
 use crate::shard::service::{Letter, Surroundings};
-use crate::store::ConsumerKey;
+use crate::storage::consumer::MemberId;
+use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
 
 /// Bytes under way at first, and at most.

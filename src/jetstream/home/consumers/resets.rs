@@ -10,8 +10,8 @@ use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::requests::{self, ResetRequest};
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Asker, Context, Home, Task};
-use crate::log::Pending;
-use crate::store::ConsumerKey;
+use crate::storage::log::Pending;
+use crate::storage::store::ConsumerKey;
 
 /// A reset that is asked for, or done and not answered yet.
 #[derive(Debug)]

@@ -10,14 +10,14 @@ use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::republish::Stored;
-use crate::clock::Time;
+use crate::base::clock::Time;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::home::operations::{Applied, Denied, Operation, Outcome};
 use crate::jetstream::home::positions::Position;
 use crate::jetstream::home::{Context, Home};
-use crate::log::{Incarnation, Pending};
-use crate::store::Messages;
-use crate::stream::{Admitted, Inbound, Numbering, RefusalReason, Stamp};
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::Messages;
+use crate::storage::stream::{Admitted, Inbound, Numbering, RefusalReason, Stamp};
 use crate::wire::headers::header_value;
 
 /// Where messages come from.

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use foldhash::fast::RandomState;
 
 use super::{Objection, Publish, Undecided, WaitingPublish};
-use crate::clock::Tick;
+use crate::base::clock::Tick;
 use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::OpenBatch;
 use crate::jetstream::advisories;
@@ -15,8 +15,8 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
-use crate::log::{Incarnation, Pending};
-use crate::stream::Admitted;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::stream::Admitted;
 use crate::wire::headers::header_value;
 
 /// Longest id.

@@ -7,14 +7,14 @@
 use super::append::{Origin, Rejection};
 use super::counters::Counters;
 use super::{Altered, Objection, Publish, WaitingPublish, checks_of, hash};
+use crate::base::subject::{has_wildcard, selects};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{PublishHeaders, RollupWish};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
 use crate::jetstream::home::{Context, Home, StreamEntry};
-use crate::log::Incarnation;
-use crate::store::Messages;
-use crate::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup};
-use crate::subject::{has_wildcard, selects};
+use crate::storage::log::Incarnation;
+use crate::storage::store::Messages;
+use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup};
 
 /// Rollups with wildcards in one batch. Each may match every stored message, and all matches are collected first.
 const WILDCARD_ROLLUPS_MAX: usize = 16;

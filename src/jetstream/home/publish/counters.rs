@@ -10,8 +10,8 @@ use super::decimal::Decimal;
 use crate::jetstream::api::errors;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::Context;
-use crate::log::{Incarnation, Message};
-use crate::store::Got;
+use crate::storage::log::{Incarnation, Message};
+use crate::storage::store::Got;
 use crate::wire::headers::header_value;
 
 /// Values that are remembered. Others are read when they are needed.

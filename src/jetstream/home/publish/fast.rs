@@ -9,13 +9,13 @@ use foldhash::fast::RandomState;
 
 use super::atomic::needs_other_level;
 use super::{Objection, Publish, Undecided};
-use crate::clock::Tick;
+use crate::base::clock::Tick;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Timer};
-use crate::log::{Incarnation, Pending};
+use crate::storage::log::{Incarnation, Pending};
 use crate::wire::headers::header_value;
 
 /// Ends the reply subjects of such messages.

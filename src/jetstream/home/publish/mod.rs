@@ -18,10 +18,10 @@ use crate::auth::AccountNo;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
-use crate::log::{Incarnation, Pending};
 use crate::shard::service::{ServiceMessage, Source};
-use crate::store::Messages;
-use crate::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::Messages;
+use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
 use crate::wire::headers::header_value;
 
 /// How long a publisher is not read when the log has as much to write as it takes, milliseconds.
@@ -351,7 +351,7 @@ pub(super) fn refusal_of(why: RefusalReason) -> ApiError {
 fn last_id(context: &mut Context<'_>, of: Incarnation) -> Option<Vec<u8>> {
     let last = context.store.draft(of)?.last_seq();
     let mut id = None;
-    let take = |message: &crate::log::Message<'_>| {
+    let take = |message: &crate::storage::log::Message<'_>| {
         id = header_value(message.headers, "Nats-Msg-Id").map(Into::into);
     };
     context.store.get(of, last, take).ok()?;

@@ -1,14 +1,14 @@
 //! Stored messages that are published again under another subject, when they are flushed.
 
 use crate::auth::accounts::mapping::Mappings;
-use crate::clock::Time;
+use crate::base::clock::Time;
+use crate::base::subject::is_valid_subscription;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Context, Home};
-use crate::log::{Incarnation, Pending};
 use crate::shard::service::Letter;
-use crate::stream::{Marked, SUBJECT_BYTES_MAX};
-use crate::subject::is_valid_subscription;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::stream::{Marked, SUBJECT_BYTES_MAX};
 
 /// How a stream does it.
 #[derive(Debug)]

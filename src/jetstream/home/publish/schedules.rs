@@ -11,7 +11,8 @@ use foldhash::fast::RandomState;
 
 use super::append::{Origin, Rejection};
 use super::{Objection, Publish, Undecided};
-use crate::clock::{Clock, Tick, Time};
+use crate::base::clock::{Clock, Tick, Time};
+use crate::base::subject::{has_wildcard, is_valid_literal, is_valid_subscription};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, BEGIN, PublishHeaders};
@@ -19,10 +20,9 @@ use crate::jetstream::api::schedules::{Pattern, Schedule};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer, Timers};
-use crate::log::Incarnation;
-use crate::store::{Got, Messages, ReadError};
-use crate::stream::{Inbound, RefusalReason, Rollup};
-use crate::subject::{has_wildcard, is_valid_literal, is_valid_subscription};
+use crate::storage::log::Incarnation;
+use crate::storage::store::{Got, Messages, ReadError};
+use crate::storage::stream::{Inbound, RefusalReason, Rollup};
 
 /// The key by which the notes are found.
 pub(in crate::jetstream::home) const IDENTITY: &[u8] = b"jetstream schedules";

@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 
 use super::{Account, Target, is_choosy};
+use crate::base::subject;
 use crate::shard::neighbours::card::{Holder, Passage, Side, Stake};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::SubSlot;
-use crate::subject;
 
 /// Other servers that want the messages of a subject.
 #[derive(Debug, Default)]

@@ -1,0 +1,85 @@
+//! The manual for operators: the pages that `leat manual` prints.
+//!
+//! Each page is a file of this folder. It links to other pages by name, so that the links work in the repository and
+//! here.
+
+use std::fmt::Write as _;
+
+/// Declares the pages, and makes each a module of the documentation.
+macro_rules! pages {
+    ($($(#[doc = $topic:literal])+ $name:ident)*) => {
+        $(
+            // The first definition of a link counts: here that is the module, in the repository the file.
+            #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
+                     [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
+                     [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
+                     [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n"]
+            #[doc = include_str!(concat!(stringify!($name), ".md"))]
+            pub(crate) mod $name {}
+        )*
+
+        const PAGES: &[Page] = &[$(Page {
+            name: stringify!($name),
+            topic: concat!($($topic),+),
+            text: include_str!(concat!(stringify!($name), ".md")),
+        }),*];
+    };
+}
+
+struct Page {
+    name: &'static str,
+    topic: &'static str,
+    text: &'static str,
+}
+
+pages! {
+    /// what is served, and differences from nats-server and nats-streaming-server
+    compatibility
+    /// the configuration file, reload, addresses, operators
+    configuration
+    /// requirements, cores, signals, monitoring, limits
+    operating
+    /// streams, consumers, key-value and object stores: switching from nats-server, settings
+    jetstream
+    /// NATS Streaming: what survives a crash, settings
+    streaming
+    /// from nats-streaming-server to JetStream, one application at a time
+    moving
+    /// several servers that serve the same clients
+    cluster
+    /// from a cluster of nats-servers to Leat and back, without a stop
+    rolling
+    /// several clusters, connected to a super-cluster
+    gateways
+    /// servers that join an account of another one
+    leafnodes
+    /// events and requests of the system account
+    system
+    /// looking into a stopped store
+    store
+    /// checking that a JetStream server keeps its promises
+    verify
+}
+
+/// The text of a page, or the list of pages.
+///
+/// # Errors
+/// When there is no such page; the text names those that there are.
+pub(crate) fn page(name: Option<&str>) -> Result<String, String> {
+    let Some(name) = name else {
+        let mut list = "Usage: leat manual <page>\n\nPages:\n".to_owned();
+        for page in PAGES {
+            // Writing to a String cannot fail.
+            let _ = writeln!(list, "    {:15}{}", page.name, page.topic.trim());
+        }
+        return Ok(list);
+    };
+    let found = PAGES.iter().find(|page| page.name == name);
+    found.map(|page| page.text.to_owned()).ok_or_else(|| {
+        let names: Vec<&str> = PAGES.iter().map(|page| page.name).collect();
+        format!("the manual has no page \"{}\": choose from {}", name.escape_debug(), names.join(", "))
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,354 @@
+//! The directory of a stopped store, for reading: its logs, whose store it is, and that nobody else uses it.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::config::Secret;
+use crate::io::disk::encryption::cipher::LogCipher;
+use crate::io::disk::encryption::key_file::{KeyFile, StoreKey, open_any};
+use crate::io::disk::identity;
+use crate::io::disk::identity::{IdentityError, IdentityFile, Lock, Use};
+use crate::io::disk::layout;
+use crate::io::disk::layout::{IDENTITY, LOCK, NOTE, directory_of, file_of, log_named, slot_named};
+use crate::io::disk::regular_file;
+use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment};
+use crate::storage::log::aligned::AlignedBuf;
+use crate::storage::log::recovery::Files;
+use crate::storage::log::{BLOCK_BYTES, DiskFault, LogId, NOTE_BYTES_MAX, SegmentHead, Slot, StoreId};
+
+/// Why a directory cannot be looked at.
+#[derive(Debug)]
+pub enum Unusable {
+    /// It cannot be read.
+    Unreadable(PathBuf, io::Error),
+    /// Another process uses it; its number, if it could be read.
+    InUse(PathBuf, Option<u32>),
+    /// It was written by a later version.
+    Later(String),
+    /// There is no store in it.
+    NoStore(PathBuf),
+    /// It is encrypted, and there is no key.
+    Locked(PathBuf),
+    /// It is encrypted with another key, or the files with its own key are gone.
+    WrongKey(PathBuf),
+    /// A log cannot be opened.
+    Refused(PathBuf, crate::storage::log::recovery::Refusal),
+    /// No stream, or more than one, is called so.
+    Stream(String),
+}
+
+impl fmt::Display for Unusable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreadable(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::InUse(path, Some(pid)) => {
+                write!(f, "{} is in use by process {pid}; stop it first", path.display())
+            }
+            Self::InUse(path, None) => write!(f, "{} is in use by another process; stop it first", path.display()),
+            Self::Later(what) => f.write_str(what),
+            Self::NoStore(path) => write!(f, "{}: there is no store in this directory", path.display()),
+            Self::Locked(path) => {
+                write!(f, "{} is encrypted; set {KEY_OF_STORE} in the environment to its key", path.display())
+            }
+            Self::WrongKey(path) => {
+                write!(f, "{} is encrypted with another key than that of the environment", path.display())
+            }
+            Self::Refused(path, refusal) => write!(f, "{}: {refusal}", path.display()),
+            Self::Stream(why) => f.write_str(why),
+        }
+    }
+}
+
+impl std::error::Error for Unusable {}
+
+impl From<IdentityError> for Unusable {
+    fn from(untold: IdentityError) -> Self {
+        match untold {
+            IdentityError::Io(path, error) => Self::Unreadable(path, error),
+            IdentityError::Later(..) => Self::Later(untold.to_string()),
+        }
+    }
+}
+
+/// Something that is not as it should be with what is around the segments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Oddity {
+    /// It belongs to nobody.
+    Foreign(PathBuf),
+    /// This copy of the store's identity makes no sense. A server that opens the store writes it anew.
+    DamagedIdentity(PathBuf),
+    /// This copy of the store's identity is not there. A server that opens the store writes it anew.
+    MissingIdentity(PathBuf),
+    /// This copy of the store's identity is another store's.
+    OtherStore(PathBuf),
+    /// No file says which store this is; the heads of its segments do.
+    Nameless,
+    /// A log that the store should have is not there.
+    MissingLog(PathBuf),
+}
+
+impl Oddity {
+    /// Whether something is lost, or bytes are not as they were written.
+    #[must_use]
+    pub(crate) fn is_damage(&self) -> bool {
+        !matches!(self, Self::Foreign(_) | Self::MissingIdentity(_))
+    }
+}
+
+impl fmt::Display for Oddity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Foreign(path) => write!(f, "{}: not part of the store", path.display()),
+            Self::DamagedIdentity(path) => write!(f, "{}: damaged", path.display()),
+            Self::MissingIdentity(path) => write!(f, "{}: missing", path.display()),
+            Self::OtherStore(path) => write!(f, "{}: belongs to another store", path.display()),
+            Self::Nameless => f.write_str("which store this is can only be told from the heads of its segments"),
+            Self::MissingLog(path) => write!(f, "{}: a log is missing", path.display()),
+        }
+    }
+}
+
+/// The directory of a store that no server has open.
+#[derive(Debug)]
+pub struct StoreDirectory {
+    path: PathBuf,
+    store: StoreId,
+    logs: Vec<LogId>,
+    oddities: Vec<Oddity>,
+    key: Option<StoreKey>,
+    /// Keeps servers away.
+    _lock: Option<Lock>,
+}
+
+impl StoreDirectory {
+    /// Opens the directory for reading. Several readers may have it open at a time, but no server.
+    ///
+    /// # Errors
+    /// It cannot be read, is in use, or is no store.
+    pub fn open(path: &Path) -> Result<Self, Unusable> {
+        let entries = list(path)?;
+        let lock = lock(path)?;
+        let (mut logs, mut oddities) = (Vec::new(), Vec::new());
+        for (name, entry) in entries {
+            match log_named(&name).filter(|_| entry.is_dir()) {
+                Some(log) => logs.push(log),
+                None if layout::is_in_store(&name) => {}
+                None => oddities.push(Oddity::Foreign(entry)),
+            }
+        }
+        let mut told = Vec::new();
+        for directory in std::iter::once(path.to_owned()).chain(logs.iter().map(|log| path.join(directory_of(*log)))) {
+            told.push((directory.join(IDENTITY), identity::read(&directory)?));
+        }
+        let named = told.iter().find_map(|(_, told)| match told {
+            IdentityFile::Sound(named) => Some(*named),
+            IdentityFile::Damaged | IdentityFile::Missing => None,
+        });
+        let (store, count) = match named {
+            Some(named) => (named.store, named.logs),
+            None => {
+                let store = by_segments(path, &logs)?.ok_or_else(|| Unusable::NoStore(path.to_owned()))?;
+                oddities.push(Oddity::Nameless);
+                (store, 0)
+            }
+        };
+        for (file, told) in told {
+            match told {
+                IdentityFile::Sound(other) if other.store != store => oddities.push(Oddity::OtherStore(file)),
+                IdentityFile::Sound(..) => {}
+                IdentityFile::Damaged => oddities.push(Oddity::DamagedIdentity(file)),
+                IdentityFile::Missing => oddities.push(Oddity::MissingIdentity(file)),
+            }
+        }
+        for log in (0..count).map(LogId).filter(|log| !logs.contains(log)) {
+            oddities.push(Oddity::MissingLog(path.join(directory_of(log))));
+        }
+        for log in &logs {
+            let strangers = list(&path.join(directory_of(*log)))?;
+            let strangers =
+                strangers.into_iter().filter(|(name, _)| slot_named(name).is_none() && !layout::is_in_log(name));
+            oddities.extend(strangers.map(|(_, entry)| Oddity::Foreign(entry)));
+        }
+        let key = if named.is_some_and(|named| named.is_encrypted) { Some(unlock(path, &logs)?) } else { None };
+        Ok(Self { path: path.to_owned(), store, logs, oddities, key, _lock: lock })
+    }
+
+    /// Where it is.
+    #[must_use]
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whose store it is.
+    #[must_use]
+    pub(crate) fn store(&self) -> StoreId {
+        self.store
+    }
+
+    /// Its logs, in order.
+    #[must_use]
+    pub(crate) fn logs(&self) -> &[LogId] {
+        &self.logs
+    }
+
+    /// What is not as it should be.
+    #[must_use]
+    pub(crate) fn oddities(&self) -> &[Oddity] {
+        &self.oddities
+    }
+
+    /// The directory of a log.
+    #[must_use]
+    pub(crate) fn path_of(&self, log: LogId) -> PathBuf {
+        self.path.join(directory_of(log))
+    }
+
+    /// The files of a log. `on_read` is told how many bytes each read has brought.
+    #[must_use]
+    pub fn files<'a>(&self, log: LogId, on_read: &'a dyn Fn(u64)) -> SegmentFiles<'a> {
+        let cipher = self.key.as_ref().map(|key| key.cipher(log));
+        SegmentFiles { path: self.path_of(log), open: None, cipher, on_read }
+    }
+}
+
+/// The variable of the environment with the key of a store.
+const KEY_OF_STORE: &str = "LEAT_STORE_KEY";
+
+/// The operator's key of an encrypted store, as the environment has it: under a name of its own, or the one that
+/// nats-streaming-server knows.
+pub(super) fn key_of_environment() -> Option<Secret> {
+    [KEY_OF_STORE, KEY_OF_STREAMING].into_iter().find_map(key_in_environment)
+}
+
+/// The key for a store that is written to. One that is there stays as it is, encrypted or not.
+pub(super) fn key_for(store: &Path) -> Option<Secret> {
+    let is_plain = store.join(IDENTITY).is_file() && KeyFile::read(store).is_ok_and(|file| file.is_none());
+    key_of_environment().filter(|_| !is_plain)
+}
+
+/// The key of an encrypted store.
+fn unlock(path: &Path, logs: &[LogId]) -> Result<StoreKey, Unusable> {
+    let text = key_of_environment().ok_or_else(|| Unusable::Locked(path.to_owned()))?;
+    let read = |directory: PathBuf| KeyFile::read(&directory).map_err(|error| Unusable::Unreadable(directory, error));
+    let directories = logs.iter().map(|log| path.join(directory_of(*log))).chain([path.to_owned()]);
+    let files = directories.map(read).collect::<Result<Vec<_>, _>>()?;
+    let opened = open_any(files.iter().flatten(), &text);
+    opened.map(|(key, _)| key).ok_or_else(|| Unusable::WrongKey(path.to_owned()))
+}
+
+/// Keeps servers away; other readers are welcome. `None` if no server has been here.
+fn lock(path: &Path) -> Result<Option<Lock>, Unusable> {
+    let place = path.join(LOCK);
+    let unreadable = |error| Unusable::Unreadable(place.clone(), error);
+    let file = match regular_file::open_to_read(&place) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(unreadable(error)),
+    };
+    let lock = identity::lock(file, Use::Reading).map_err(unreadable)?;
+    lock.map(Some).map_err(|holder| Unusable::InUse(path.to_owned(), holder))
+}
+
+/// Names and paths of what is in a directory, in order.
+fn list(path: &Path) -> Result<Vec<(String, PathBuf)>, Unusable> {
+    let named = |entry: fs::DirEntry| (entry.file_name().to_string_lossy().into_owned(), entry.path());
+    let list = || fs::read_dir(path)?.map(|entry| entry.map(named)).collect::<io::Result<Vec<_>>>();
+    let mut entries = list().map_err(|error| Unusable::Unreadable(path.to_owned(), error))?;
+    entries.sort_unstable();
+    Ok(entries)
+}
+
+/// Whose segments these are, if they agree.
+fn by_segments(path: &Path, logs: &[LogId]) -> Result<Option<StoreId>, Unusable> {
+    let mut store = None;
+    for log in logs {
+        let directory = path.join(directory_of(*log));
+        let mut files = SegmentFiles { path: directory.clone(), open: None, cipher: None, on_read: &|_| {} };
+        let unreadable =
+            |fault: DiskFault| Unusable::Unreadable(directory.clone(), io::Error::other(fault.to_string()));
+        for (slot, _) in files.slots().map_err(unreadable)? {
+            let head = files.read(slot, 0, BLOCK_BYTES).ok().and_then(|block| SegmentHead::parse(&block).ok());
+            match head.filter(|head| head.log == *log) {
+                Some(head) if store.is_some_and(|store| store != head.store) => return Ok(None),
+                Some(head) => store = Some(head.store),
+                None => {}
+            }
+        }
+    }
+    Ok(store)
+}
+
+/// The files of a log, to be read only.
+pub struct SegmentFiles<'a> {
+    path: PathBuf,
+    /// The file that was read last.
+    open: Option<(Slot, File)>,
+    cipher: Option<LogCipher>,
+    on_read: &'a dyn Fn(u64),
+}
+
+impl SegmentFiles<'_> {
+    fn file(&mut self, slot: Slot) -> io::Result<&File> {
+        let file = match self.open.take() {
+            Some((of, file)) if of == slot => file,
+            _ => regular_file::open_to_read(&self.path.join(file_of(slot)))?,
+        };
+        Ok(&self.open.insert((slot, file)).1)
+    }
+
+    fn read_at(&mut self, slot: Slot, offset: u32, bytes: usize) -> io::Result<AlignedBuf> {
+        let file = self.file(slot)?;
+        // A broken batch may claim to be larger than its file.
+        let rest = file.metadata()?.len().saturating_sub(offset.into());
+        let mut buffer = AlignedBuf::zeroed(bytes.min(usize::try_from(rest).unwrap_or(usize::MAX)));
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match file.read_at(&mut buffer[filled..], u64::from(offset) + filled as u64) {
+                Ok(0) => break,
+                Ok(count) => filled += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        buffer.truncate(filled);
+        if let Some(cipher) = &self.cipher {
+            cipher.decrypt(slot, offset.into(), &mut buffer);
+        }
+        Ok(buffer)
+    }
+}
+
+impl Files for SegmentFiles<'_> {
+    fn slots(&mut self) -> Result<Vec<(Slot, u64)>, DiskFault> {
+        let list = || {
+            let mut slots = Vec::new();
+            for entry in fs::read_dir(&self.path)? {
+                let entry = entry?;
+                if let Some(slot) = entry.file_name().to_str().and_then(slot_named) {
+                    slots.push((slot, entry.metadata()?.len()));
+                }
+            }
+            slots.sort_unstable();
+            Ok(slots)
+        };
+        list().map_err(|error| DiskFault::of(&error))
+    }
+
+    fn read(&mut self, slot: Slot, offset: u32, bytes: usize) -> Result<AlignedBuf, DiskFault> {
+        let read = self.read_at(slot, offset, bytes).map_err(|error| DiskFault::of(&error))?;
+        (self.on_read)(read.len() as u64);
+        Ok(read)
+    }
+
+    fn note(&mut self) -> Result<Option<Vec<u8>>, DiskFault> {
+        regular_file::read(&self.path.join(NOTE), NOTE_BYTES_MAX).map_err(|error| DiskFault::of(&error))
+    }
+
+    /// Nothing is acknowledged here that would have to be proven.
+    fn flush(&mut self, _: Slot) -> Result<(), DiskFault> {
+        Ok(())
+    }
+}

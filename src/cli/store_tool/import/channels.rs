@@ -1,0 +1,279 @@
+//! Channels of a stopped nats-streaming-server come into a store.
+//!
+//! They are written by the engines themselves, as no protocol of that server could: messages keep their sequence numbers
+//! and times, subscriptions and groups their positions. Clients that were connected are known, and go on when they find the
+//! new server in place of the old one.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::channel_files::{self, ClientInfo, Payloads, Subscription, seem_encrypted};
+use super::found::folders;
+use super::stream::Damages;
+use super::{Failure, lock};
+use crate::cli::store_tool::describe::count;
+use crate::cli::store_tool::directory::key_for;
+use crate::cli::store_tool::reading::Notices;
+use crate::config::{Options, Secret};
+use crate::io::disk::encryption::Keys;
+use crate::io::disk::engine::Engine;
+use crate::io::disk::store_directory::StoreDirectory;
+use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
+use crate::storage::log::{Incarnation, LogId};
+use crate::storage::shared::Places;
+use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
+use crate::streaming::{ImportedGroup, ImportedMember, Importer, stored_at, stored_subject};
+
+/// A log of the store, and what takes channels into it.
+struct Target {
+    engine: Engine,
+    importer: Importer,
+}
+
+/// Whether a directory is one of nats-streaming-server.
+pub(super) fn is_here(directory: &Path) -> bool {
+    store_of_reference(directory).is_some()
+}
+
+/// Takes all channels in `from` into the store `to`, and tells of each. Returns whether all of all came.
+///
+/// # Errors
+/// One of the two cannot be used, or `out` cannot be written.
+pub(super) fn import(from: &Path, to: &Path, out: &mut impl Write) -> Result<bool, Failure> {
+    lock::check_streaming(from).map_err(Failure::Other)?;
+    let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
+    let key = key_in_environment(KEY_OF_STREAMING);
+    let channels = folders(from).map_err(|error| other(&error))?;
+    if let Some(key) = &key {
+        check_key(key, &channels)?;
+    }
+    let mut is_whole = true;
+    let cluster_id = match channel_files::cluster_id(from) {
+        Ok(id) => id,
+        Err(why) => {
+            is_whole = false;
+            writeln!(out, "damage: {why}; the cluster ID is that of the first server with this store")?;
+            String::new()
+        }
+    };
+    let logs = u16::try_from(Options::default().cores.len()).unwrap_or(u16::MAX);
+    let keys = Keys { key: key_for(to), previous: None };
+    let directory = Arc::new(StoreDirectory::open_with(to, logs, &keys).map_err(|error| other(&error))?);
+    let mut targets = Vec::new();
+    for log in (0..directory.logs().len()).map(|log| LogId(log as u16)) {
+        let opened = Engine::open_log(&directory, log, crate::storage::store::Options::default());
+        let (mut engine, _) = opened.map_err(|error| other(&error))?;
+        let (now, store) = engine.parts();
+        let importer = Importer::open(now, log, store, &cluster_id).map_err(|error| other(&error))?;
+        targets.push(Target { engine, importer });
+    }
+    let known = targets.iter().zip(0..).flat_map(|(target, log)| {
+        let names = target.importer.channels().map(str::to_owned);
+        names.map(move |name| (name, LogId(log))).collect::<Vec<_>>()
+    });
+    let known = known.collect::<Vec<_>>();
+    let places = Places::new(targets.len() as u16, 1, known.iter().map(|(name, log)| (name.as_str(), *log)));
+    let mut damages = Damages::default();
+    let clients = channel_files::clients(from, &mut damages);
+    is_whole &= damages.is_empty();
+    for damage in damages.lines() {
+        writeln!(out, "damage: {damage}")?;
+    }
+    if let Some(Target { engine, importer }) = targets.first_mut() {
+        let (now, store) = engine.parts();
+        for ClientInfo { id, hb_inbox, conn_id } in clients.values() {
+            importer.add_client(now, store, id, hb_inbox, conn_id);
+        }
+    }
+    for (name, folder) in channels {
+        let (_, log) = places.of(name.as_bytes());
+        let mut damages = Damages::default();
+        let taken = targets[usize::from(log.0)].take(&name, &folder, key.as_ref(), &clients, &mut damages);
+        for damage in damages.lines() {
+            writeln!(out, "damage: {damage}")?;
+        }
+        is_whole &= damages.is_empty() && taken.is_ok();
+        match taken {
+            Ok(Taken { messages, durables, others }) => {
+                let durables = count(durables, "durable subscription");
+                let others =
+                    if others == 0 { String::new() } else { format!(", {} of clients", count(others, "other")) };
+                writeln!(out, "channel {}: {}, {durables}{others}", name.escape_debug(), count(messages, "message"))?;
+            }
+            Err(why) => writeln!(out, "channel {}: left out: {why}", name.escape_debug())?,
+        }
+        out.flush()?;
+    }
+    for target in targets {
+        target.engine.stop(&mut Notices::default()).map_err(|error| other(&error))?;
+    }
+    Ok(is_whole)
+}
+
+struct Taken {
+    messages: u64,
+    durables: u64,
+    /// Subscriptions that end with the connections of their clients.
+    others: u64,
+}
+
+/// Nothing is taken, and no store encrypted, with a key that opens nothing.
+fn check_key(key: &Secret, channels: &[(String, PathBuf)]) -> Result<(), Failure> {
+    for (name, folder) in channels {
+        let Ok(slices) = channel_files::slices(folder) else { continue };
+        let first = first_payloads(&slices);
+        if let [one, next] = &first[..]
+            && seem_encrypted(one, next)
+        {
+            let fits = Payloads::new(key, name).open(&mut one.clone()).is_some();
+            return if fits {
+                Ok(())
+            } else {
+                Err(Failure::Other(format!("the key in {KEY_OF_STREAMING} does not fit")))
+            };
+        }
+    }
+    Ok(())
+}
+
+impl Target {
+    fn take(
+        &mut self,
+        name: &str,
+        folder: &Path,
+        key: Option<&Secret>,
+        clients: &BTreeMap<String, ClientInfo>,
+        damages: &mut Damages,
+    ) -> Result<Taken, String> {
+        let slices = channel_files::slices(folder).map_err(|error| error.to_string())?;
+        if key.is_none() && matches!(&first_payloads(&slices)[..], [one, next] if seem_encrypted(one, next)) {
+            return Err(format!("it is encrypted; set {KEY_OF_STREAMING} in the environment to its key"));
+        }
+        let (now, store) = self.engine.parts();
+        let of = self.importer.begin(now, store, name)?;
+        let (subject, payloads) = (stored_subject(name), key.map(|key| Payloads::new(key, name)));
+        let (mut messages, mut failure, mut unreadable) = (0, None, 0_u64);
+        for slice in slices {
+            let mut refused = 0;
+            let outcome = channel_files::messages(&slice, damages, &mut |message| {
+                let mut decrypted = payloads.as_ref().map(|_| message.data.to_vec()).unwrap_or_default();
+                let data = match &payloads {
+                    None => Some(message.data),
+                    Some(payloads) => payloads.open(&mut decrypted),
+                };
+                let Some(payload) = data else {
+                    unreadable += 1;
+                    return true;
+                };
+                let numbering =
+                    Numbering::Restored(Stamp { seq: message.sequence, time: stored_at(message.timestamp) });
+                let (subject, reply) = (subject.as_bytes(), message.reply);
+                match self.store(of, &Inbound { subject, reply, payload, numbering, ..Inbound::default() }) {
+                    Ok(true) => messages += 1,
+                    Ok(false) => refused += 1,
+                    Err(why) => failure = Some(why),
+                }
+                failure.is_none()
+            });
+            if let Err(error) = outcome {
+                damages.add(&slice, error);
+            }
+            if refused > 0 {
+                let why = "the sequence number is out of order or range, or the reply subject is too long";
+                damages.add(&slice, format_args!("{} left out: {why}", count(refused, "message")));
+            }
+            if let Some(why) = failure {
+                return Err(why);
+            }
+        }
+        if unreadable > 0 {
+            let key = format!("the key in {KEY_OF_STREAMING} does not fit");
+            damages.add(folder, format_args!("{} cannot be decrypted: {key}", count(unreadable, "message")));
+        }
+        let groups = groups(channel_files::subscriptions(folder, damages), clients);
+        for group in &groups {
+            let (now, store) = self.engine.parts();
+            self.importer.add(now, store, of, group).map_err(|invalid| invalid.to_string())?;
+        }
+        let durables = groups.iter().filter(|group| !group.durable.is_empty()).count();
+        let (now, store) = self.engine.parts();
+        self.importer.end(now, store, name, of);
+        Ok(Taken { messages, durables: durables as u64, others: (groups.len() - durables) as u64 })
+    }
+
+    /// Stores a message when there is room. Returns whether it was: numbers only rise.
+    fn store(&mut self, of: Incarnation, message: &Inbound<'_>) -> Result<bool, String> {
+        if message.reply.len() > SUBJECT_BYTES_MAX {
+            return Ok(false);
+        }
+        loop {
+            let (now, store) = self.engine.parts();
+            let applied = store.publish(now, of, message);
+            let is_full = matches!(&applied, Err(refused) if refused.why == RefusalReason::Full);
+            if is_full || !store.has_room() {
+                let gone_on = self.engine.run(&mut Notices::default(), |engine, _| {
+                    let log = engine.store().log();
+                    engine.store().has_room() || log.is_full() || log.fault().is_some()
+                });
+                gone_on.map_err(|error| error.to_string())?;
+                let log = self.engine.store().log();
+                if let Some(fault) = log.fault() {
+                    return Err(fault.to_string());
+                }
+                if log.is_full() {
+                    return Err("no space left on the device".to_owned());
+                }
+            }
+            if !is_full {
+                return Ok(applied.is_ok());
+            }
+        }
+    }
+}
+
+/// The first two messages of a channel, which tell whether payloads have to be decrypted.
+fn first_payloads(slices: &[PathBuf]) -> Vec<Vec<u8>> {
+    let mut first: Vec<Vec<u8>> = Vec::new();
+    for slice in slices {
+        let read = channel_files::messages(slice, &mut Damages::default(), &mut |message| {
+            first.push(message.data.to_vec());
+            first.len() < 2
+        });
+        if read.is_ok_and(|all| !all) {
+            break;
+        }
+    }
+    first
+}
+
+/// Subscriptions as the engines know them: the members of a group are one. What is not durable goes on if its client is
+/// there.
+fn groups(subscriptions: Vec<Subscription>, clients: &BTreeMap<String, ClientInfo>) -> Vec<ImportedGroup> {
+    let mut named: BTreeMap<(String, String, String), ImportedGroup> = BTreeMap::new();
+    let mut alone = Vec::new();
+    for subscription in subscriptions {
+        let Subscription { client_id, durable, queue, inbox, ack_inbox, .. } = subscription;
+        let Subscription { max_in_flight, ack_wait_secs, last_sent, pending, .. } = subscription;
+        let is_there = !inbox.is_empty() && clients.contains_key(&client_id);
+        if durable.is_empty() && !is_there {
+            continue;
+        }
+        let owner = if queue.is_empty() && !durable.is_empty() { client_id.clone() } else { String::new() };
+        let group = if durable.is_empty() && queue.is_empty() {
+            alone.push(ImportedGroup::default());
+            alone.last_mut().expect("just added")
+        } else {
+            named.entry((owner.clone(), durable.clone(), queue.clone())).or_default()
+        };
+        (group.client_id, group.durable, group.queue) = (owner, durable, queue);
+        group.ack_wait_secs = group.ack_wait_secs.max(ack_wait_secs);
+        group.last_sent = group.last_sent.max(last_sent);
+        group.pending.extend(pending);
+        if is_there {
+            group.members.push(ImportedMember { client_id, inbox, ack_inbox, max_in_flight, ack_wait_secs });
+        }
+    }
+    named.into_values().chain(alone).collect()
+}

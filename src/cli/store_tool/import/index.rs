@@ -1,0 +1,129 @@
+//! What nats-server knew of a stream's blocks when it stopped: `index.db`.
+//!
+//! Messages that fall out of a stream by its limits leave no trace in the blocks. So only this file tells them from
+//! those that are there, if it was written after them.
+//!
+//! ```text
+//! 0   2    11 and the version, 1 to 4
+//! 2        messages, bytes, first number and time, last number and time
+//!          count of subjects; each: length, subject, messages, first and last block
+//!          count of blocks; each: number, bytes, first number and time, last number and time, count of deleted messages,
+//!            of those with a lifetime (from version 2), of schedules (from version 3), and the set of deleted ones
+//!          number of the last block, and its last eight bytes
+//! end 8    checksum
+//! ```
+//!
+//! Numbers are LEB128, times zigzag.
+
+use std::collections::BTreeMap;
+
+use roaring::RoaringTreemap;
+
+use super::blocks::{checksum, key_of};
+use crate::base::clock::Time;
+use crate::storage::log::format::varint::{ReadError, Reader};
+
+const MAGIC: u8 = 11;
+const VERSION_MAX: u8 = 4;
+const SET_MAGIC: u8 = 22;
+
+/// What there is in a block.
+#[derive(Debug)]
+pub(super) struct Extent {
+    first: u64,
+    last: u64,
+    deleted: RoaringTreemap,
+}
+
+impl Extent {
+    pub(super) fn has(&self, seq: u64) -> bool {
+        (self.first..=self.last).contains(&seq) && !self.deleted.contains(seq)
+    }
+
+    /// How many messages it has after `seq`, without those that were `deleted_since`.
+    pub(super) fn count_after(&self, seq: u64, deleted_since: &RoaringTreemap) -> u64 {
+        let seq = seq.max(self.first.saturating_sub(1));
+        if seq >= self.last {
+            return 0;
+        }
+        let deleted = &self.deleted | deleted_since;
+        self.last - seq - (deleted.rank(self.last) - deleted.rank(seq))
+    }
+
+    /// First and last number, if there are messages.
+    pub(super) fn ends(&self) -> Option<(u64, u64)> {
+        let numbers = (self.last + 1).saturating_sub(self.first);
+        (numbers > self.deleted.len()).then_some((self.first, self.last))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Index {
+    pub(super) last: (u64, Time),
+    pub(super) blocks: BTreeMap<u32, Extent>,
+    /// The number of the last block, and how it ended.
+    pub(super) end: (u32, [u8; 8]),
+}
+
+/// Reads the file; `None` if it makes no sense.
+pub(super) fn read(stream: &str, file: &[u8]) -> Option<Index> {
+    let (content, sum) = file.split_last_chunk::<8>()?;
+    if checksum(key_of(stream), &[content]) != *sum {
+        return None;
+    }
+    match content.split_first_chunk() {
+        Some(([MAGIC, version @ 1..=VERSION_MAX], content)) => decode(*version, content).ok(),
+        _ => None,
+    }
+}
+
+fn decode(version: u8, content: &[u8]) -> Result<Index, ReadError> {
+    let mut reader = Reader::new(content);
+    let (_messages, _bytes, _first) = (reader.number()?, reader.number()?, reader.number()?);
+    let _first_time = reader.signed()?;
+    let last = (reader.number()?, reader.signed()?);
+    for _ in 0..reader.number()? {
+        let _subject = reader.bytes()?;
+        let (messages, _first_block) = (reader.number()?, reader.number()?);
+        if messages > 1 || version >= 4 {
+            let _last_block = reader.number()?;
+        }
+    }
+    let mut blocks = BTreeMap::new();
+    for _ in 0..reader.number()? {
+        let (block, _bytes) = (reader.small()?, reader.number()?);
+        let (first, _time) = (reader.number()?, reader.signed()?);
+        let (last, _time) = (reader.number()?, reader.signed()?);
+        let deleted = reader.number()?;
+        for _ in 2..=version.min(3) {
+            let _with_lifetime_or_schedule = reader.number()?;
+        }
+        let deleted = if deleted > 0 { set(&mut reader)? } else { RoaringTreemap::new() };
+        blocks.insert(block, Extent { first, last: last.min(u64::MAX - 1), deleted });
+    }
+    Ok(Index { last, blocks, end: (reader.small()?, reader.array()?) })
+}
+
+/// A set of numbers: 22, the version, counts of nodes and of numbers (4 bytes each), and the nodes: the number at which
+/// each begins, its bits in words, and its height in a tree (2 bytes). Version 1 has 64 words in a node, version 2 has 32.
+fn set(reader: &mut Reader<'_>) -> Result<RoaringTreemap, ReadError> {
+    let words = match reader.array()? {
+        [SET_MAGIC, 1] => 64,
+        [SET_MAGIC, 2] => 32,
+        _ => return Err(ReadError::TooLarge),
+    };
+    let (nodes, _numbers) = (u32::from_le_bytes(reader.array()?), reader.array::<4>()?);
+    let mut set = RoaringTreemap::new();
+    for _ in 0..nodes {
+        let base = u64::from_le_bytes(reader.array()?);
+        for word in 0..words {
+            let mut bits = u64::from_le_bytes(reader.array()?);
+            while bits != 0 {
+                set.insert(base.saturating_add(word * 64 + u64::from(bits.trailing_zeros())));
+                bits &= bits - 1;
+            }
+        }
+        let _height = reader.array::<2>()?;
+    }
+    Ok(set)
+}

@@ -1,0 +1,145 @@
+//! A log that is opened to be asked, and never written to.
+//!
+//! The engines are the same as in a server: what they say here is what a server would say that opens these files. They
+//! ask for files to be made ready and for batches to be written as ever; of all that only the reads are carried out.
+
+use crate::base::clock::{Clock, Time};
+use crate::storage::consumer;
+use crate::storage::log::recovery::Refusal;
+use crate::storage::log::recovery::survey::survey;
+use crate::storage::log::{Depth, Durable, Incarnation, LogId, Message, Outcome, Request, Step, StoreId};
+use crate::storage::store::{Access, ConsumerKey, Got, Notice, Options, Outlet, Report, Store};
+use crate::storage::stream::State;
+
+use super::directory::{SegmentFiles, StoreDirectory, Unusable};
+use crate::storage::log::recovery::Files as _;
+
+/// An opened log. See the module.
+pub(crate) struct Reading<'a> {
+    files: SegmentFiles<'a>,
+    store: Store,
+    report: Report,
+    now: Clock,
+}
+
+/// What a turn has brought.
+#[derive(Clone, Copy, Debug, Default)]
+struct Turn {
+    /// There was something to do.
+    busy: bool,
+    /// Something could not be read.
+    failed: bool,
+}
+
+/// Opens a log as it was when its last batch was written.
+pub(super) fn open<'a>(
+    directory: &StoreDirectory,
+    log: LogId,
+    on_read: &'a dyn Fn(u64),
+) -> Result<Reading<'a>, Unusable> {
+    let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
+    let mut files = directory.files(log, on_read);
+    let time = survey(&mut files, log, directory.store(), |survey| {
+        let mut time = 0;
+        if let Some(end) = survey.end() {
+            survey.scan(end.position.segment(), Depth::Indexes, |step| {
+                if let Step::Batch(batch) = step {
+                    time = batch.head().time;
+                }
+            });
+        }
+        time
+    });
+    Reading::open(files, log, directory.store(), time.map_err(refused)?).map_err(refused)
+}
+
+impl<'a> Reading<'a> {
+    /// Opens the log as it was at `now`: what reaches its greatest age later is still there.
+    ///
+    /// # Errors
+    /// When the log cannot be opened at all.
+    pub(crate) fn open(mut files: SegmentFiles<'a>, log: LogId, store: StoreId, now: Time) -> Result<Self, Refusal> {
+        // Cleaning would fill memory with what is never written.
+        let now = Clock::at(now);
+        let options = Options { cleaning_bytes_per_second: 1, ..Options::default() };
+        let opened = Store::open_for(Access::Read, &mut files, &now, log, store, options)?;
+        Ok(Self { files, store: opened.store, report: opened.report, now })
+    }
+
+    /// Everything in it.
+    #[must_use]
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// What opening it has found.
+    #[must_use]
+    pub(crate) fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Exact numbers of a stream; `None` if what they are counted from cannot be read.
+    pub(crate) fn state(&mut self, of: Incarnation) -> Option<State> {
+        loop {
+            if let Some(state) = self.store.state(of).ok()? {
+                return Some(state);
+            }
+            let turn = self.turn();
+            if turn.failed || !turn.busy {
+                return None;
+            }
+        }
+    }
+
+    /// Hands a message to `take`. Returns whether it is there and can be read.
+    pub(crate) fn message(&mut self, of: Incarnation, seq: u64, mut take: impl FnMut(&Message<'_>)) -> bool {
+        loop {
+            match self.store.get(of, seq, &mut take) {
+                Ok(Got::Message) => return true,
+                Ok(Got::Nothing | Got::Unreadable(_)) | Err(_) => return false,
+                Ok(Got::Later) => {}
+            }
+            let turn = self.turn();
+            if turn.failed || !turn.busy {
+                return false;
+            }
+        }
+    }
+
+    /// Lets the engines work once, and carries out the reads they ask for.
+    fn turn(&mut self) -> Turn {
+        let mut requests = Vec::new();
+        let mut notices = Notices::default();
+        let next = self.store.turn(&self.now, &mut notices, &mut requests);
+        let mut turn = Turn { busy: next.again, failed: notices.failed };
+        for request in requests {
+            let Request::Read { id, slot, offset, bytes } = request else { continue };
+            turn.busy = true;
+            let outcome = match self.files.read(slot, offset, bytes as usize) {
+                Ok(bytes) => Outcome::Read(bytes::Bytes::from_owner(bytes)),
+                Err(fault) => Outcome::Failed(fault),
+            };
+            turn.failed |= matches!(outcome, Outcome::Failed(_));
+            self.store.completed(&self.now, id, outcome, &mut notices);
+        }
+        turn
+    }
+}
+
+/// Nobody gets anything here.
+#[derive(Default)]
+pub(super) struct Notices {
+    failed: bool,
+}
+
+impl Outlet for Notices {
+    fn deliver(&mut self, _: ConsumerKey, _: consumer::Target, _: &Message<'_>, _: &consumer::Delivery) {}
+
+    fn event(&mut self, _: ConsumerKey, _: consumer::Event) {}
+
+    fn flushed(&mut self, _: &Durable) {}
+
+    fn notice(&mut self, notice: &Notice) {
+        self.failed |= matches!(notice, Notice::ReadFailed { .. });
+    }
+}

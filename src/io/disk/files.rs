@@ -1,0 +1,316 @@
+//! The files of a shard's logs: carries out what [`crate::storage::log`] asks for.
+//!
+//! Commits and reads go through the shard's own poller ([`crate::io::poller`]), the one that tells readiness of its
+//! sockets, so that a shard waits for both at one place. (glommio has rings of its own for files; waiting for those and
+//! for the poller at once would cost a system call more per turn, and its probe for polled I/O can spin a core.) A
+//! commit is a write and an `fdatasync` behind it, without a wake-up between the two.
+//!
+//! Making files ready, which takes many milliseconds, removing them and writing notes is the work of a thread beside
+//! the shard.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use crossbeam_channel::{Receiver, Sender};
+
+use super::log_directory::{Access, LogDirectory};
+use crate::io::poller::Poller;
+use crate::io::poller::operations::{Ended, Finished};
+use crate::storage::log::aligned::AlignedBuf;
+use crate::storage::log::{Answer, DiskFault, LogId, Outcome, Request, RequestId, Slot};
+
+/// Files of one log that are kept open.
+const OPEN_FILES_MAX: usize = 256;
+/// Bits of a tag that hold the number of a request; the log's is above.
+const REQUEST_BITS: u32 = 48;
+
+/// Work for the thread beside the shard.
+#[derive(Debug)]
+struct Chore {
+    log: LogId,
+    directory: LogDirectory,
+    id: RequestId,
+    task: Task,
+}
+
+#[derive(Clone, Debug)]
+enum Task {
+    /// With so many bytes.
+    Prepare {
+        slot: Slot,
+        bytes: u32,
+        fill: bool,
+    },
+    Remove(Slot),
+    /// With this content.
+    Note(Vec<u8>),
+}
+
+/// How a chore ended; a prepared file comes back open.
+#[derive(Debug)]
+struct Done {
+    log: LogId,
+    id: RequestId,
+    outcome: Result<Option<(Slot, File)>, DiskFault>,
+    free: Option<u64>,
+}
+
+/// The files of one log.
+#[derive(Debug)]
+struct LogFiles {
+    directory: LogDirectory,
+    open: HashMap<Slot, OpenFile>,
+    uses: u64,
+    /// Where what is being read lies, if it has to be decrypted.
+    reads: HashMap<RequestId, (Slot, u64)>,
+    /// What the last commit was encrypted into, for the next one: fresh memory costs more than the cipher.
+    encrypted: Vec<Arc<AlignedBuf>>,
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    file: Arc<File>,
+    /// When it was used, by a count of uses.
+    used: u64,
+}
+
+/// Carries out the requests of the logs of one shard, on its thread.
+#[derive(Debug)]
+pub(crate) struct Files {
+    logs: HashMap<LogId, LogFiles>,
+    chores: Option<Sender<Chore>>,
+    done: Receiver<Done>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Files {
+    /// Without logs yet. `wake` is called, on another thread, when there may be something to
+    /// [collect](Files::collect) that the poller knows nothing of.
+    ///
+    /// # Errors
+    /// When the thread cannot be started.
+    pub(crate) fn new(wake: impl Fn() + Send + 'static) -> io::Result<Self> {
+        // A log has one chore of each kind at a time.
+        let (chores, todo) = crossbeam_channel::unbounded::<Chore>();
+        let (finished, done) = crossbeam_channel::unbounded();
+        let thread = std::thread::Builder::new().name("leat-files".into()).spawn(move || {
+            for chore in todo {
+                if finished.send(chore.carry_out()).is_err() {
+                    return;
+                }
+                wake();
+            }
+        })?;
+        Ok(Self { logs: HashMap::new(), chores: Some(chores), done, thread: Some(thread) })
+    }
+
+    /// Takes over the files of a log.
+    pub(crate) fn add(&mut self, log: LogId, directory: LogDirectory) {
+        if directory.access() == Access::Buffered {
+            tracing::warn!("{} takes no direct I/O: its files are cached twice", directory.path().display());
+        }
+        self.logs.insert(log, LogFiles::new(directory));
+    }
+
+    /// Begins to carry out `request` of a log; what fails at once is answered through `answers`.
+    ///
+    /// # Errors
+    /// When the poller fails.
+    pub(crate) fn begin(
+        &mut self,
+        poller: &mut Poller,
+        log: LogId,
+        request: Request,
+        answers: &mut Vec<Answer>,
+    ) -> io::Result<()> {
+        let Some(files) = self.logs.get_mut(&log) else {
+            answers.push(failed(log, request.id(), DiskFault::Missing));
+            return Ok(());
+        };
+        match request {
+            Request::Prepare { id, slot, bytes, fill } => {
+                self.chore(log, id, Task::Prepare { slot, bytes, fill }, answers);
+            }
+            Request::Remove { id, slot } => {
+                files.open.remove(&slot);
+                self.chore(log, id, Task::Remove(slot), answers);
+            }
+            Request::Note { id, content } => self.chore(log, id, Task::Note(content), answers),
+            Request::Commit { id, slot, offset, data } => match files.file(slot) {
+                Ok(file) => {
+                    let (file, offset) = (Arc::clone(file), u64::from(offset));
+                    poller.commit(&file, offset, files.encrypt(slot, offset, data), tag(log, id))?;
+                }
+                Err(error) => answers.push(failed(log, id, DiskFault::of(&error))),
+            },
+            Request::Read { id, slot, offset, bytes } => match files.file(slot) {
+                Ok(file) => {
+                    poller.read(file, u64::from(offset), bytes as usize, tag(log, id))?;
+                    if files.directory.cipher().is_some() {
+                        files.reads.insert(id, (slot, u64::from(offset)));
+                    }
+                }
+                Err(error) => answers.push(failed(log, id, DiskFault::of(&error))),
+            },
+        }
+        Ok(())
+    }
+
+    fn chore(&self, log: LogId, id: RequestId, task: Task, answers: &mut Vec<Answer>) {
+        let directory = self.logs.get(&log).map(|files| files.directory.clone());
+        let sent = self
+            .chores
+            .as_ref()
+            .zip(directory)
+            .is_some_and(|(chores, directory)| chores.send(Chore { log, directory, id, task }).is_ok());
+        if !sent {
+            answers.push(failed(log, id, DiskFault::Io(libc::EIO)));
+        }
+    }
+
+    /// What has ended since the last call.
+    pub(crate) fn collect(&mut self, poller: &mut Poller, answers: &mut Vec<Answer>) {
+        while let Some(Finished { tag, ended }) = poller.finished() {
+            let (log, id) = untag(tag);
+            let encrypted =
+                self.logs.get_mut(&log).and_then(|files| files.reads.remove(&id).zip(files.directory.cipher()));
+            let outcome = match ended {
+                Ended::Committed => Outcome::Done,
+                Ended::Read(mut read) => {
+                    if let Some(((slot, offset), cipher)) = encrypted {
+                        cipher.decrypt(slot, offset, read.bytes_mut());
+                    }
+                    Outcome::Read(read.freeze())
+                }
+                Ended::Short => Outcome::Failed(DiskFault::Short),
+                Ended::Failed(error) => Outcome::Failed(DiskFault::of(&error)),
+            };
+            answers.push(Answer { log, id, outcome, free: None });
+        }
+        while let Ok(Done { log, id, outcome, free }) = self.done.try_recv() {
+            let outcome = match outcome {
+                Ok(file) => {
+                    if let (Some((slot, file)), Some(files)) = (file, self.logs.get_mut(&log)) {
+                        files.insert(slot, file);
+                    }
+                    Outcome::Done
+                }
+                Err(fault) => {
+                    if fault.is_lack_of_files()
+                        && let Some(files) = self.logs.get_mut(&log)
+                    {
+                        // For the next attempt.
+                        files.close_some();
+                    }
+                    Outcome::Failed(fault)
+                }
+            };
+            answers.push(Answer { log, id, outcome, free });
+        }
+    }
+}
+
+impl Drop for Files {
+    /// Waits for the chores at hand.
+    fn drop(&mut self) {
+        self.chores = None;
+        if let Some(thread) = self.thread.take() {
+            // It has nothing to tell that anybody could act on now.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl LogFiles {
+    fn new(directory: LogDirectory) -> Self {
+        Self { directory, open: HashMap::new(), uses: 0, reads: HashMap::new(), encrypted: Vec::new() }
+    }
+
+    /// What is to be written for a commit: an encrypted copy, if the log is encrypted. The data itself is what the
+    /// cache keeps.
+    fn encrypt(&mut self, slot: Slot, offset: u64, data: Vec<Arc<AlignedBuf>>) -> Vec<Arc<AlignedBuf>> {
+        let Some(cipher) = self.directory.cipher() else { return data };
+        let is_idle = |piece: &mut Arc<_>| Arc::strong_count(piece) == 1;
+        let idle: Vec<_> = self.encrypted.extract_if(.., is_idle).filter_map(Arc::into_inner).collect();
+        let (mut idle, mut at) = (idle.into_iter(), offset);
+        let encrypted = data.iter().map(|plain| {
+            let mut piece = idle.next().unwrap_or_default();
+            piece.clear();
+            cipher.append(slot, at, plain, &mut piece);
+            at += plain.len() as u64;
+            Arc::new(piece)
+        });
+        let encrypted: Vec<_> = encrypted.collect();
+        self.encrypted.extend(encrypted.iter().cloned());
+        encrypted
+    }
+
+    fn file(&mut self, slot: Slot) -> io::Result<&Arc<File>> {
+        self.uses += 1;
+        if !self.open.contains_key(&slot) {
+            let file = match self.directory.open_file(slot) {
+                Err(error) if DiskFault::of(&error).is_lack_of_files() && self.close_some() => {
+                    self.directory.open_file(slot)?
+                }
+                opened => opened?,
+            };
+            self.insert(slot, file);
+        }
+        let open = self.open.get_mut(&slot).ok_or(io::ErrorKind::NotFound)?;
+        open.used = self.uses;
+        Ok(&open.file)
+    }
+
+    /// Closes all files but the one used last, which is probably being written. Returns whether there were others.
+    fn close_some(&mut self) -> bool {
+        let last = self.open.values().map(|open| open.used).max();
+        let before = self.open.len();
+        self.open.retain(|_, open| Some(open.used) == last);
+        self.open.len() < before
+    }
+
+    /// Keeps a file open. One that is closed for it may be in use by operations: the kernel has a hold of its own on
+    /// it.
+    fn insert(&mut self, slot: Slot, file: File) {
+        if self.open.len() >= OPEN_FILES_MAX
+            && let Some(oldest) = self.open.iter().min_by_key(|(_, open)| open.used).map(|(slot, _)| *slot)
+        {
+            self.open.remove(&oldest);
+        }
+        self.open.insert(slot, OpenFile { file: Arc::new(file), used: self.uses });
+    }
+}
+
+impl Chore {
+    fn carry_out(self) -> Done {
+        let Self { log, directory, id, task } = self;
+        let outcome = match task {
+            Task::Prepare { slot, bytes, fill } => directory.prepare(slot, bytes, fill).map(|file| Some((slot, file))),
+            Task::Remove(slot) => directory.remove(slot).map(|()| None),
+            Task::Note(content) => directory.note(&content).map(|()| None),
+        };
+        let outcome = outcome.map_err(|error| DiskFault::of(&error));
+        Done { log, id, outcome, free: directory.free_bytes() }
+    }
+}
+
+fn failed(log: LogId, id: RequestId, fault: DiskFault) -> Answer {
+    Answer { log, id, outcome: Outcome::Failed(fault), free: None }
+}
+
+/// Requests are numbered by each log for itself.
+fn tag(log: LogId, id: RequestId) -> u64 {
+    debug_assert!(id.0 >> REQUEST_BITS == 0, "one every nanosecond for three days");
+    u64::from(log.0) << REQUEST_BITS | id.0
+}
+
+fn untag(tag: u64) -> (LogId, RequestId) {
+    (LogId((tag >> REQUEST_BITS) as u16), RequestId(tag & ((1 << REQUEST_BITS) - 1)))
+}
+
+#[cfg(test)]
+#[path = "files_tests.rs"]
+mod tests;

@@ -1,0 +1,270 @@
+//! Which store a directory holds, by the files that say so, and who uses it.
+#![expect(unsafe_code, reason = "system calls without a safe wrapper")]
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::layout::{IDENTITY, ON_ITS_WAY};
+use super::regular_file;
+use crate::storage::log::StoreId;
+
+/// No identity is longer.
+const IDENTITY_BYTES_MAX: usize = 4096;
+/// The format of a store, which tells whether it is encrypted.
+const PLAIN: u32 = 3;
+const ENCRYPTED: u32 = 4;
+/// The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
+/// of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
+const EARLIER_PLAIN: u32 = 1;
+const EARLIER_ENCRYPTED: u32 = 2;
+
+/// Which store this is, as its files say.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Identity {
+    format: u32,
+    /// The [`StoreId`], in hexadecimal digits.
+    store: String,
+    logs: u16,
+    /// CRC-32 of the fields above as text, with a space between each two. The same in all formats.
+    checksum: u32,
+}
+
+/// Which store a directory holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Named {
+    pub(crate) store: StoreId,
+    /// How many logs it has.
+    pub(crate) logs: u16,
+    /// Its segments are encrypted, see [`super::encryption`].
+    pub(crate) is_encrypted: bool,
+}
+
+/// What a file says of the identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IdentityFile {
+    /// The store.
+    Sound(Named),
+    /// Nothing that makes sense.
+    Damaged,
+    /// It is not there.
+    Missing,
+}
+
+/// Why an identity cannot be told.
+#[derive(Debug)]
+pub(crate) enum IdentityError {
+    /// The file cannot be read.
+    Io(PathBuf, io::Error),
+    /// It was written by a later version, in this format.
+    Later(PathBuf, u32),
+}
+
+impl fmt::Display for IdentityError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::Later(path, format) => {
+                write!(f, "{}: format {format} is later than {ENCRYPTED}, which this version knows", path.display())
+            }
+        }
+    }
+}
+
+impl Identity {
+    pub(crate) fn new(Named { store, logs, is_encrypted }: Named) -> Self {
+        let format = if is_encrypted { ENCRYPTED } else { PLAIN };
+        let mut identity = Self { format, store: data_encoding::HEXLOWER.encode(&store.0), logs, checksum: 0 };
+        identity.checksum = identity.sum();
+        identity
+    }
+
+    fn sum(&self) -> u32 {
+        crc32fast::hash(format!("{} {} {}", self.format, self.store, self.logs).as_bytes())
+    }
+
+    /// Writes it to a directory.
+    pub(crate) fn write(&self, directory: &Path) -> Result<(), IdentityError> {
+        let write = || {
+            let mut text = serde_json::to_vec(self)?;
+            text.push(b'\n');
+            regular_file::replace(directory, IDENTITY, &text)
+        };
+        write().map_err(|error| IdentityError::Io(directory.join(format!("{IDENTITY}{ON_ITS_WAY}")), error))
+    }
+}
+
+/// Reads the identity in a directory.
+///
+/// # Errors
+/// When it cannot be told what it says.
+pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
+    let path = directory.join(IDENTITY);
+    let text = match regular_file::read(&path, IDENTITY_BYTES_MAX) {
+        Ok(Some(text)) => text,
+        Ok(None) => return Ok(IdentityFile::Missing),
+        Err(error) => return Err(IdentityError::Io(path, error)),
+    };
+    let Ok(identity) = serde_json::from_slice::<Identity>(&text) else { return Ok(IdentityFile::Damaged) };
+    if identity.checksum != identity.sum() {
+        return Ok(IdentityFile::Damaged);
+    }
+    let is_encrypted = match identity.format {
+        PLAIN | EARLIER_PLAIN => false,
+        ENCRYPTED | EARLIER_ENCRYPTED => true,
+        later => return Err(IdentityError::Later(path, later)),
+    };
+    let id = data_encoding::HEXLOWER.decode(identity.store.as_bytes()).ok().and_then(|id| id.try_into().ok());
+    let named = |id| IdentityFile::Sound(Named { store: StoreId(id), logs: identity.logs, is_encrypted });
+    Ok(id.map_or(IdentityFile::Damaged, named))
+}
+
+/// Gives a sound identity of an earlier format the current one, so that earlier versions refuse the store instead of
+/// taking newer records for damage. On a full disk that is left for a later start: the store has to open to be emptied.
+///
+/// # Errors
+/// When the file cannot be read or written.
+pub(crate) fn raise_format(directory: &Path) -> Result<(), IdentityError> {
+    let IdentityFile::Sound(named) = read(directory)? else { return Ok(()) };
+    let (path, current) = (directory.join(IDENTITY), Identity::new(named));
+    let text = regular_file::read(&path, IDENTITY_BYTES_MAX).map_err(|error| IdentityError::Io(path, error))?;
+    if text.is_some_and(|text| serde_json::from_slice::<Identity>(&text).is_ok_and(|found| found == current)) {
+        return Ok(());
+    }
+    match current.write(directory) {
+        Err(IdentityError::Io(_, error))
+            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+        {
+            Ok(())
+        }
+        written => written,
+    }
+}
+
+/// How a store is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Use {
+    /// By one alone.
+    Alone,
+    /// To read it, beside others who do.
+    Reading,
+}
+
+/// The use of a store, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Lock(File);
+
+impl Lock {
+    /// The file that is locked.
+    pub(crate) fn file(&self) -> &File {
+        &self.0
+    }
+}
+
+impl Drop for Lock {
+    /// Closing the file is not enough: a child process has a copy of the descriptor until it calls exec, and the lock
+    /// would last as long.
+    fn drop(&mut self) {
+        // SAFETY: no pointers are passed, and the descriptor is that of an open file.
+        unsafe { libc::flock(self.0.as_raw_fd(), libc::LOCK_UN) };
+    }
+}
+
+/// Takes the store for this process by the lock's file. If somebody else has it: the number of that process, if it
+/// could be read.
+///
+/// # Errors
+/// When the file cannot be locked.
+pub(crate) fn lock(file: File, how: Use) -> io::Result<Result<Lock, Option<u32>>> {
+    let operation = if how == Use::Alone { libc::LOCK_EX } else { libc::LOCK_SH };
+    // SAFETY: no pointers are passed, and the descriptor is that of an open file.
+    if unsafe { libc::flock(file.as_raw_fd(), operation | libc::LOCK_NB) } == 0 {
+        return Ok(Ok(Lock(file)));
+    }
+    let error = io::Error::last_os_error();
+    if error.kind() != io::ErrorKind::WouldBlock {
+        return Err(error);
+    }
+    let mut holder = String::new();
+    // It may be gone by now, or have written nothing: then nobody is named.
+    let _ = file.take(IDENTITY_BYTES_MAX as u64).read_to_string(&mut holder);
+    Ok(Err(holder.trim().parse().ok()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// As a child process has one that has not called exec yet.
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || File::options().read(true).write(true).create(true).truncate(false).open(dir.path().join("lock"));
+        for how in [Use::Alone, Use::Reading] {
+            let file = open().unwrap();
+            let copy = file.try_clone().unwrap();
+            let taken = lock(file, how).unwrap().unwrap();
+            assert_eq!(lock(open().unwrap(), Use::Alone).unwrap().unwrap_err(), None, "{how:?}");
+            drop(taken);
+            assert!(lock(open().unwrap(), Use::Alone).unwrap().is_ok(), "{how:?}");
+            drop(copy);
+        }
+    }
+
+    /// Each bit of an identity counts.
+    #[test]
+    fn a_flipped_bit_is_noticed() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(read(dir.path()).unwrap(), IdentityFile::Missing);
+        let named = |is_encrypted| Named { store: StoreId([0xA5; 16]), logs: 4, is_encrypted };
+        for is_encrypted in [true, false] {
+            Identity::new(named(is_encrypted)).write(dir.path()).unwrap();
+            assert_eq!(read(dir.path()).unwrap(), IdentityFile::Sound(named(is_encrypted)));
+        }
+        let sound = fs::read(dir.path().join(IDENTITY)).unwrap();
+        // The newline at the end says nothing.
+        for bit in 0..(sound.len() - 1) * 8 {
+            let mut flipped = sound.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            fs::write(dir.path().join(IDENTITY), &flipped).unwrap();
+            assert_eq!(read(dir.path()).unwrap(), IdentityFile::Damaged, "bit {bit}");
+        }
+        for length in 0..sound.len() - 1 {
+            fs::write(dir.path().join(IDENTITY), &sound[..length]).unwrap();
+            assert_eq!(read(dir.path()).unwrap(), IdentityFile::Damaged, "{length} bytes");
+        }
+    }
+
+    #[test]
+    fn earlier_formats_are_read_and_raised() {
+        let dir = tempfile::tempdir().unwrap();
+        for (format, is_encrypted, raised) in [(1, false, 3), (2, true, 4)] {
+            let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted };
+            let mut earlier = Identity { format, ..Identity::new(named) };
+            earlier.checksum = earlier.sum();
+            earlier.write(dir.path()).unwrap();
+            raise_format(dir.path()).unwrap();
+            assert_eq!(read(dir.path()).unwrap(), IdentityFile::Sound(named));
+            let text = fs::read_to_string(dir.path().join(IDENTITY)).unwrap();
+            assert!(text.starts_with(&format!("{{\"format\":{raised},")), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_later_format_is_told_from_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false };
+        let mut later = Identity { format: 5, ..Identity::new(named) };
+        later.checksum = later.sum();
+        later.write(dir.path()).unwrap();
+        let untold = read(dir.path()).unwrap_err().to_string();
+        assert!(untold.ends_with("store.json: format 5 is later than 4, which this version knows"), "{untold}");
+    }
+}

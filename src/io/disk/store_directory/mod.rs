@@ -1,0 +1,359 @@
+//! The directory of a store: what it is, who uses it, and what in it is missing or does not belong there.
+//!
+//! Names are those of `layout`.
+//!
+//! A new store is made in an order that a crash can cut anywhere: directories first, then the copies, then
+//! `store.json`. Afterwards any of the copies is enough to open it; one that is damaged or gone is written anew and
+//! told of. A missing log is no reason to begin an empty one: the store is not opened. `unlocking` finds the key of an
+//! encrypted store.
+
+mod unlocking;
+
+use std::fmt;
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use crate::host::patience::{UNTIL_DRAINED, tried_while};
+use crate::io::disk::encryption::Keys;
+use crate::io::disk::identity::{self, Identity, IdentityError, IdentityFile, Lock, Named, Use};
+use crate::io::disk::layout::{self, IDENTITY, KEY, LOCK, NOTE, directory_of, log_named, slot_named};
+use crate::io::disk::log_directory::LogDirectory;
+use crate::io::disk::regular_file;
+use crate::io::disk::regular_file::flush_directory;
+use crate::storage::log::{LogId, StoreId};
+
+/// Only the owner has access to the directories of a store.
+const DIRECTORY_MODE: u32 = 0o700;
+
+/// A store that this process has for itself.
+#[derive(Debug)]
+pub struct StoreDirectory {
+    id: StoreId,
+    logs: Vec<LogDirectory>,
+    oddities: Vec<Oddity>,
+    /// Held as long as this value lives.
+    _lock: Lock,
+}
+
+/// Something in a store's directory that is not as it should be. The store works all the same.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Oddity {
+    /// This does not belong here. It is left alone.
+    Foreign(PathBuf),
+    /// This copy of the store's identity was damaged or gone; it has been written anew from another one.
+    Rewritten(PathBuf),
+}
+
+impl fmt::Display for Oddity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Foreign(path) => write!(f, "{} is not part of the store", path.display()),
+            Self::Rewritten(path) => {
+                write!(f, "{} was damaged or missing and has been written anew from a copy", path.display())
+            }
+        }
+    }
+}
+
+/// Why a store cannot be used.
+#[derive(Debug)]
+pub enum Unusable {
+    /// Something could not be read, written or made.
+    Io(PathBuf, io::Error),
+    /// Its path names something else, such as a file.
+    NotDirectory(PathBuf),
+    /// Another process uses it; its number, if it could be read.
+    InUse(PathBuf, Option<u32>),
+    /// It was written by a later version.
+    Later(String),
+    /// A log is missing.
+    MissingLog(PathBuf),
+    /// There are logs, but nothing says which store they belong to.
+    Nameless(PathBuf),
+    /// A log of another store is among its logs.
+    OtherStore(PathBuf),
+    /// It is encrypted, and there is no key.
+    Locked(PathBuf),
+    /// It is encrypted with another key.
+    WrongKey(PathBuf),
+    /// It is encrypted, and all files with its own key are gone.
+    KeyLost(PathBuf),
+}
+
+impl fmt::Display for Unusable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::NotDirectory(path) => write!(f, "storage directory is not a directory: {}", path.display()),
+            Self::InUse(path, Some(pid)) => write!(f, "{} is in use by process {pid}", path.display()),
+            Self::InUse(path, None) => write!(f, "{} is in use by another process", path.display()),
+            Self::Later(what) => f.write_str(what),
+            Self::MissingLog(path) => write!(f, "{} is missing", path.display()),
+            Self::Nameless(path) => {
+                write!(f, "{} has logs, but {IDENTITY} and all copies of it are damaged or missing", path.display())
+            }
+            Self::OtherStore(path) => write!(f, "{} belongs to another store", path.display()),
+            Self::Locked(path) => write!(f, "{} is encrypted, and no key is given", path.display()),
+            Self::WrongKey(path) => write!(f, "{} is encrypted with another key than the one given", path.display()),
+            Self::KeyLost(path) => {
+                write!(f, "{} is encrypted, and {KEY} and all copies of it are damaged or missing", path.display())
+            }
+        }
+    }
+}
+
+impl std::error::Error for Unusable {}
+
+impl From<IdentityError> for Unusable {
+    fn from(untold: IdentityError) -> Self {
+        match untold {
+            IdentityError::Io(path, error) => Self::Io(path, error),
+            IdentityError::Later(..) => Self::Later(untold.to_string()),
+        }
+    }
+}
+
+impl StoreDirectory {
+    /// Opens the store in a directory, or makes one there with so many `logs` if there is none.
+    ///
+    /// # Errors
+    /// Why not. What is there is as it was before.
+    pub fn open(path: &Path, logs: u16) -> Result<Self, Unusable> {
+        Self::open_with(path, logs, &Keys::default())
+    }
+
+    /// As [`StoreDirectory::open`], with the keys of an encrypted store. One that is not encrypted will be.
+    ///
+    /// # Errors
+    /// As [`StoreDirectory::open`].
+    pub(crate) fn open_with(path: &Path, logs: u16, keys: &Keys) -> Result<Self, Unusable> {
+        if !path.is_dir() {
+            DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
+                        Unusable::NotDirectory(path.to_owned())
+                    }
+                    _ => Unusable::Io(path.to_owned(), error),
+                }
+            })?;
+            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            flush_directory(parent).map_err(|error| Unusable::Io(parent.to_owned(), error))?;
+        }
+        let lock = lock(path)?;
+        let present = present_logs(path)?;
+        let main = identity::read(path)?;
+        let mut copies = Vec::new();
+        for log in &present {
+            let directory = log_path(path, *log);
+            copies.push((directory.clone(), identity::read(&directory)?));
+        }
+        let from_copies = copies.iter().find_map(|(_, told)| match told {
+            IdentityFile::Sound(named) => Some(*named),
+            IdentityFile::Damaged | IdentityFile::Missing => None,
+        });
+        let mut oddities = Vec::new();
+        let named = match (main, from_copies) {
+            (IdentityFile::Sound(named), _) => named,
+            (IdentityFile::Damaged | IdentityFile::Missing, Some(named)) => {
+                whole(path, &copies, named)?;
+                Identity::new(named).write(path)?;
+                oddities.push(Oddity::Rewritten(path.join(IDENTITY)));
+                named
+            }
+            (IdentityFile::Damaged | IdentityFile::Missing, None) => {
+                let mut used = copies.iter().map(|(directory, _)| was_used(directory));
+                if main == IdentityFile::Damaged || used.try_fold(false, |any, has| Ok::<_, Unusable>(any | has?))? {
+                    return Err(Unusable::Nameless(path.to_owned()));
+                }
+                let named = create(path, logs)?;
+                let told = (0..logs).map(|log| (log_path(path, log), IdentityFile::Sound(named)));
+                copies = told.collect();
+                named
+            }
+        };
+        whole(path, &copies, named)?;
+        let unlocked = unlocking::unlock(path, named, &copies, keys)?;
+        let Named { store: id, logs, .. } = named;
+        for (directory, told) in &copies {
+            if matches!(told, IdentityFile::Damaged | IdentityFile::Missing)
+                && number_of(directory).is_some_and(|log| log < logs)
+            {
+                Identity::new(Named { is_encrypted: unlocked.is_some(), ..named }).write(directory)?;
+                oddities.push(Oddity::Rewritten(directory.join(IDENTITY)));
+            }
+        }
+        let open = |log| {
+            let path = log_path(path, log);
+            let directory = LogDirectory::open(&path).map_err(|error| Unusable::Io(path, error))?;
+            Ok(directory.with_cipher(unlocked.as_ref().map(|unlocked| unlocked.key.cipher(LogId(log)))))
+        };
+        let directories = (0..logs).map(open).collect::<Result<Vec<_>, Unusable>>()?;
+        if let Some(unlocked) = unlocked.filter(|unlocked| unlocked.file.has_plain) {
+            unlocked.encrypt_plain(path, &directories, id)?;
+        }
+        [path].into_iter().chain(directories.iter().map(LogDirectory::path)).try_for_each(identity::raise_format)?;
+        foreign(path, logs, &mut oddities)?;
+        let logs = directories;
+        Ok(Self { id, logs, oddities, _lock: lock })
+    }
+
+    /// As [`StoreDirectory::open`], but waits while a process that is ending still uses the store. `waiting` is told
+    /// why, if it has to.
+    ///
+    /// # Errors
+    /// As [`StoreDirectory::open`].
+    pub(crate) fn open_patiently(
+        path: &Path,
+        logs: u16,
+        keys: &Keys,
+        waiting: impl FnOnce(&Unusable),
+    ) -> Result<Self, Unusable> {
+        let is_in_use = |error: &Unusable| matches!(error, Unusable::InUse(..));
+        match Self::open_with(path, logs, keys) {
+            Err(error) if is_in_use(&error) => waiting(&error),
+            outcome => return outcome,
+        }
+        tried_while(UNTIL_DRAINED, is_in_use, || Self::open_with(path, logs, keys))
+    }
+
+    /// The store's name.
+    #[must_use]
+    pub fn id(&self) -> StoreId {
+        self.id
+    }
+
+    /// The directory of each log.
+    #[must_use]
+    pub(crate) fn logs(&self) -> &[LogDirectory] {
+        &self.logs
+    }
+
+    /// The directory of a log, if the store has it.
+    #[must_use]
+    pub fn log(&self, id: LogId) -> Option<&LogDirectory> {
+        self.logs.get(usize::from(id.0))
+    }
+
+    /// Whether every user of the machine may enter both the store's directory and that of a log. The former alone may
+    /// be a mount point, and gives no access to messages.
+    pub(crate) fn is_world_accessible(&self) -> bool {
+        let is_open = |path: &Path| fs::metadata(path).is_ok_and(|found| found.mode() & libc::S_IXOTH != 0);
+        self.logs.iter().any(|log| log.path().ancestors().take(2).all(is_open))
+    }
+
+    /// What is not as it should be.
+    #[must_use]
+    pub fn oddities(&self) -> &[Oddity] {
+        &self.oddities
+    }
+}
+
+/// Makes a new store. Until the last step there is none.
+fn create(path: &Path, logs: u16) -> Result<Named, Unusable> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| Unusable::Io(path.to_owned(), io::Error::other(error)))?;
+    let named = Named { store: StoreId(bytes), logs, is_encrypted: false };
+    let identity = Identity::new(named);
+    for log in 0..logs {
+        let directory = log_path(path, log);
+        match DirBuilder::new().mode(DIRECTORY_MODE).create(&directory) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(Unusable::Io(directory, error)),
+            _ => {}
+        }
+    }
+    flush_directory(path).map_err(|error| Unusable::Io(path.to_owned(), error))?;
+    for log in 0..logs {
+        identity.write(&log_path(path, log))?;
+    }
+    identity.write(path)?;
+    Ok(named)
+}
+
+/// All logs are there, and none of them is another store's.
+fn whole(path: &Path, copies: &[(PathBuf, IdentityFile)], named: Named) -> Result<(), Unusable> {
+    for log in 0..named.logs {
+        let directory = log_path(path, log);
+        match copies.iter().find(|(copy, _)| *copy == directory) {
+            None => return Err(Unusable::MissingLog(directory)),
+            Some((_, IdentityFile::Sound(other))) if other.store != named.store => {
+                return Err(Unusable::OtherStore(directory));
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(())
+}
+
+fn log_path(path: &Path, log: u16) -> PathBuf {
+    path.join(directory_of(LogId(log)))
+}
+
+/// The number of the log that has that directory, if it is one's.
+fn number_of(directory: &Path) -> Option<u16> {
+    log_named(directory.file_name()?.to_str()?).map(|log| log.0)
+}
+
+fn entries(path: &Path) -> Result<Vec<PathBuf>, Unusable> {
+    let list = || fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>();
+    let mut entries = list().map_err(|error| Unusable::Io(path.to_owned(), error))?;
+    entries.sort();
+    Ok(entries)
+}
+
+fn present_logs(path: &Path) -> Result<Vec<u16>, Unusable> {
+    Ok(entries(path)?.iter().filter(|entry| entry.is_dir()).filter_map(|entry| number_of(entry)).collect())
+}
+
+/// Whether an entry has a name of that kind.
+fn has_name(entry: &Path, is_of_kind: impl FnOnce(&str) -> bool) -> bool {
+    entry.file_name().and_then(|name| name.to_str()).is_some_and(is_of_kind)
+}
+
+fn is_segment(entry: &Path) -> bool {
+    has_name(entry, |name| slot_named(name).is_some()) && entry.is_file()
+}
+
+/// Whether something was ever written to a log.
+fn was_used(directory: &Path) -> Result<bool, Unusable> {
+    Ok(entries(directory)?.iter().any(|entry| is_segment(entry) || has_name(entry, |name| name == NOTE)))
+}
+
+/// What is in the directories and belongs to nobody.
+fn foreign(path: &Path, logs: u16, oddities: &mut Vec<Oddity>) -> Result<(), Unusable> {
+    for entry in entries(path)? {
+        match number_of(&entry).filter(|log| *log < logs && entry.is_dir()) {
+            Some(_) => {
+                let strangers = entries(&entry)?.into_iter();
+                let strangers = strangers.filter(|entry| !is_segment(entry) && !has_name(entry, layout::is_in_log));
+                oddities.extend(strangers.map(Oddity::Foreign));
+            }
+            None if has_name(&entry, layout::is_in_store) => {}
+            None => oddities.push(Oddity::Foreign(entry)),
+        }
+    }
+    Ok(())
+}
+
+/// Takes the store for this process.
+fn lock(path: &Path) -> Result<Lock, Unusable> {
+    let place = path.join(LOCK);
+    let take = || {
+        let mut options = OpenOptions::new();
+        let file = regular_file::open(options.read(true).write(true).create(true).truncate(false), 0, &place)?;
+        let lock = match identity::lock(file, Use::Alone)? {
+            Ok(lock) => lock,
+            Err(holder) => return Ok(Err(holder)),
+        };
+        let mut file = lock.file();
+        file.set_len(0)?;
+        // On a full disk it stays empty.
+        let _ = writeln!(file, "{}", std::process::id());
+        Ok(Ok(lock))
+    };
+    take().map_err(|error| Unusable::Io(place.clone(), error))?.map_err(|pid| Unusable::InUse(path.to_owned(), pid))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,285 @@
+//! The system account: the events that a server publishes under `$SYS`, and the requests that it answers there.
+//!
+//! One thread does all of it, so that no shard makes JSON and the messages of a server leave in the order of their
+//! numbers. Shards leave requests and events in its [`Mailbox`]; it asks them for values as monitoring does, and has
+//! the first shard publish what it has to say. It waits until that is done, which bounds what is on its way. It sets
+//! no timer while the system account has neither clients nor other servers, and exports no stream.
+
+mod documents;
+mod options;
+mod reports;
+mod requests;
+mod servers;
+mod subjects;
+mod subscribers;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, TryRecvError, bounded};
+use serde::Serialize;
+
+use self::documents::{ConnDocument, Origin};
+use self::reports::Schedule;
+use self::servers::Servers;
+use self::subjects::Topic;
+use self::subscribers::Polls;
+use crate::auth::AccountNo;
+use crate::monitor::{Facts, Reporter};
+use crate::shard::fair_queue::FairQueue;
+use crate::shard::service::{Letter, Outbox, Purpose};
+use crate::shard::system::{ConnEvent, Mailbox, QUEUE_BYTES_MAX, Queue, Task};
+
+/// Longest wait for a shard's answer, and of the control thread for an announcement.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// Events, and reports of other servers, that are handled between two requests.
+const BATCH_MAX: usize = 256;
+/// Requests of the system account that go ahead of one of another account, which may take far longer than they do.
+const PRECEDENCE_MAX: usize = 256;
+/// Announcements that wait for the thread; more are dropped.
+const ANNOUNCEMENTS_MAX: usize = 64;
+/// Least time between two warnings of what was dropped.
+const WARNING_GAP: Duration = Duration::from_secs(10);
+
+/// What the thread needs of the server beside the values of monitoring.
+pub(crate) trait Broker: Send + 'static {
+    /// Gives a task to a shard.
+    fn give(&self, shard: usize, task: Task);
+    /// Has a shard take a turn.
+    fn wake(&self, shard: usize);
+    /// Has the configuration read again, and waits for the outcome.
+    fn reload(&self) -> Result<(), String>;
+}
+
+/// What the control thread has to say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Announcement {
+    /// Another configuration is in force.
+    Reloaded,
+    /// Clients are being sent away: other servers shall not count them any more.
+    LameDuck,
+    /// The last one.
+    Shutdown,
+}
+
+/// The running thread. It ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct SystemThread {
+    announcements: Sender<(Announcement, Sender<()>)>,
+}
+
+impl SystemThread {
+    /// Starts the thread. When this returns, every shard has its subscriptions.
+    pub(crate) fn start(reporter: Arc<Reporter>, broker: impl Broker) -> io::Result<Self> {
+        let facts = Arc::new(reporter.source.facts());
+        let (patterns, topics) = subjects::subscriptions(&facts.server_id);
+        let [(counts_changed, counts), (audience_changed, audience)] = [bounded(1), bounded(1)];
+        let mailbox = Arc::new(Mailbox {
+            account: facts.access.system_account(),
+            patterns,
+            requests: Queue::default(),
+            imported: FairQueue::new(2 * QUEUE_BYTES_MAX),
+            reports: Queue::default(),
+            events: Queue::default(),
+            counts_changed,
+            audience_changed,
+        });
+        let system = System {
+            reporter,
+            broker: Box::new(broker),
+            facts,
+            mailbox,
+            topics,
+            outbox: Outbox::default(),
+            seq: 0,
+            servers: Servers::default(),
+            schedule: Schedule::default(),
+            polls: Polls::default(),
+            warned_at: None,
+        };
+        system.ask_shards(|_: Sender<()>| Task::Attach(system.mailbox.clone()));
+        system.await_turns();
+        let (announcements, announced) = bounded(ANNOUNCEMENTS_MAX);
+        let signals = Signals { announced, counts, audience };
+        std::thread::Builder::new().name("leat-system".to_owned()).spawn(move || system.run(signals))?;
+        Ok(Self { announcements })
+    }
+
+    /// Tells the thread. Where the server is leaving, waits a moment until the event has been written to the
+    /// connections that want it.
+    pub(crate) fn announce(&self, announcement: Announcement) {
+        let (done, published) = bounded(1);
+        // The thread may be the one that waits for a reload.
+        if self.announcements.try_send((announcement, done)).is_ok() && announcement != Announcement::Reloaded {
+            let _ = published.recv_timeout(ANSWER_TIME);
+        }
+    }
+}
+
+/// What wakes the thread beside the queues of its mailbox.
+struct Signals {
+    announced: Receiver<(Announcement, Sender<()>)>,
+    counts: Receiver<()>,
+    audience: Receiver<()>,
+}
+
+/// The state of the thread.
+struct System {
+    reporter: Arc<Reporter>,
+    broker: Box<dyn Broker>,
+    /// As they were when the thread woke.
+    facts: Arc<Facts>,
+    mailbox: Arc<Mailbox>,
+    /// What each of the mailbox's patterns is for.
+    topics: Vec<Topic>,
+    outbox: Outbox,
+    /// Number of the last message that named this server.
+    seq: u64,
+    servers: Servers,
+    schedule: Schedule,
+    polls: Polls,
+    warned_at: Option<Instant>,
+}
+
+impl System {
+    fn run(mut self, signals: Signals) {
+        let mailbox = self.mailbox.clone();
+        self.review_audience();
+        let mut preferred = 0;
+        loop {
+            self.wait(&signals);
+            self.facts = Arc::new(self.reporter.source.facts());
+            for ConnEvent { account, subject, conn } in std::iter::from_fn(|| mailbox.events.pop()).take(BATCH_MAX) {
+                let document = documents::text(&ConnDocument::new(self.origin(), &conn));
+                self.post(Letter::publication(account, &subject), b"", &document);
+            }
+            match signals.announced.try_recv() {
+                Ok((Announcement::Reloaded, _)) => self.review_audience(),
+                Ok((Announcement::LameDuck, _done)) => self.take_leave("LAMEDUCK"),
+                Ok((Announcement::Shutdown, _done)) => {
+                    // Said once, however often it is announced.
+                    drop(signals);
+                    return self.take_leave("SHUTDOWN");
+                }
+                Err(TryRecvError::Disconnected) => return,
+                Err(TryRecvError::Empty) => {}
+            }
+            let reports = std::iter::from_fn(|| mailbox.reports.pop()).take(BATCH_MAX);
+            let own = (preferred < PRECEDENCE_MAX).then(|| mailbox.requests.pop()).flatten();
+            preferred = if own.is_some() { preferred + 1 } else { 0 };
+            for mail in reports.chain(own.or_else(|| mailbox.imported.pop())) {
+                self.handle(&mail);
+            }
+            if self.schedule.takes_changes() {
+                self.report_changes(&signals);
+            }
+            self.report_if_due();
+            self.finish_polls();
+            self.flush();
+            self.warn_of_dropped();
+        }
+    }
+
+    /// Sleeps until there is something to do.
+    fn wait(&self, signals: &Signals) {
+        let mut select = Select::new();
+        select.recv(&signals.announced);
+        select.recv(self.mailbox.requests.waiting());
+        select.recv(self.mailbox.imported.ready());
+        select.recv(self.mailbox.reports.waiting());
+        select.recv(self.mailbox.events.waiting());
+        if self.schedule.takes_changes() {
+            select.recv(&signals.counts);
+            select.recv(&signals.audience);
+        }
+        match self.schedule.deadline().into_iter().chain(self.polls.deadline()).min() {
+            Some(deadline) => _ = select.ready_deadline(deadline),
+            None => _ = select.ready(),
+        }
+    }
+
+    /// Publishes that this server is going, and waits until all shards have written that.
+    fn take_leave(&mut self, event: &str) {
+        self.schedule.end();
+        let origin = self.origin();
+        self.publish(format!("$SYS.SERVER.{}.{event}", self.facts.server_id), &origin);
+        self.flush();
+        self.await_turns();
+    }
+
+    /// This server, for the next message.
+    fn origin(&mut self) -> Origin {
+        self.seq += 1;
+        Origin::new(&self.facts, self.seq)
+    }
+
+    /// Publishes a document in the system account.
+    fn publish(&mut self, subject: impl AsRef<[u8]>, document: &impl Serialize) {
+        self.send(subject.as_ref(), b"", b"", &documents::text(document));
+    }
+
+    /// Publishes in the system account, unless there is no subject: a request need not name one for its answer.
+    fn send(&mut self, subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
+        if let Some(account) = self.mailbox.account {
+            let purpose = match reply {
+                [] if subject.starts_with(b"$SYS.") => Purpose::Publication,
+                [] => Purpose::Reply,
+                _ => Purpose::Request,
+            };
+            self.post(Letter { reply, purpose, ..Letter::to(account, subject) }, headers, payload);
+        }
+    }
+
+    fn post(&mut self, letter: Letter<'_>, headers: &[u8], payload: &[u8]) {
+        // Names of accounts are parts of subjects, and may hold anything.
+        if crate::base::subject::is_valid_subscription(letter.to) {
+            let letter = Letter { header_bytes: headers.len(), payload_bytes: payload.len(), ..letter };
+            self.outbox.post(&letter, |bytes| [headers, payload].iter().for_each(|part| bytes.extend_from_slice(part)));
+        }
+    }
+
+    /// Has the outbox published, and waits for that.
+    fn flush(&mut self) {
+        if self.outbox.is_empty() {
+            return;
+        }
+        let (done, published) = bounded(1);
+        self.broker.give(0, Task::Publish(std::mem::take(&mut self.outbox), done));
+        while published.recv_timeout(ANSWER_TIME) == Err(RecvTimeoutError::Timeout) {
+            self.broker.wake(0);
+        }
+    }
+
+    /// Waits until each shard has done its tasks and taken a turn.
+    fn await_turns(&self) {
+        self.ask_shards(|done| Task::Publish(Outbox::default(), done));
+    }
+
+    /// Gives a task to each shard, and gathers the answers that come in time.
+    fn ask_shards<T>(&self, task: impl Fn(Sender<T>) -> Task) -> Vec<T> {
+        let shards = self.facts.options.cores.len();
+        let (answer, answers) = bounded(shards);
+        (0..shards).for_each(|shard| self.broker.give(shard, task(answer.clone())));
+        drop(answer);
+        let deadline = Instant::now() + ANSWER_TIME;
+        std::iter::from_fn(|| answers.recv_deadline(deadline).ok()).collect()
+    }
+
+    fn account_named(&self, name: &str) -> Option<AccountNo> {
+        self.facts.access.account_named(name.as_bytes())
+    }
+
+    fn warn_of_dropped(&mut self) {
+        if self.warned_at.is_some_and(|at| at.elapsed() < WARNING_GAP) {
+            return;
+        }
+        let Mailbox { requests, imported, reports, events, .. } = &*self.mailbox;
+        let requests = requests.take_dropped() + imported.take_dropped();
+        let events = reports.take_dropped() + events.take_dropped();
+        if requests + events > 0 {
+            tracing::warn!("The system account does not keep up: dropped {requests} requests and {events} events");
+            self.warned_at = Some(Instant::now());
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Lets a store work, and hands what comes of it to the protocol that it concerns.
+
+use crate::auth::AccountNo;
+use crate::base::clock::Clock;
+use crate::jetstream;
+use crate::shard::service::{Interest, Outbox, Surroundings};
+use crate::storage::consumer::{Delivery, Event, Target};
+use crate::storage::log::{Durable, Incarnation, Message, Outcome, RequestId};
+use crate::storage::shared::SharedLog;
+use crate::storage::store::{self, ConsumerKey, Next, Notice, Takes};
+use crate::storage::stream::Marked;
+use crate::streaming;
+
+/// Where the results of a store go: to the protocol that a consumer belongs to.
+struct Outlet<'a> {
+    streaming: Option<streaming::Outlet<'a>>,
+    jetstream: Option<jetstream::Outlet<'a>>,
+    interest: &'a mut dyn Interest,
+    proof: &'a mut Option<Durable>,
+    faults: &'a mut Vec<String>,
+    out: &'a mut Outbox,
+}
+
+/// Lets consumers deliver, and asks for what the log needs.
+pub(super) fn turn(
+    log: &mut SharedLog,
+    now: &Clock,
+    around: &mut Surroundings<'_>,
+    streaming: Option<streaming::Outlet<'_>>,
+    jetstream: Option<jetstream::Outlet<'_>>,
+    out: &mut Outbox,
+) -> Next {
+    log.store.set_delivering(around.may_deliver);
+    let SharedLog { store, proof, faults, requests, .. } = log;
+    let interest = &mut *around.interest;
+    store.turn(now, &mut Outlet { streaming, jetstream, interest, proof, faults, out }, requests)
+}
+
+/// Tells the store how a request for a file has ended.
+pub(super) fn completed(log: &mut SharedLog, now: &Clock, id: RequestId, outcome: Outcome, free: Option<u64>) {
+    if let Some(free) = free {
+        log.store.set_free_space(free);
+    }
+    let SharedLog { store, proof, faults, .. } = log;
+    // Deliveries are of the turn.
+    let out = &mut Outbox::default();
+    let (streaming, jetstream, interest) = (None, None, &mut Nobody);
+    store.completed(now, id, outcome, &mut Outlet { streaming, jetstream, interest, proof, faults, out });
+    debug_assert!(out.is_empty(), "nothing is delivered here");
+}
+
+/// Nobody is asked while a request for a file ends.
+struct Nobody;
+
+impl Interest for Nobody {
+    fn is_wanted(&mut self, _: AccountNo, _: &[u8]) -> bool {
+        false
+    }
+}
+
+impl<'a> Outlet<'a> {
+    /// The protocol of a stream, if it is JetStream.
+    fn jetstream_of(&mut self, stream: Incarnation) -> Option<&mut jetstream::Outlet<'a>> {
+        let is_only = self.streaming.is_none();
+        self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has(stream))
+    }
+}
+
+impl store::Outlet for Outlet<'_> {
+    fn is_full(&self) -> bool {
+        self.streaming.as_ref().is_some_and(streaming::Outlet::is_full)
+    }
+
+    fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
+        let is_only = self.streaming.is_none();
+        match self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has_consumer(consumer)) {
+            Some(jetstream) => jetstream.takes(self.interest, consumer, to),
+            None => Takes::Now,
+        }
+    }
+
+    fn deliver(&mut self, consumer: ConsumerKey, to: Target, message: &Message<'_>, delivery: &Delivery) {
+        let is_only = self.streaming.is_none();
+        if let Some(jetstream) = self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has_consumer(consumer))
+        {
+            jetstream.deliver(self.out, consumer, to, message, delivery);
+        } else if let Some(streaming) = &mut self.streaming {
+            streaming.deliver(self.out, consumer, to, message, delivery);
+        }
+    }
+
+    fn event(&mut self, consumer: ConsumerKey, event: Event) {
+        let is_only = self.streaming.is_none();
+        if let Some(jetstream) = self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has_consumer(consumer))
+        {
+            jetstream.event(self.out, consumer, event);
+        }
+    }
+
+    fn flushed(&mut self, proof: &Durable) {
+        *self.proof = Some(*proof);
+    }
+
+    fn marked(&mut self, stream: Incarnation, marked: &Marked) {
+        if let Some(jetstream) = self.jetstream_of(stream) {
+            jetstream.marked(stream, marked);
+        }
+    }
+
+    fn shrunk(&mut self, stream: Incarnation) {
+        if let Some(jetstream) = self.jetstream_of(stream) {
+            jetstream.shrunk(stream);
+        }
+    }
+
+    fn notice(&mut self, notice: &Notice) {
+        let label = if self.streaming.is_some() { "STREAM" } else { "JetStream" };
+        match notice {
+            Notice::Faulted(_) => {
+                tracing::error!("{label}: {notice}");
+                self.faults.push(notice.to_string());
+            }
+            Notice::Healed => {
+                tracing::warn!("{label}: {notice}");
+                self.faults.clear();
+            }
+            Notice::Space { .. } => tracing::warn!("{label}: {notice}"),
+            Notice::Damaged { stream, .. } => {
+                if let Some(name) = self.jetstream.as_ref().and_then(|jetstream| jetstream.name_of(*stream)) {
+                    return tracing::error!("JetStream: {notice} (stream {name})");
+                }
+                let name = self.streaming.as_ref().and_then(|streaming| streaming.channel_of(*stream));
+                tracing::error!("STREAM: {notice} (channel {})", name.unwrap_or("none"));
+            }
+            Notice::ReadFailed { .. } | Notice::CutShort { .. } => tracing::error!("{label}: {notice}"),
+        }
+    }
+}

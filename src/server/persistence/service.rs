@@ -1,0 +1,166 @@
+//! The service in one shard: gives what has arrived to the protocol that it is for, and lets the stores work.
+
+use super::outlet;
+use crate::auth::AccountNo;
+use crate::base::clock::Clock;
+use crate::jetstream::{self, JetStream};
+use crate::monitor::{ServiceReport, ServiceWant};
+use crate::shard::Config;
+use crate::shard::service::{Due, Joined, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shard::snapshot::{Opaque, ServiceSnapshot};
+use crate::storage::log::{LogId, Outcome, Request, RequestId};
+use crate::storage::shared::SharedLog;
+use crate::streaming::Streaming;
+
+/// One shard's instance.
+#[derive(Debug)]
+pub(super) struct Persistence {
+    /// The logs of this shard.
+    pub(super) logs: Vec<SharedLog>,
+    pub(super) streaming: Option<Streaming>,
+    pub(super) jetstream: Option<JetStream>,
+    pub(super) stops: bool,
+}
+
+impl Service for Persistence {
+    fn subscriptions(&self) -> Vec<Subscription> {
+        self.streaming.iter().flat_map(Streaming::subscriptions).collect()
+    }
+
+    fn joined(&self) -> Option<Joined> {
+        self.streaming.as_ref().map(Streaming::joined)
+    }
+
+    fn configured(&mut self, now: &Clock, config: &Config, out: &mut Outbox) {
+        if let Some(streaming) = &mut self.streaming {
+            streaming.configured(config, out);
+        }
+        if let Some(jetstream) = &mut self.jetstream {
+            jetstream.configured(now, &mut self.logs, config, out);
+        }
+    }
+
+    fn message(&mut self, now: &Clock, mail: &ServiceMessage<'_>, out: &mut Outbox) {
+        if self.stops {
+            return;
+        }
+        if mail.tag >= jetstream::TAGS {
+            if let Some(jetstream) = &mut self.jetstream {
+                jetstream.message(now, &mut self.logs, mail, out);
+            }
+        } else if let Some(streaming) = &mut self.streaming {
+            streaming.message(now, &mut self.logs, mail, out);
+        }
+    }
+
+    fn relayed(&mut self, now: &Clock, _: u16, source: Source, said: &[u8], out: &mut Outbox) {
+        if self.stops {
+            return;
+        }
+        if said.first().is_some_and(|kind| *kind >= jetstream::relay::KINDS) {
+            if let Some(jetstream) = &mut self.jetstream {
+                jetstream.relayed(now, &mut self.logs, source, said, out);
+            }
+        } else if let Some(streaming) = &mut self.streaming {
+            streaming.relayed(now, &mut self.logs, source, said, out);
+        }
+    }
+
+    fn stalled(&mut self, now: &Clock, flow: u64) {
+        if let Some(jetstream) = self.jetstream.as_mut().filter(|_| flow >= jetstream::TAGS) {
+            jetstream.stalled(now, flow);
+        } else if let Some(streaming) = &mut self.streaming {
+            streaming.stalled(now);
+        }
+    }
+
+    fn interest_changed(&mut self, account: AccountNo, subject: &[u8]) {
+        if let Some(jetstream) = &mut self.jetstream {
+            jetstream.interest_changed(account, subject);
+        }
+    }
+
+    fn unheard(&mut self, now: &Clock, number: u64, out: &mut Outbox) {
+        if let Some(streaming) = &mut self.streaming {
+            streaming.unheard(now, &mut self.logs, number, out);
+        }
+    }
+
+    fn turn(&mut self, now: &Clock, around: &mut Surroundings<'_>, out: &mut Outbox) -> Due {
+        let (logs, stops) = (&mut self.logs, self.stops);
+        let streaming =
+            self.streaming.as_mut().and_then(|streaming| streaming.turn(now, logs, around.interest, stops, out));
+        let paused_until = self.streaming.as_ref().and_then(Streaming::paused_until);
+        around.may_deliver &= paused_until.is_none();
+        if let (Some(streaming), Some(jetstream)) = (&mut self.streaming, &mut self.jetstream) {
+            for (place, log) in logs.iter_mut().enumerate() {
+                let changes = streaming.take_changes(place);
+                if !changes.is_empty() {
+                    jetstream.channels_changed(now, (place, log), changes, out);
+                }
+            }
+        }
+        let jetstream = self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(now, logs, around, out));
+        let mut due = Due { again: false, deadline: [streaming, paused_until, jetstream].into_iter().flatten().min() };
+        for (index, log) in self.logs.iter_mut().enumerate() {
+            let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
+            let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
+            let next = outlet::turn(log, now, around, streaming, jetstream, out);
+            due.again |= next.again;
+            due.deadline = [due.deadline, next.deadline].into_iter().flatten().min();
+        }
+        self.jetstream.as_ref().map_or(due, |jetstream| jetstream.goes_on(&mut self.logs, due))
+    }
+
+    fn take_requests(&mut self, requests: &mut Vec<(LogId, Request)>) {
+        self.logs.iter_mut().for_each(|log| log.take_requests(requests));
+    }
+
+    fn completed(&mut self, now: &Clock, log: LogId, id: RequestId, outcome: Outcome, free: Option<u64>) {
+        if let Some(log) = self.logs.iter_mut().find(|known| known.id == log) {
+            outlet::completed(log, now, id, outcome, free);
+        }
+    }
+
+    fn rest(&mut self) {
+        self.logs.iter_mut().for_each(|log| log.store.rest());
+        if let Some(streaming) = &mut self.streaming {
+            streaming.rest();
+        }
+        if let Some(jetstream) = &mut self.jetstream {
+            jetstream.rest();
+        }
+    }
+
+    fn announce_shutdown(&mut self) {
+        self.logs.iter_mut().for_each(|log| log.store.end_pull_requests());
+    }
+
+    fn stop(&mut self, now: &Clock) {
+        self.stops = true;
+        self.logs.iter_mut().for_each(|log| log.store.stop(now));
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.logs.iter().all(SharedLog::is_stopped)
+    }
+
+    #[cfg(test)]
+    fn take_stores(&mut self) -> Vec<(LogId, crate::storage::store::Store)> {
+        self.logs.drain(..).map(|log| (log.id, log.store)).collect()
+    }
+
+    fn snapshot(&mut self, now: &Clock, want: &Opaque) -> ServiceSnapshot {
+        let details = want.get().map(|want| self.report(now, want).into()).unwrap_or_default();
+        ServiceSnapshot { faults: self.logs.iter().flat_map(SharedLog::faults).collect(), details }
+    }
+}
+
+impl Persistence {
+    fn report(&mut self, now: &Clock, want: &ServiceWant) -> ServiceReport {
+        let streaming = self.streaming.as_ref().filter(|_| want.streaming);
+        let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());
+        let jetstream = jetstream.map(|(jetstream, want)| jetstream.snapshot(now, &mut self.logs, want));
+        ServiceReport { streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)), jetstream }
+    }
+}

@@ -1,0 +1,337 @@
+//! Starts the service: opens the store, and makes an instance for each shard.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::service::Persistence;
+use crate::base::clock::Clock;
+use crate::config::streaming::StoreType;
+use crate::config::{self, Secret};
+use crate::host::{self, Problem, patience};
+use crate::io::disk::encryption::Keys;
+use crate::io::disk::in_place::Overwrites;
+use crate::io::disk::layout::IDENTITY;
+use crate::io::disk::log_directory::{LogDirectory, LogReader};
+use crate::io::disk::store_directory::{StoreDirectory, Unusable};
+use crate::io::driver::ServicePlan;
+use crate::jetstream;
+use crate::shard::service::Service;
+use crate::storage::log::recovery::Refusal;
+use crate::storage::log::segments::Sizes;
+use crate::storage::log::{LogId, StoreId};
+use crate::storage::shared::{Places, SharedLog};
+use crate::storage::store::{self, Opened, Store};
+use crate::streaming::{self, report};
+
+/// Why the service cannot start.
+#[derive(Debug)]
+pub enum CannotStart {
+    /// The directory of the store.
+    Directory(Unusable),
+    /// There is a store of the reference; the directory, and what has been found in it.
+    Foreign(PathBuf, PathBuf),
+    /// One directory for NATS Streaming and another one for JetStream.
+    TwoDirectories(PathBuf, PathBuf),
+    /// Its key: NATS Streaming and JetStream have different ones.
+    TwoKeys,
+    /// It is to be encrypted without a key.
+    NoKey,
+    /// One of its logs.
+    Log(PathBuf, Refusal),
+    /// It belongs to a service of another name.
+    OtherCluster(streaming::OtherCluster),
+    /// The limits of this process.
+    Limit(Problem),
+    /// Threads, or randomness.
+    Io(io::Error),
+    /// The process is to end.
+    Ending,
+}
+
+impl fmt::Display for CannotStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(error) => error.fmt(f),
+            Self::Foreign(path, found) => write!(
+                f,
+                "{} holds a store of nats-streaming-server ({}); choose another directory, and take its channels in with: \
+                 leat store import {} --store_dir DIR",
+                path.display(),
+                found.display(),
+                shell_word(path)
+            ),
+            Self::TwoDirectories(streaming, jetstream) => write!(
+                f,
+                "NATS Streaming and JetStream share one store, and are told two directories: {} and {}; name one of them",
+                streaming.display(),
+                jetstream.display()
+            ),
+            Self::TwoKeys => f.write_str(
+                "NATS Streaming and JetStream share one store, and are given two encryption keys; give one of them",
+            ),
+            Self::NoKey => write!(
+                f,
+                "encryption is asked for without a key; set {KEY_OF_STREAMING} in the environment, or encryption_key"
+            ),
+            Self::Log(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::OtherCluster(error) => error.fmt(f),
+            Self::Limit(problem) => problem.fmt(f),
+            Self::Io(error) => error.fmt(f),
+            Self::Ending => f.write_str("the recovery was ended by a signal"),
+        }
+    }
+}
+
+impl std::error::Error for CannotStart {}
+
+/// The protocols that are to be served, with their settings.
+#[derive(Clone, Copy)]
+pub(crate) struct Protocols<'a> {
+    pub(crate) streaming: Option<&'a config::streaming::Options>,
+    pub(crate) jetstream: Option<&'a config::jetstream::Options>,
+}
+
+impl Protocols<'_> {
+    /// Begins the log lines about the store.
+    pub(crate) fn label(&self) -> &'static str {
+        if self.streaming.is_some() { "STREAM" } else { "JetStream" }
+    }
+
+    /// Where the files of the store are, which all protocols share; `None` if there are none.
+    pub(crate) fn directory(&self) -> Result<Option<PathBuf>, CannotStart> {
+        let of_streaming = self.streaming.filter(|options| options.store == StoreType::File);
+        match (of_streaming, self.jetstream) {
+            (None, None) => Ok(None),
+            (Some(streaming), None) => Ok(Some(streaming.directory())),
+            (None, Some(jetstream)) => Ok(Some(jetstream.directory())),
+            (Some(streaming), Some(jetstream)) => match (&streaming.dir, &jetstream.store_dir) {
+                (Some(dir), Some(store_dir)) if dir != store_dir => {
+                    Err(CannotStart::TwoDirectories(dir.clone(), store_dir.clone()))
+                }
+                (None, Some(store_dir)) => Ok(Some(store_dir.clone())),
+                _ => Ok(Some(streaming.directory())),
+            },
+        }
+    }
+}
+
+/// The variable of the environment with the key of nats-streaming-server.
+pub(crate) const KEY_OF_STREAMING: &str = "NATS_STREAMING_ENCRYPTION_KEY";
+
+/// A key that the environment has under this name.
+pub(crate) fn key_in_environment(name: &str) -> Option<Secret> {
+    std::env::var(name).ok().filter(|key| !key.is_empty()).map(Secret::new)
+}
+
+impl Protocols<'_> {
+    /// The keys of the store, which all protocols share.
+    fn keys(&self) -> Result<Keys, CannotStart> {
+        let of_environment = key_in_environment(KEY_OF_STREAMING);
+        let of_streaming = match self.streaming {
+            Some(options) => options.key(of_environment).map_err(|_| CannotStart::NoKey)?,
+            None => None,
+        };
+        let of_jetstream = self.jetstream.and_then(|options| options.key.clone());
+        if of_streaming.is_some() && of_jetstream.is_some() && of_streaming != of_jetstream {
+            return Err(CannotStart::TwoKeys);
+        }
+        let previous = self.jetstream.and_then(|options| options.previous_key.clone());
+        Ok(Keys { key: of_streaming.or(of_jetstream), previous })
+    }
+}
+
+/// An instance for each of `shards` shards.
+///
+/// # Errors
+/// Why not.
+pub(crate) fn start(
+    protocols: Protocols<'_>,
+    of_store: store::Options,
+    shards: u16,
+) -> Result<Vec<ServicePlan>, CannotStart> {
+    let label = protocols.label();
+    if let Some(options) = protocols.streaming {
+        tracing::info!("STREAM: Starting NATS Streaming [{}]", options.cluster_id);
+        tracing::info!("STREAM: Recovering the state...");
+    }
+    let clock = Clock::start();
+    let (stores, directory) = match protocols.directory()? {
+        None => (in_memory(of_store, shards)?, None),
+        Some(path) => {
+            if let Some(found) = store_of_reference(&path) {
+                return Err(CannotStart::Foreign(path, found));
+            }
+            let of_store = with_allowed_sizes(of_store)?;
+            let waiting = |why: &Unusable| tracing::info!("{label}: {why}, waiting for it to end");
+            let keys = protocols.keys()?;
+            let directory =
+                StoreDirectory::open_patiently(&path, shards, &keys, waiting).map_err(CannotStart::Directory)?;
+            for oddity in directory.oddities() {
+                tracing::warn!("{label}: {oddity}");
+            }
+            if directory.is_world_accessible() {
+                let remedy = format!("restrict its permissions with: chmod -R go= {}", shell_word(&path));
+                tracing::warn!("{label}: {} is open to all users of this machine; {remedy}", path.display());
+            }
+            if let Some(Overwrites::Elsewhere(name)) = directory.logs().first().map(LogDirectory::overwrites) {
+                let what = "where an overwrite needs new space: when the disk is full, nothing is acknowledged";
+                tracing::warn!("{label}: {} is on {name}, {what}", path.display());
+            }
+            if protocols.jetstream.is_some() {
+                tracing::info!("JetStream: Store Directory: {:?}", path.display().to_string());
+            }
+            let stores = in_files(label, &clock, &directory, of_store)?;
+            if stores.iter().all(|(_, store)| store.streams().next().is_none()) {
+                tell_of_nats_server(&path);
+            }
+            (stores, Some(Arc::new(directory)))
+        }
+    };
+    let mut clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
+    clock.read();
+    let assembled = assemble(&clock, protocols, stores, shards)?;
+    if let Some(options) = protocols.streaming {
+        report::subjects(options).iter().for_each(|line| tracing::debug!("STREAM: {line}"));
+        let place = protocols.directory()?;
+        let lines = report::store(options, place.as_deref()).into_iter().chain(report::limits(&options.limits));
+        lines.for_each(|line| tracing::info!("STREAM: {line}"));
+    }
+    let instances = assembled.into_iter().map(|(service, logs)| {
+        let place = |log: LogId| Some((log, directory.as_ref()?.log(log)?.clone()));
+        let logs = logs.into_iter().filter_map(place).collect();
+        ServicePlan { service, clock: clock.clone(), logs, directory: directory.clone() }
+    });
+    Ok(instances.collect())
+}
+
+/// An instance, and its logs.
+pub(crate) type Assembled = (Box<dyn Service + Send>, Vec<LogId>);
+
+/// An instance for each of `shards` shards with the numbers of its logs, from all logs of a store.
+///
+/// # Errors
+/// The store belongs to a service of another name.
+pub(crate) fn assemble(
+    now: &Clock,
+    protocols: Protocols<'_>,
+    stores: Vec<(LogId, Store)>,
+    shards: u16,
+) -> Result<Vec<Assembled>, CannotStart> {
+    let mut logs = stores.into_iter().map(|(log, store)| SharedLog::new(log, store)).collect::<Vec<_>>();
+    let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs));
+    let recovered = recovered.transpose().map_err(CannotStart::OtherCluster)?;
+    let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
+    let channels = recovered.iter().flat_map(streaming::Recovered::channels);
+    let known = channels.chain(streams.iter().map(|known| (known.key.as_str(), known.log)));
+    let places = Arc::new(Places::new(logs.len() as u16, shards, known));
+    let mut of_shards: Vec<Vec<SharedLog>> = (0..shards).map(|_| Vec::new()).collect();
+    for log in logs {
+        of_shards[usize::from(places.shard_of(log.id))].push(log);
+    }
+    let mut streaming = recovered.map(|recovered| recovered.instances(now, &places));
+    let serves_streaming = protocols.streaming.is_some();
+    let mut jetstream =
+        protocols.jetstream.map(|options| jetstream::Instances::new(options, &places, streams, serves_streaming));
+    let instances = of_shards.into_iter().zip(0..).map(|(mut logs, shard)| {
+        let ids = logs.iter().map(|log| log.id).collect();
+        let streaming = streaming.as_mut().map(|streaming| streaming.next(shard, &mut logs));
+        let jetstream = jetstream.as_mut().map(|jetstream| jetstream.next(shard, &logs));
+        (Box::new(Persistence { logs, streaming, jetstream, stops: false }) as Box<dyn Service + Send>, ids)
+    });
+    Ok(instances.collect())
+}
+
+/// What a store of nats-streaming-server has left in a directory without a store of this server.
+pub(crate) fn store_of_reference(path: &Path) -> Option<PathBuf> {
+    let is_file = |path: &Path, name: &str| path.join(name).is_file();
+    if is_file(path, IDENTITY) {
+        return None;
+    }
+    if let Some(name) = ["server.dat", "clients.dat"].into_iter().find(|name| is_file(path, name)) {
+        return Some(name.into());
+    }
+    // What cannot be read is for those who open the directory.
+    let mut folders = std::fs::read_dir(path).ok()?.filter_map(Result::ok).map(|entry| entry.path());
+    let channel = folders.find(|folder| ["subs.dat", "msgs.1.dat"].into_iter().any(|name| is_file(folder, name)))?;
+    channel.file_name().map(PathBuf::from)
+}
+
+/// Says how streams come into this store, which has none, that nats-server has left in the same directory.
+fn tell_of_nats_server(path: &Path) {
+    let folders = |path: &Path| {
+        let entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
+        entries.map(|entry| entry.path()).filter(|path| path.is_dir())
+    };
+    // The directory itself, or the folder in it that has the accounts.
+    let accounts = [path.join("jetstream"), path.to_owned()].into_iter().flat_map(|above| folders(&above));
+    let mut streams = accounts.flat_map(|account| folders(&account.join("streams")));
+    if streams.any(|stream| stream.join("meta.inf").is_file()) {
+        let (text, word) = (path.display(), shell_word(path));
+        let how = format!("stop this server and run: leat store import {word} --store_dir {word}");
+        tracing::warn!("JetStream: {text} has streams of nats-server, which are not served; to take them in, {how}");
+    }
+}
+
+/// A path as a shell takes it.
+fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    // No path has a byte of zero, which alone cannot be quoted.
+    shlex::try_quote(&text).map(Cow::into_owned).unwrap_or_default()
+}
+
+/// The same options, with segments as large as files may be.
+fn with_allowed_sizes(mut of_store: store::Options) -> Result<store::Options, CannotStart> {
+    let Sizes { min, max } = &mut of_store.log.sizes;
+    let allowed = host::largest_file(u64::from(*min)).map_err(CannotStart::Limit)?;
+    let allowed = u32::try_from(allowed).unwrap_or(u32::MAX);
+    *max = (*max).min(allowed - allowed % *min);
+    Ok(of_store)
+}
+
+/// A log for each shard that has no files.
+fn in_memory(of_store: store::Options, shards: u16) -> Result<Vec<(LogId, Store)>, CannotStart> {
+    let mut id = [0; 16];
+    getrandom::fill(&mut id).map_err(|error| CannotStart::Io(io::Error::other(error)))?;
+    Ok((0..shards).map(|log| (LogId(log), Store::in_memory(LogId(log), StoreId(id), of_store))).collect())
+}
+
+/// The logs of a store, opened side by side.
+fn in_files(
+    label: &'static str,
+    now: &Clock,
+    directory: &StoreDirectory,
+    of_store: store::Options,
+) -> Result<Vec<(LogId, Store)>, CannotStart> {
+    let open = |log: LogId, place: &LogDirectory| {
+        let mut reader = LogReader::new(place);
+        let opened = Store::open(&mut reader, now, log, directory.id(), of_store);
+        if patience::is_lost() {
+            // Part of the log may not have been read.
+            return Err(CannotStart::Ending);
+        }
+        let Opened { mut store, report } =
+            opened.map_err(|refusal| CannotStart::Log(place.path().to_owned(), refusal))?;
+        for repair in &report.repairs {
+            tracing::warn!("{label}: {}: {repair}", place.path().display());
+        }
+        if report.senseless > 0 {
+            tracing::error!("{label}: {}: {} records make no sense", place.path().display(), report.senseless);
+        }
+        if let Some(free) = place.free_bytes() {
+            store.set_free_space(free);
+        }
+        Ok((log, store))
+    };
+    std::thread::scope(|scope| {
+        let logs = directory.logs().iter().zip(0..);
+        let threads = logs.map(|(place, log)| {
+            std::thread::Builder::new().name("leat-open".into()).spawn_scoped(scope, move || open(LogId(log), place))
+        });
+        let threads = threads.collect::<Result<Vec<_>, _>>().map_err(CannotStart::Io)?;
+        let ended = |_| CannotStart::Io(io::Error::other("a thread ended"));
+        threads.into_iter().map(|thread| thread.join().map_err(ended)?).collect()
+    })
+}

@@ -1,0 +1,78 @@
+//! How far a consumer is: for a consumer elsewhere that is to go on from there.
+
+use super::config::{AckPolicy, Config, Invalid};
+use super::ledger::{NOBODY, PendingAck};
+use super::records::persist::{NUMBER_MAX, RESERVED_BLOCK};
+use super::state::{Consumer, Origin, Pair};
+use crate::base::clock::Clock;
+
+/// How far a consumer is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// The last delivery, and the highest sequence number delivered.
+    pub(crate) delivered: Pair,
+    /// Everything up to here is acknowledged.
+    pub(crate) ack_floor: Pair,
+    /// Messages that wait for their acknowledgement, in the order of the stream.
+    pub(crate) pending: Vec<Unacknowledged>,
+    /// Messages that have reached `max_deliver` unacknowledged. An interest stream keeps them.
+    pub(crate) exhausted: Vec<u64>,
+}
+
+/// A message that waits for its acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Unacknowledged {
+    /// Sequence number in the stream.
+    pub(crate) seq: u64,
+    /// The number of its first delivery.
+    pub(crate) consumer_seq: u64,
+    /// How often it was delivered.
+    pub(crate) deliveries: u32,
+}
+
+impl Consumer {
+    /// How far it is.
+    #[must_use]
+    pub(crate) fn how_far(&self) -> Progress {
+        let pending = self.ledger.iter().map(|entry| Unacknowledged {
+            seq: entry.seq,
+            consumer_seq: entry.consumer_seq,
+            deliveries: entry.deliveries,
+        });
+        let exhausted = self.exhausted.iter().collect();
+        Progress { delivered: self.delivered, ack_floor: self.floor, pending: pending.collect(), exhausted }
+    }
+
+    /// A consumer that goes on where another one was. What waits for its acknowledgement has the whole time for it
+    /// again. Then the caller does as after [`Consumer::new`].
+    ///
+    /// # Errors
+    /// The configuration is not valid.
+    pub(crate) fn resumed(now: &Clock, config: Config, progress: &Progress) -> Result<Self, Invalid> {
+        // The numbers come from outside. They have to leave room for counting on, and to be readable once recorded.
+        let bounded = |pair: Pair| Pair {
+            consumer_seq: pair.consumer_seq.min(NUMBER_MAX / 2),
+            stream_seq: pair.stream_seq.min(NUMBER_MAX),
+        };
+        let floor = bounded(progress.ack_floor);
+        let delivered = bounded(progress.delivered).highest(floor);
+        let mut consumer = Self::new(now, config, Origin::at(delivered.stream_seq + 1))?;
+        (consumer.delivered, consumer.floor) = (delivered, floor);
+        consumer.next_consumer_seq = delivered.consumer_seq + 1;
+        consumer.reserved = consumer.reserved.max(delivered.consumer_seq + RESERVED_BLOCK);
+        for held in &progress.pending {
+            let is_next = held.seq > consumer.ledger.last_seq().unwrap_or(floor.stream_seq);
+            if is_next && held.seq <= delivered.stream_seq && consumer.config.ack != AckPolicy::None {
+                let consumer_seq = held.consumer_seq.min(delivered.consumer_seq).max(1);
+                let due = now.tick() + consumer.config.wait_ns(held.deliveries);
+                let entry = PendingAck::new(held.seq, consumer_seq, due, held.deliveries, NOBODY);
+                consumer.ledger.push(entry);
+                consumer.repeated += u64::from(held.deliveries > 1);
+            }
+        }
+        if consumer.config.ack != AckPolicy::None {
+            consumer.exhausted.extend(progress.exhausted.iter().filter(|seq| (1..=delivered.stream_seq).contains(seq)));
+        }
+        Ok(consumer)
+    }
+}

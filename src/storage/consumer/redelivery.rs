@@ -1,0 +1,96 @@
+//! Time: what is to come again, and what is over.
+
+use std::mem;
+
+use roaring::RoaringTreemap;
+
+use super::config::{Config, RedeliveryOrder};
+use super::state::Consumer;
+use crate::base::clock::{Clock, Tick, Time};
+
+/// The delay of a NAK as it is recorded. Only a restart uses it: the ledger has the deadline on the monotonic clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Delay {
+    /// When the NAK came.
+    pub(super) since: Time,
+    pub(super) duration_ns: i64,
+}
+
+impl Delay {
+    /// The deadline after a restart: at most the whole delay from now, even if the calendar was set back.
+    pub(super) fn deadline(self, now: &Clock) -> Tick {
+        now.tick_of(self.since).min(now.tick()) + self.duration_ns
+    }
+}
+
+impl Consumer {
+    /// The delay of a message, if it has one, no longer applies.
+    pub(super) fn clear_delay(&mut self, seq: u64) {
+        if self.delays.remove(&seq).is_some() {
+            self.changes.delay_changed(seq);
+        }
+    }
+
+    /// Moves running deadlines to where the waits of `new` put them. Delays and members' own waits stay.
+    pub(super) fn apply_waits(&mut self, new: &Config) {
+        let Self { config: old, ledger, delays, members, .. } = self;
+        if old.ack_wait_ns == new.ack_wait_ns && old.backoff_ns == new.backoff_ns {
+            return;
+        }
+        ledger.rewrite(|entry| {
+            let stays =
+                entry.is_queued() || delays.contains_key(&entry.seq) || members.ack_wait_ns(entry.owner).is_some();
+            (!stays)
+                .then(|| entry.deadline + new.wait_ns(entry.deliveries).saturating_sub(old.wait_ns(entry.deliveries)))
+        });
+    }
+
+    /// Carries out what is due. [`Consumer::next`] does so, too.
+    pub(crate) fn expire(&mut self, now: Tick) {
+        if now >= self.ledger.earliest() {
+            let mut due = Vec::new();
+            self.ledger.queue_due(now + self.config.timer_slack_ns, &mut due);
+            self.allow_work_until(due.iter().map(|(deadline, _)| *deadline).max());
+            match self.config.redelivery_order {
+                RedeliveryOrder::Sequence => {} // As the ledger is.
+                RedeliveryOrder::Deadline => due.sort_unstable(),
+            }
+            for (_, seq) in due {
+                self.enqueue(seq);
+            }
+        }
+        self.paused_until = self.paused_until.filter(|until| now < *until);
+        if !self.is_idle() {
+            self.idle_since = Some(now);
+            if let Some(requests) = &mut self.requests {
+                requests.expire(now, &mut self.events);
+            }
+        } else {
+            self.check_inactivity(now);
+        }
+    }
+
+    /// All unacknowledged messages come again, in order of their sequence numbers, before anything else.
+    pub(crate) fn redeliver_all(&mut self) {
+        self.queue.clear();
+        let mut seqs = mem::take(&mut self.queue);
+        self.ledger.queue_all(|seq| seqs.push_back(seq));
+        self.queue = seqs;
+    }
+
+    /// Puts a message that was just marked as queued behind the others.
+    pub(super) fn enqueue(&mut self, seq: u64) {
+        self.queue.push_back(seq);
+        if self.queue.len() > 2 * self.ledger.queued() + 64 {
+            self.tidy_queue();
+        }
+    }
+
+    /// Drops numbers that are not queued any longer, and second ones of those that are: half of all at least.
+    fn tidy_queue(&mut self) {
+        let mut seen = RoaringTreemap::new();
+        let ledger = &self.ledger;
+        let is_queued = |seq| ledger.find(seq).is_some_and(|place| ledger.get(place).is_queued());
+        self.queue.retain(|seq| is_queued(*seq) && seen.insert(*seq));
+    }
+}

@@ -1,0 +1,240 @@
+//! Records: how a message and a control record lie in the content of a run.
+//!
+//! The layout is drawn in the [module above](super).
+
+use super::flaw::{Defect, Flaw};
+use super::run::RunEntry;
+use super::varint::{self, Reader, VARINT_BYTES_MAX};
+use crate::storage::log::aligned::AlignedBuf;
+use crate::storage::log::ids::Time;
+use crate::storage::log::message::Message;
+
+const REPLY: u8 = 1;
+const HEADERS: u8 = 1 << 1;
+const EXPIRES: u8 = 1 << 2;
+const ID: u8 = 1 << 3;
+const SAME_SUBJECT: u8 = 1 << 4;
+const FRAGMENT: u8 = 1 << 5;
+const EXTENSION: u8 = 1 << 6;
+const UNKNOWN: u8 = 1 << 7;
+
+/// Most bytes of a message's record beside its subject, reply, headers and payload.
+pub(crate) const RECORD_HEAD_BYTES_MAX: usize = 1 + 8 * VARINT_BYTES_MAX + 8 + 16;
+
+/// What a record is told as the difference to: the record before it in its run, or the run's entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Before {
+    pub(crate) seq: u64,
+    pub(crate) time: Time,
+    pub(crate) same_subject: bool,
+}
+
+/// A message, or a part of one, as a run holds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a> {
+    /// The message; of a part, the piece of its headers and payload.
+    pub(crate) message: Message<'a>,
+    /// Which part of a message this is; `None` for a whole one.
+    pub(crate) fragment: Option<FragmentNo>,
+    /// Bytes of the record in the log.
+    pub(crate) bytes: u32,
+}
+
+/// The number of a part of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FragmentNo {
+    /// Counted from zero.
+    pub(crate) index: u32,
+    /// How many there are.
+    pub(crate) count: u32,
+}
+
+/// Appends the record of `m` to `out`; returns its bytes. `before.seq` is not above that of `m`.
+pub(crate) fn encode(out: &mut AlignedBuf, before: Before, m: &Message<'_>, fragment: Option<FragmentNo>) -> usize {
+    let subject = if before.same_subject { &[][..] } else { m.subject };
+    let body = subject.len() + m.reply.len() + m.headers.len() + m.payload.len();
+    let room = out.spare(RECORD_HEAD_BYTES_MAX + body);
+    let mut flags = 0;
+    let mut at = varint::put_at(room, 1, m.seq - before.seq);
+    at = varint::put_at(room, at, varint::fold(m.time.wrapping_sub(before.time)));
+    if before.same_subject {
+        flags |= SAME_SUBJECT;
+    } else {
+        at = varint::put_at(room, at, subject.len() as u64);
+    }
+    if !m.reply.is_empty() {
+        flags |= REPLY;
+        at = varint::put_at(room, at, m.reply.len() as u64);
+    }
+    if !m.headers.is_empty() {
+        flags |= HEADERS;
+        at = varint::put_at(room, at, m.headers.len() as u64);
+    }
+    at = varint::put_at(room, at, m.payload.len() as u64);
+    if let Some(expires) = m.expires {
+        flags |= EXPIRES;
+        at = copy(room, at, &expires.to_le_bytes());
+    }
+    if let Some(id) = m.id {
+        flags |= ID;
+        at = copy(room, at, &id.to_le_bytes());
+    }
+    if let Some(part) = fragment {
+        flags |= FRAGMENT;
+        at = varint::put_at(room, at, part.index.into());
+        at = varint::put_at(room, at, part.count.into());
+    }
+    room[0] = flags;
+    at = copy(room, at, subject);
+    if flags & (REPLY | HEADERS) != 0 {
+        at = copy(room, at, m.reply);
+        at = copy(room, at, m.headers);
+    }
+    at = copy(room, at, m.payload);
+    out.advance(at);
+    at
+}
+
+#[inline]
+fn copy(out: &mut [u8], at: usize, bytes: &[u8]) -> usize {
+    out[at..at + bytes.len()].copy_from_slice(bytes);
+    at + bytes.len()
+}
+
+/// The records of a run of messages, from its verified content.
+///
+/// Ends after the first flaw. Makes sure that sequence numbers rise from the first to the last that the entry announces
+/// and that as many records are there as it says.
+#[derive(Debug)]
+pub struct Records<'a> {
+    rest: &'a [u8],
+    content: &'a [u8],
+    entry: RunEntry,
+    seq: u64,
+    time: Time,
+    subject: Option<&'a [u8]>,
+    seen: u32,
+}
+
+/// Reads the records of a run of messages. `content` is what [`crate::storage::log::Run::content`] returned.
+#[must_use]
+pub fn records<'a>(content: &'a [u8], entry: &RunEntry) -> Records<'a> {
+    Records {
+        rest: content,
+        content,
+        entry: *entry,
+        seq: entry.first_seq,
+        time: entry.first_time,
+        subject: None,
+        seen: 0,
+    }
+}
+
+/// Reads the messages of a run that holds whole ones; a part of one is a flaw here.
+pub fn messages<'a>(content: &'a [u8], entry: &RunEntry) -> impl Iterator<Item = Result<Message<'a>, Flaw>> + use<'a> {
+    let offset = entry.offset;
+    records(content, entry).map(move |record| {
+        let record = record?;
+        match record.fragment {
+            None => Ok(record.message),
+            Some(_) => Err(Flaw::new(offset, Defect::Fragment)),
+        }
+    })
+}
+
+impl<'a> Records<'a> {
+    fn next_record(&mut self) -> Result<Record<'a>, Defect> {
+        let mut reader = Reader::new(self.rest);
+        let [flags] = reader.array()?;
+        if flags & UNKNOWN != 0 {
+            return Err(Defect::Flags(flags.into()));
+        }
+        let step = reader.number()?;
+        let time = self.time.wrapping_add(reader.signed()?);
+        let subject_bytes = if flags & SAME_SUBJECT == 0 { reader.number()? } else { 0 };
+        let reply_bytes = if flags & REPLY != 0 { reader.number()? } else { 0 };
+        let headers_bytes = if flags & HEADERS != 0 { reader.number()? } else { 0 };
+        let payload_bytes = reader.number()?;
+        let expires = if flags & EXPIRES != 0 { Some(i64::from_le_bytes(reader.array()?)) } else { None };
+        let id = if flags & ID != 0 { Some(u128::from_le_bytes(reader.array()?)) } else { None };
+        let fragment = if flags & FRAGMENT != 0 {
+            let index = u32::try_from(reader.number()?).map_err(|_| Defect::Fragment)?;
+            let count = u32::try_from(reader.number()?).map_err(|_| Defect::Fragment)?;
+            if index >= count {
+                return Err(Defect::Fragment);
+            }
+            Some(FragmentNo { index, count })
+        } else {
+            None
+        };
+        if flags & EXTENSION != 0 {
+            let bytes = reader.number()?;
+            reader.slice(bytes)?;
+        }
+        let subject = if flags & SAME_SUBJECT == 0 {
+            reader.slice(subject_bytes)?
+        } else {
+            self.subject.ok_or(Defect::Field("first subject"))?
+        };
+        let reply = reader.slice(reply_bytes)?;
+        let headers = reader.slice(headers_bytes)?;
+        let payload = reader.slice(payload_bytes)?;
+        let bytes = (self.rest.len() - reader.rest().len()) as u32;
+
+        let rises = if self.seen == 0 || self.entry.fragment { step == 0 } else { step > 0 };
+        let seq = self.seq.checked_add(step).filter(|&seq| rises && seq <= self.entry.last_seq).ok_or(Defect::Order)?;
+        if fragment.is_some() != self.entry.fragment {
+            return Err(Defect::Fragment);
+        }
+        self.seen = self.seen.checked_add(1).filter(|&seen| seen <= self.entry.count).ok_or(Defect::Order)?;
+        (self.rest, self.seq, self.time, self.subject) = (reader.rest(), seq, time, Some(subject));
+        Ok(Record { message: Message { seq, time, subject, reply, headers, payload, expires, id }, fragment, bytes })
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Result<Record<'a>, Flaw>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.rest.is_empty() {
+            let complete = self.seen == self.entry.count && self.seq == self.entry.last_seq;
+            if complete || self.content.is_empty() && self.entry.count == 0 {
+                return None;
+            }
+            self.seen = self.entry.count;
+            self.seq = self.entry.last_seq;
+            return Some(Err(Flaw::new(self.entry.offset, Defect::Order)));
+        }
+        let at = self.content.len() - self.rest.len();
+        Some(self.next_record().map_err(|defect| {
+            self.rest = &[];
+            self.seen = self.entry.count;
+            self.seq = self.entry.last_seq;
+            Flaw::new(self.entry.offset.saturating_add(at as u32), defect)
+        }))
+    }
+}
+
+/// The control records of a run, from its verified content, oldest first: as many as its entry says. Ends after the
+/// first flaw.
+pub fn control_records<'a>(
+    content: &'a [u8],
+    entry: &RunEntry,
+) -> impl Iterator<Item = Result<&'a [u8], Flaw>> + use<'a> {
+    let (mut reader, total, base, mut missing) = (Reader::new(content), content.len(), entry.offset, entry.count);
+    std::iter::from_fn(move || {
+        if reader.rest().is_empty() && missing == 0 {
+            return None;
+        }
+        let at = base.saturating_add((total - reader.rest().len()) as u32);
+        let record = missing.checked_sub(1).ok_or(Defect::Record).and_then(|fewer| {
+            missing = fewer;
+            Ok(reader.bytes()?)
+        });
+        Some(record.map_err(|defect| {
+            (reader, missing) = (Reader::new(&[]), 0);
+            Flaw::new(at, defect)
+        }))
+    })
+}

@@ -1,0 +1,201 @@
+//! Appending: messages and control records go into the open batch.
+
+use std::mem;
+use std::num::NonZeroU64;
+
+use super::commit::{Body, ClosedBatch};
+use super::{BATCH_BYTES, Log, Refused};
+use crate::base::clock::Clock;
+use crate::storage::log::checkpoint::CHUNK_BYTES;
+use crate::storage::log::durable::Pending;
+use crate::storage::log::format::builder::{RECORD_BYTES_MAX, RUN_BYTES};
+use crate::storage::log::format::fragment::{fragments, needs_fragments};
+use crate::storage::log::format::run::{Kind, Transaction, TransactionPart, Urgency};
+use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position};
+use crate::storage::log::message::Message;
+
+/// Records that count together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Entry<'a> {
+    /// The stream of the messages.
+    pub(crate) stream: Incarnation,
+    /// Its first sequence number.
+    pub(crate) first_live: u64,
+    pub(crate) messages: &'a [Message<'a>],
+    /// At most one of each incarnation and kind.
+    pub(crate) controls: &'a [Control<'a>],
+    pub(crate) urgency: Urgency,
+}
+
+/// A record of another kind than messages. It may be of any size.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Control<'a> {
+    pub(crate) of: Incarnation,
+    pub(crate) kind: Kind,
+    pub(crate) content: &'a [u8],
+}
+
+impl Log {
+    fn new_transaction(&mut self) -> Transaction {
+        // Every opening of a log has an epoch of its own.
+        self.transactions += 1;
+        let number = u64::from(self.tail.next.epoch) << 40 | self.transactions;
+        debug_assert!(self.transactions < 1 << 40, "transactions of one epoch must not have the numbers of the next");
+        Transaction(NonZeroU64::new(number).expect("transactions are counted from one"))
+    }
+
+    /// Whether the next entry may hold these messages: they do not get what is reserved for everything else.
+    ///
+    /// # Errors
+    /// When there is no space for them.
+    #[inline]
+    pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Refused> {
+        // What is appended may be padded, and its index and the end of the segment take something too.
+        let wanted = self.closed_bytes + self.open.bytes_with(messages.iter().map(body_bytes).sum()) + 4 * BLOCK_BYTES;
+        if wanted <= self.room {
+            return Ok(());
+        }
+        self.segments.wanted = true;
+        Err(Refused::Full)
+    }
+
+    /// Appends records that count together or not at all, also after a crash: they lie in one batch, or are one
+    /// transaction. Messages have been [reserved](Log::reserve) for; `record_bytes` gets one number for each.
+    #[inline]
+    pub(crate) fn entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut impl Extend<u32>) -> Pending {
+        let Entry { stream, first_live, messages, controls, urgency } = *entry;
+        let is_small = controls.iter().map(|control| control.content.len()).sum::<usize>() <= RUN_BYTES;
+        if !is_small || messages.len() > 1 || messages.iter().any(needs_fragments) {
+            return self.transaction(now, entry, record_bytes);
+        }
+        record_bytes.extend(messages.iter().map(|message| self.open.message(stream, first_live, message)));
+        for Control { of, kind, content } in controls {
+            self.open.control(Some(*of), *kind, content);
+        }
+        self.appended(now, urgency)
+    }
+
+    /// Messages come last, so that the run which completes the transaction is one that streams are told the place of.
+    fn transaction(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut impl Extend<u32>) -> Pending {
+        let Entry { stream, first_live, messages, controls, urgency } = *entry;
+        let transaction = self.new_transaction();
+        let shares = || {
+            controls.iter().flat_map(|control| control.content.chunks(CHUNK_BYTES).map(move |share| (control, share)))
+        };
+        let mut left = shares().count() + messages.len();
+        let mut next_part = || {
+            left -= 1;
+            TransactionPart { transaction, commits: left == 0 }
+        };
+        let mut pending = self.pending();
+        for (control, share) in shares() {
+            self.open.control_part(control.of, control.kind, next_part(), share);
+            pending = self.appended(now, urgency);
+        }
+        for message in messages {
+            let bytes = if needs_fragments(message) {
+                // A run holds parts of one message only.
+                self.open.end_run(stream);
+                let (after, bytes) = self.fragments(now, stream, first_live, &[], next_part(), message);
+                self.open.end_run(stream);
+                pending = after;
+                bytes
+            } else {
+                let bytes = self.open.part(stream, first_live, next_part(), message);
+                pending = self.appended(now, urgency);
+                bytes
+            };
+            record_bytes.extend([bytes]);
+        }
+        pending
+    }
+
+    /// Appends a live message of a segment that is being cleaned. `births` is where it was first: the batch, or for a
+    /// message in parts the batch of each. Goes on when the disk is full.
+    pub(crate) fn moved(
+        &mut self,
+        now: &Clock,
+        stream: Incarnation,
+        births: &[Position],
+        first_live: u64,
+        message: &Message<'_>,
+    ) -> (Pending, u32) {
+        let birth = *births.first().expect("a message that is moved lies somewhere");
+        if needs_fragments(message) {
+            let part = TransactionPart { transaction: self.new_transaction(), commits: true };
+            return self.fragments(now, stream, first_live, births, part, message);
+        }
+        let bytes = self.open.moved(stream, birth, first_live, message);
+        (self.appended(now, Urgency::RideAlong), bytes)
+    }
+
+    /// Appends a message in parts. Those of one that is moved have births, and ride along.
+    fn fragments(
+        &mut self,
+        now: &Clock,
+        stream: Incarnation,
+        first_live: u64,
+        births: &[Position],
+        part: TransactionPart,
+        message: &Message<'_>,
+    ) -> (Pending, u32) {
+        let urgency = if births.is_empty() { Urgency::Now } else { Urgency::RideAlong };
+        let (mut pending, mut bytes) = (self.pending(), 0);
+        for (index, fragment) in fragments(message).enumerate() {
+            let birth = births.get(index).copied();
+            bytes += self.open.fragment(stream, first_live, birth, part, &fragment);
+            pending = self.appended(now, urgency);
+        }
+        (pending, bytes)
+    }
+
+    /// Appends a control record of a stream, which may be of any size, or one of the log itself of at most
+    /// [`RECORD_BYTES_MAX`] bytes. Goes on when the disk is full.
+    pub(crate) fn control(
+        &mut self,
+        now: &Clock,
+        stream: Option<Incarnation>,
+        kind: Kind,
+        content: &[u8],
+        urgency: Urgency,
+    ) -> Pending {
+        let Some(of) = stream.filter(|_| content.len() > RECORD_BYTES_MAX) else {
+            self.open.control(stream, kind, content);
+            return self.appended(now, urgency);
+        };
+        let entry =
+            Entry { stream: of, first_live: 0, messages: &[], controls: &[Control { of, kind, content }], urgency };
+        self.transaction(now, &entry, &mut Vec::new())
+    }
+
+    /// Somebody waits for `pending`: records that would ride along with a later commit get one of their own.
+    pub(crate) fn expedite(&mut self, pending: Pending) {
+        if let Some((_, urgency)) = self.open_since.as_mut().filter(|_| pending == self.open_pending) {
+            *urgency = Urgency::Now;
+        }
+    }
+
+    fn appended(&mut self, now: &Clock, urgency: Urgency) -> Pending {
+        let (since, so_far) = self.open_since.unwrap_or((now.tick(), urgency));
+        self.open_since = Some((since, so_far.max(urgency)));
+        let pending = self.open_pending;
+        if self.open.bytes() >= BATCH_BYTES {
+            self.close_open();
+        }
+        pending
+    }
+
+    pub(super) fn close_open(&mut self) {
+        let builder = mem::replace(&mut self.open, self.builders.pop().unwrap_or_default());
+        self.closed_bytes += builder.bytes();
+        let body =
+            if self.commit.is_some() { Body::Encoded(self.encode_early(builder)) } else { Body::Filled(builder) };
+        self.closed.push_back(ClosedBatch { body, pending: Some(self.open_pending) });
+        self.open_pending = self.open_pending.next();
+        self.open_since = None;
+    }
+}
+
+fn body_bytes(message: &Message<'_>) -> usize {
+    message.subject.len() + message.reply.len() + message.headers.len() + message.payload.len()
+}

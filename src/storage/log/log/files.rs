@@ -1,0 +1,63 @@
+//! Files: the note of the newest segment, and files made ready ahead of need.
+
+use super::{Event, Log, RETRY_NS};
+use crate::base::clock::Clock;
+use crate::storage::log::format::note::Note;
+use crate::storage::log::request::{DiskFault, Request};
+use crate::storage::log::segments::RESERVED_SEGMENTS;
+
+/// For commits of this size it does not pay to fill files with zeros ahead: that writes everything twice, and what it
+/// saves is not worth it any more.
+const BULK_BYTES: u64 = 256 << 10;
+
+impl Log {
+    /// Asks for a note of the newest segment with something flushed in it, if there is none yet.
+    pub(super) fn note_newest(&mut self, now: &Clock, requests: &mut Vec<Request>) {
+        let segment = self.tail.segment;
+        if self.noting.is_some() || segment <= self.noted || self.note_at.is_some_and(|at| now.tick() < at) {
+            return;
+        }
+        let Some(slot) = self.slot_of(segment) else { return };
+        let note = Note { log: self.id, store: self.store, segment, slot };
+        let id = self.request_id();
+        (self.noting, self.note_at) = (Some((id, segment)), None);
+        requests.push(Request::Note { id, content: note.encode() });
+    }
+
+    /// Whether the note names the newest segment, or cannot be written for now. A log that is closed before that works
+    /// all the same; only the loss of its newest segment would not be noticed.
+    #[must_use]
+    pub(crate) fn is_noted(&self) -> bool {
+        self.noting.is_none() && (self.noted >= self.tail.segment || self.note_at.is_some())
+    }
+
+    pub(super) fn prepare_ahead(&mut self, now: &Clock, requests: &mut Vec<Request>) {
+        if self.segments.is_preparing() || self.prepare_at.is_some_and(|at| now.tick() < at) {
+            return;
+        }
+        self.prepare_at = None;
+        if self.segments.more_wanted() || self.segments.has_to_erase() {
+            let id = self.request_id();
+            if let Some((spare, is_old)) = self.segments.next_to_prepare(id) {
+                let fill = is_old || self.commit_bytes < BULK_BYTES;
+                requests.push(Request::Prepare { id, slot: spare.slot, bytes: spare.bytes, fill });
+            } else {
+                self.prepare_at = Some(now.tick() + RETRY_NS);
+            }
+        } else if let Some(spare) = self.segments.take_surplus(RESERVED_SEGMENTS + 2) {
+            let id = self.request_id();
+            self.removing.push((id, spare.slot));
+            requests.push(Request::Remove { id, slot: spare.slot });
+        }
+    }
+
+    pub(super) fn preparing_failed(&mut self, now: &Clock, fault: DiskFault, events: &mut Vec<Event>) {
+        self.prepare_at = Some(now.tick() + RETRY_NS);
+        if fault == DiskFault::Full {
+            self.segments.out_of_space = true;
+        } else if self.between_segments && self.segments.spares() == 0 {
+            // There is nowhere to write to.
+            self.faulted(fault, events);
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! What opening a log finds to be wrong, and why a log cannot be opened, with the texts for operators.
+
+use std::fmt;
+
+use crate::storage::log::format::flaw::Flaw;
+use crate::storage::log::format::run::PlacedRun;
+use crate::storage::log::ids::{BatchNo, Incarnation, Position, SegmentNo, Slot};
+use crate::storage::log::request::DiskFault;
+
+/// Something that is not as it should be, and what was made of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Repair {
+    /// The log's last batch did not reach the disk wholly: the log ends before it, as no acknowledgement was given for
+    /// it.
+    TornTail {
+        /// Its file.
+        slot: Slot,
+        /// Where the log ends now.
+        offset: u32,
+    },
+    /// Batches that had been flushed cannot be read; what they held is lost.
+    LostBatches {
+        /// Their file.
+        slot: Slot,
+        /// First damaged byte.
+        offset: u32,
+        /// Where sound batches go on.
+        end: u32,
+        /// First and last of them.
+        batches: (BatchNo, BatchNo),
+    },
+    /// A run that had been flushed is damaged; its messages, if it held any, are lost.
+    DamagedRun {
+        /// Its file.
+        slot: Slot,
+        /// What it held.
+        run: PlacedRun,
+        /// What is wrong, and where.
+        flaw: Flaw,
+    },
+    /// The head of a segment is damaged; its batches told what it had said.
+    DamagedHead {
+        /// The file.
+        slot: Slot,
+        /// The segment.
+        segment: SegmentNo,
+        /// What is wrong.
+        flaw: Flaw,
+    },
+    /// A checkpoint could not be used.
+    DamagedCheckpoint {
+        /// The batch that cannot be used: that of its end, or of one of its snapshots.
+        at: Position,
+        /// The file of that; `None` if it is not there.
+        slot: Option<Slot>,
+        /// Why not.
+        reason: &'static str,
+    },
+    /// There is no usable checkpoint where there should be: messages that had been removed may be there again.
+    NoCheckpoint,
+    /// A file is shorter than what was written to it; what is missing is lost.
+    ShortFile {
+        /// The file.
+        slot: Slot,
+        /// Its size.
+        bytes: u32,
+        /// Where its batches ended.
+        end: u32,
+    },
+    /// Segments are missing.
+    MissingSegments {
+        /// The first one.
+        first: SegmentNo,
+        /// The last one.
+        last: SegmentNo,
+    },
+    /// A file that was never made ready, or was emptied: segments are missing, and one of them may have been in it.
+    EmptyFile {
+        /// The file.
+        slot: Slot,
+    },
+    /// The newest segment is not there, or nothing in it can be read: all that was written after the end of the log as
+    /// it is found is lost. What is written from now on gets the numbers of batches, and of messages, again.
+    NewestMissing {
+        /// Its file.
+        slot: Slot,
+        /// The segment.
+        segment: SegmentNo,
+        /// The last batch that is there; zero if there is none at all.
+        last: BatchNo,
+    },
+    /// The file of the newest segment is shorter than its head says, and its batches reach to the cut. Whatever
+    /// followed is lost, as with [`Repair::NewestMissing`].
+    NewestShort {
+        /// The file.
+        slot: Slot,
+        /// Its size, in whole blocks.
+        bytes: u32,
+        /// The size that it had.
+        expected: u64,
+        /// The last batch that is there.
+        last: BatchNo,
+    },
+    /// The end of the log is missing: there may have been messages of this stream in it.
+    EndUnknown {
+        /// The stream.
+        stream: Incarnation,
+        /// The last sequence number that is known.
+        last_seq: u64,
+    },
+    /// The record that created a stream is lost. No protocol serves the stream, and its messages are kept.
+    OrphanedStream {
+        /// The stream.
+        stream: Incarnation,
+        /// How many messages it has.
+        messages: u64,
+    },
+    /// The latest configuration of a stream may be lost. The last known one applies, without its limits.
+    LimitsSuspended {
+        /// The stream.
+        stream: Incarnation,
+    },
+    /// A segment that had been lost is there again, after the log has gone on without it. It is left alone.
+    LateSegment {
+        /// The file.
+        slot: Slot,
+        /// The segment.
+        segment: SegmentNo,
+    },
+    /// The note of the newest segment is damaged: whether that segment is there is not known. The note is written anew.
+    DamagedNote {
+        /// What is wrong with it.
+        flaw: Flaw,
+    },
+    /// The same, as the note cannot be read.
+    UnreadableNote {
+        /// Why.
+        fault: DiskFault,
+    },
+    /// A file that is no segment of this log, or one whose first commit a crash has torn. It is left alone. (If it was
+    /// a segment that had been flushed, that one is missed elsewhere.)
+    ForeignFile {
+        /// The file.
+        slot: Slot,
+        /// What is wrong with its first block.
+        flaw: Flaw,
+    },
+    /// A file that cannot be read. It is left alone.
+    UnreadableFile {
+        /// The file.
+        slot: Slot,
+        /// Why.
+        fault: DiskFault,
+    },
+    /// A transaction that was never completed; it does not count, as no acknowledgement was given for it.
+    OpenTransaction {
+        /// Whose it was.
+        stream: Incarnation,
+        /// Its lowest sequence number.
+        first_seq: u64,
+    },
+}
+
+impl Repair {
+    /// Whether something that had been acknowledged is lost or cannot be reached.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        !matches!(
+            self,
+            Self::TornTail { .. }
+                | Self::OpenTransaction { .. }
+                | Self::ForeignFile { .. }
+                // That the segment is missing is the damage.
+                | Self::EmptyFile { .. }
+                | Self::EndUnknown { .. }
+        )
+    }
+}
+
+impl fmt::Display for Repair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let file = |slot: &Slot| format!("{:08}.segment", slot.0);
+        match self {
+            Self::TornTail { slot, offset } => write!(f, "{}: cut at {offset}, behind the last flush", file(slot)),
+            Self::LostBatches { slot, offset, end, batches } => {
+                write!(
+                    f,
+                    "{}: bytes {offset} to {end} are damaged, batches {} to {} are lost",
+                    file(slot),
+                    batches.0.0,
+                    batches.1.0
+                )
+            }
+            Self::DamagedRun { slot, run, flaw } => write!(
+                f,
+                "{}: {:?} of stream {} are damaged, sequence numbers {} to {}: {flaw}",
+                file(slot),
+                run.kind,
+                run.stream.get(),
+                run.first_seq,
+                run.last_seq
+            ),
+            Self::DamagedHead { slot, segment, flaw } => {
+                write!(f, "{}: the head of segment {} is damaged: {flaw}", file(slot), segment.0)
+            }
+            Self::DamagedCheckpoint { at, slot: Some(slot), reason } => {
+                write!(f, "{} at {}: a checkpoint cannot be used: {reason}", file(slot), at.offset())
+            }
+            Self::DamagedCheckpoint { at, slot: None, reason } => {
+                write!(f, "{}: a checkpoint cannot be used: {reason}", Fileless(at.segment()))
+            }
+            Self::NoCheckpoint => f.write_str("no checkpoint can be used, removed messages may be there again"),
+            Self::ShortFile { slot, bytes, end } => {
+                write!(f, "{}: cut at byte {bytes}, everything from there to byte {end} is lost", file(slot))
+            }
+            Self::MissingSegments { first, last } => write!(
+                f,
+                "segments {} to {} are missing (these are numbers of segments, not names of files)",
+                first.0, last.0
+            ),
+            Self::EmptyFile { slot } => write!(f, "{}: empty, a missing segment may have been in it", file(slot)),
+            Self::NewestMissing { slot, segment, last: BatchNo(0) } => write!(
+                f,
+                "{}: segment {}, the newest, is missing, and so are all others: everything in this log is lost",
+                file(slot),
+                segment.0
+            ),
+            Self::NewestMissing { slot, segment, last } => write!(
+                f,
+                "{}: segment {}, the newest, is missing: everything after batch {} is lost",
+                file(slot),
+                segment.0,
+                last.0
+            ),
+            Self::NewestShort { slot, bytes, expected, last } => write!(
+                f,
+                "{}: the newest segment is cut at byte {bytes} of {expected}: everything after batch {} is lost",
+                file(slot),
+                last.0
+            ),
+            Self::EndUnknown { stream, last_seq } => write!(
+                f,
+                "stream {}: whatever came after message {last_seq} is lost; new messages get those numbers again",
+                stream.get()
+            ),
+            Self::OrphanedStream { stream, messages } => write!(
+                f,
+                "stream {}: its configuration is lost; its {messages} messages are kept but not served (see leat store dump)",
+                stream.get()
+            ),
+            Self::LimitsSuspended { stream } => write!(
+                f,
+                "stream {}: its latest configuration may be lost; its limits remove nothing until it is updated",
+                stream.get()
+            ),
+            Self::LateSegment { slot, segment } => write!(
+                f,
+                "{}: segment {} was lost and is there again, after the log has gone on without it; it is left alone",
+                file(slot),
+                segment.0
+            ),
+            Self::DamagedNote { flaw } => {
+                write!(f, "newest: damaged, whether the newest segment is there is not known: {}", flaw.defect)
+            }
+            Self::UnreadableNote { fault } => {
+                write!(f, "newest: cannot be read, whether the newest segment is there is not known: {fault}")
+            }
+            Self::ForeignFile { slot, flaw } => write!(f, "{}: not a segment of this log: {flaw}", file(slot)),
+            Self::UnreadableFile { slot, fault } => write!(f, "{}: {fault}", file(slot)),
+            Self::OpenTransaction { stream, first_seq } => {
+                write!(f, "stream {}: an incomplete transaction from {first_seq} on does not count", stream.get())
+            }
+        }
+    }
+}
+
+/// Names a segment whose file is not known. Files are named after their slots, so that its number alone would be taken
+/// for that of another file.
+pub(crate) struct Fileless(pub(crate) SegmentNo);
+
+impl fmt::Display for Fileless {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "segment {} (its number, not the name of a file)", self.0.0)
+    }
+}
+
+/// Why a log cannot be opened at all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The files cannot be listed.
+    Unlistable(DiskFault),
+    /// A file is of a later version.
+    LaterVersion {
+        /// The file.
+        slot: Slot,
+        /// What is not known.
+        flaw: Flaw,
+    },
+    /// The end of the log cannot be flushed.
+    Unflushable {
+        /// The file.
+        slot: Slot,
+        /// Why not.
+        fault: DiskFault,
+    },
+    /// A block at the end of the log cannot be read: whether the log goes on there is not known.
+    UnreadableEnd {
+        /// The file.
+        slot: Slot,
+        /// The block.
+        offset: u32,
+    },
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unlistable(fault) => write!(f, "the files of the log cannot be listed: {fault}"),
+            Self::LaterVersion { slot, flaw } => {
+                write!(f, "{:08}.segment was written by a later version: {flaw}", slot.0)
+            }
+            Self::Unflushable { slot, fault } => write!(f, "{:08}.segment cannot be flushed: {fault}", slot.0),
+            Self::UnreadableEnd { slot, offset } => {
+                write!(f, "{:08}.segment cannot be read at {offset}, where the log ends or goes on", slot.0)
+            }
+        }
+    }
+}
+
+impl std::error::Error for Refusal {}

@@ -1,0 +1,17 @@
+//! Stored messages, as state machines: they decide what is written and delivered, and do no I/O.
+//!
+//! | Module | Is about |
+//! |---|---|
+//! | [`log`] | the segmented log: format, group commit, faults, checkpoints, cleaning, recovery |
+//! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |
+//! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
+//! | [`store`] | a log with its streams and consumers: all that a protocol sees of storage |
+//! | [`shared`] | what JetStream and NATS Streaming share: the logs of a shard, and which of them has a stream |
+//!
+//! Their requests for files are carried out by [`crate::io::disk`], or by the simulator.
+
+pub mod consumer;
+pub mod log;
+pub(crate) mod shared;
+pub mod store;
+pub mod stream;

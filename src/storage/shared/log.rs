@@ -1,0 +1,37 @@
+//! One log of a shard, with the store that all protocols share.
+
+use crate::storage::log::{Durable, LogId, Request};
+use crate::storage::store::{Notice, Store};
+
+/// One log.
+#[derive(Debug)]
+pub(crate) struct SharedLog {
+    pub(crate) id: LogId,
+    pub(crate) store: Store,
+    /// How far it is flushed.
+    pub(crate) proof: Option<Durable>,
+    /// What is wrong with it.
+    pub(crate) faults: Vec<String>,
+    /// What the store has asked of its files, and the shard has not yet taken.
+    pub(crate) requests: Vec<Request>,
+}
+
+impl SharedLog {
+    pub(crate) fn new(id: LogId, store: Store) -> Self {
+        Self { id, store, proof: None, faults: Vec::new(), requests: Vec::new() }
+    }
+
+    pub(crate) fn take_requests(&mut self, requests: &mut Vec<(LogId, Request)>) {
+        requests.extend(self.requests.drain(..).map(|request| (self.id, request)));
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.store.is_stopped() || self.store.log().fault().is_some()
+    }
+
+    /// What is wrong with it, for people.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = String> {
+        let full = self.store.log().is_full().then(|| Notice::Space { full: true }.to_string());
+        self.faults.iter().cloned().chain(full).map(|fault| format!("log {}: {fault}", self.id.0))
+    }
+}

@@ -1,0 +1,263 @@
+//! The one way in which the messages of a stream change: [`Store::decide`] has a decision made and recorded, and
+//! [`Store::commit`] applies it.
+
+use super::key_values::Values;
+use super::recording::{Destination, StreamObserver, StreamRecorder};
+use super::{Access, NO_STREAM, NotFound, Store, StreamSlot, Wake, encode_meta};
+use crate::base::clock::Clock;
+use crate::storage::log::{Control, Durable, Incarnation, Kind, Pending, Urgency};
+use crate::storage::stream::{
+    self, Admitted, BatchRefused, Draft, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
+};
+
+impl Store {
+    /// Creates a stream. `meta` is the face's own: names, options; it comes back when the store is opened.
+    pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (Incarnation, Pending) {
+        let of = self.log.new_incarnation();
+        let pending = self.append_meta(now, of, &config, meta);
+        let mut slot = StreamSlot::new(Stream::new(config, of), meta);
+        // Whoever hears of it before must not hear of it in vain.
+        slot.draft.note_pending(pending);
+        self.streams.insert(of, slot);
+        self.decided(of, &[]);
+        (of, pending)
+    }
+
+    /// Changes a stream's configuration, which must be [valid](stream::Config::validate_update) as its successor.
+    ///
+    /// # Errors
+    /// There is no such stream.
+    pub(crate) fn update_stream(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        config: stream::Config,
+        meta: &[u8],
+    ) -> Result<Pending, NotFound> {
+        self.slot(of).ok_or(NotFound)?;
+        self.prepare_retention(now, of, config.retention);
+        let pending = self.append_meta(now, of, &config, meta);
+        let slot = self.streams.get_mut(&of).ok_or(NotFound)?;
+        slot.meta = meta.into();
+        slot.draft.on(&slot.stream).configure(config, pending);
+        self.decided(of, &[]);
+        self.consumers_changed(of);
+        // What the new limits remove is committed with them, as far as it is known.
+        self.settle(now, of);
+        Ok(pending)
+    }
+
+    fn append_meta(&mut self, now: &Clock, of: Incarnation, config: &stream::Config, meta: &[u8]) -> Pending {
+        if config.is_memory() {
+            return Pending::NONE;
+        }
+        self.log.control(now, Some(of), Kind::StreamMeta, &encode_meta(config, meta), Urgency::Now)
+    }
+
+    /// Ends a stream and its consumers.
+    ///
+    /// # Errors
+    /// There is no such stream.
+    pub fn delete_stream(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        outlet: &mut impl super::Outlet,
+    ) -> Result<Pending, NotFound> {
+        let mut slot = self.streams.remove(&of).ok_or(NotFound)?;
+        for (number, consumer) in &mut slot.consumers {
+            consumer.consumer.close();
+            let key = super::ConsumerKey { stream: of, number: *number };
+            consumer.consumer.drain_events().for_each(|event| outlet.event(key, event));
+        }
+        if slot.stream.config().is_memory() {
+            return Ok(Pending::NONE);
+        }
+        // The log uses their files again only when what was appended before is flushed.
+        slot.stream.occupied().for_each(|(segment, bytes)| self.log.dead(segment, bytes));
+        Ok(self.log.control(now, Some(of), Kind::StreamEnd, &[], Urgency::Now))
+    }
+
+    /// Stores a message, if its checks and the stream's limits allow it.
+    ///
+    /// # Errors
+    /// The refusal and what it waits for. [`RefusalReason::NotFound`] if there is no such stream.
+    #[inline]
+    pub fn publish(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> Result<Admitted, Refused> {
+        self.append(now, of, Messages::One(message), None).map_err(|refusal| refusal.refused)
+    }
+
+    /// Stores messages in one entry with `values` of the face, which are set only if the messages are stored.
+    ///
+    /// # Errors
+    /// The first refusal, and the message it is for.
+    #[inline]
+    pub fn append(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        messages: Messages<'_>,
+        values: Option<&Values>,
+    ) -> Result<Admitted, BatchRefused> {
+        let refusal = |refused| BatchRefused { index: 0, refused };
+        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(refusal(NO_STREAM))?;
+        assert!(values.is_none() || !stream.config().is_memory(), "values would outlast a stream in memory");
+        let record = values.map(|values| (values.set(), values.record()));
+        recorder.values = record.map(|(of, content)| Control { of, kind: Kind::Face, content });
+        let (outcome, messages) = match messages {
+            Messages::One(one) => {
+                (draft.on(stream).admit(now, one, &mut recorder).map_err(refusal), std::slice::from_ref(one))
+            }
+            Messages::Batch(all) => (draft.on(stream).admit_batch(now, all, &mut recorder), all),
+        };
+        match &outcome {
+            Ok(Admitted { duplicate: false, .. }) => {
+                if let Some(values) = values {
+                    self.key_values.apply(values);
+                }
+                self.decided(of, messages);
+            }
+            Err(refusal) if refusal.refused.why == RefusalReason::Unsettled => self.wake_stream(of),
+            // The answer may wait for an entry that would ride along with a later commit.
+            Ok(Admitted { after, .. }) | Err(BatchRefused { refused: Refused { after, .. }, .. }) => {
+                self.log.expedite(*after)
+            }
+        }
+        outcome
+    }
+
+    /// Removes one message.
+    ///
+    /// # Errors
+    /// The refusal and what it waits for.
+    pub fn remove(&mut self, now: &Clock, of: Incarnation, seq: u64) -> Result<Pending, Refused> {
+        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
+        let outcome = draft.on(stream).remove(seq, &mut recorder);
+        self.decided(of, &[]);
+        outcome.inspect_err(|refused| self.log.expedite(refused.after))
+    }
+
+    /// Removes one message and sees to it that it is overwritten on disk: in the background, when what else is needed
+    /// of its segments has been moved, after a crash too. `Ok(None)` while the message has no place on disk: ask again
+    /// after the next turn.
+    ///
+    /// # Errors
+    /// As [`Store::remove`].
+    pub fn erase(&mut self, now: &Clock, of: Incarnation, seq: u64) -> Result<Option<Pending>, Refused> {
+        let slot = self.slot(of).ok_or(NO_STREAM)?;
+        if (slot.stream.last_seq() + 1..=slot.draft.last_seq()).contains(&seq) {
+            return Ok(None);
+        }
+        let segments = slot.stream.segments_of(seq).collect::<Vec<_>>();
+        let after = self.remove(now, of, seq)?;
+        if segments.is_empty() {
+            return Ok(Some(after));
+        }
+        self.cleaner.awake = true;
+        Ok(Some(after.max(self.log.erase(now, &segments))))
+    }
+
+    /// Removes messages. `Ok(None)` if something has to be read first: ask again after the next turn.
+    ///
+    /// # Errors
+    /// There is no such stream.
+    pub fn purge(&mut self, now: &Clock, of: Incarnation, purge: &Purge<'_>) -> Result<Option<Purged>, NotFound> {
+        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NotFound)?;
+        let purged = draft.on(stream).purge(purge, &mut recorder);
+        self.decided(of, &[]);
+        self.expedite(of);
+        Ok(purged)
+    }
+
+    /// The number of the last message of a subject, committed or not; 0 if there is none. `None` if something has to be
+    /// read first: ask again after the next turn.
+    pub(crate) fn last_on(&mut self, of: Incarnation, subject: &[u8]) -> Option<u64> {
+        let Some(slot) = self.streams.get_mut(&of) else { return Some(0) };
+        let last = slot.draft.on(&slot.stream).last_on(subject);
+        if last.is_none() {
+            self.wake_stream(of);
+        }
+        last
+    }
+
+    /// Whether a message is there when all that is decided is committed.
+    #[cfg(test)]
+    pub(crate) fn will_live(&mut self, of: Incarnation, seq: u64) -> bool {
+        self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).is_live(seq))
+    }
+
+    /// A stream, its draft, and where its entries go. [`Store::decided`] comes after the decision.
+    #[inline]
+    pub(super) fn decide<'a>(
+        &'a mut self,
+        now: &'a Clock,
+        of: Incarnation,
+    ) -> Option<(&'a mut Stream, &'a mut Draft, StreamRecorder<'a>)> {
+        let Self { streams, log, marked, scratch, access, .. } = self;
+        let StreamSlot { stream, draft, memory, .. } = streams.get_mut(&of)?.as_mut();
+        let destination = match access {
+            _ if stream.config().is_memory() => Destination::Memory(memory),
+            Access::ReadWrite => Destination::Log(log),
+            Access::Read | Access::None => Destination::Nowhere,
+        };
+        Some((stream, draft, StreamRecorder { destination, now, of, values: None, marked, scratch }))
+    }
+
+    /// Sees to the commit of what was decided, and lets the stream settle. `stored` are the messages among it.
+    #[inline]
+    pub(super) fn decided(&mut self, of: Incarnation, stored: &[Inbound<'_>]) {
+        self.await_commit(of, stored);
+        self.wake(Wake::Stream(of));
+    }
+
+    /// Commits at once what waits for nothing, and else has the stream hear of the flush.
+    #[inline]
+    pub(super) fn await_commit(&mut self, of: Incarnation, stored: &[Inbound<'_>]) {
+        let slot = self.streams.get_mut(&of).expect("the stream has just decided");
+        let pending = slot.draft.pending();
+        if pending.is_none() {
+            self.commit(of, None, stored);
+        } else if pending > slot.awaited {
+            // One call may have filled several batches, and each of them may be flushed alone.
+            let before = std::mem::replace(&mut slot.awaited, pending);
+            self.unproven.extend(slot.draft.pending_after(before).map(|pending| (pending, Wake::Stream(of))));
+        }
+    }
+
+    /// Applies the entries of a stream that are committed, and tells its consumers. They hear of the messages of a log
+    /// when those are placed; `stored` are the new ones of a stream in memory.
+    pub(super) fn commit(&mut self, of: Incarnation, proof: Option<&Durable>, stored: &[Inbound<'_>]) {
+        let Some((stream, draft, mut observer)) = self.observe(of) else { return };
+        let before = stream.last_seq();
+        draft.commit(stream, proof, &mut observer);
+        let counted_upto = if stream.config().is_memory() { stream.last_seq() } else { before };
+        self.appeared(of, stored);
+        self.heed_removals(of, counted_upto);
+    }
+
+    /// A stream, its draft, and who hears what happens to it.
+    #[inline]
+    pub(super) fn observe(&mut self, of: Incarnation) -> Option<(&mut Stream, &mut Draft, StreamObserver<'_>)> {
+        let Self { streams, log, removed, .. } = self;
+        debug_assert!(removed.is_empty(), "consumers have heard of all that went before");
+        let StreamSlot { stream, draft, consumers, audience, memory, .. } = streams.get_mut(&of)?.as_mut();
+        let removed = (!consumers.is_empty()).then_some(removed);
+        Some((stream, draft, StreamObserver { log, memory, removed, with_subjects: audience.is_selective() }))
+    }
+
+    /// Somebody waits for what the stream has decided: it does not ride along with a later commit.
+    pub(super) fn expedite(&mut self, of: Incarnation) {
+        if let Some(slot) = self.streams.get(&of) {
+            self.log.expedite(slot.draft.pending());
+        }
+    }
+}
+
+/// What is to be stored.
+#[derive(Clone, Copy, Debug)]
+pub enum Messages<'a> {
+    /// One message. If its id is known it is acknowledged as a duplicate.
+    One(&'a Inbound<'a>),
+    /// Messages that count together or not at all. A duplicate among them refuses all.
+    Batch(&'a [Inbound<'a>]),
+}

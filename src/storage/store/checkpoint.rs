@@ -1,0 +1,161 @@
+//! Checkpoints, and a clean stop, which ends with one.
+
+use std::collections::VecDeque;
+
+use super::{Access, Store, StreamSlot, encode_meta};
+use crate::base::clock::Clock;
+use crate::storage::log::format::varint;
+use crate::storage::log::{Incarnation, Kind, Pending, Urgency, snapshot_chunks};
+
+/// Bytes of snapshots that one turn appends. More come when the disk has begun to take them: what is published meanwhile
+/// waits behind them.
+const SNAPSHOT_SLICE: usize = 256 << 10;
+
+/// What a snapshot is of.
+pub(super) const OF_STREAM: u8 = 1;
+pub(super) const OF_SET: u8 = 2;
+
+/// A checkpoint that is being written.
+#[derive(Debug)]
+pub(super) struct Snapshots {
+    /// What is left to take snapshots of.
+    left: VecDeque<Incarnation>,
+    /// Chunks of the last one that are still to be appended.
+    chunks: VecDeque<Vec<u8>>,
+    of: Option<Incarnation>,
+    /// The beginning of the last slice: the next one comes when that is flushed.
+    after: Pending,
+    /// It is that of a clean stop: it holds what consumers had to say then.
+    is_last: bool,
+}
+
+/// How far a clean stop has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stopping {
+    No,
+    /// Everything is recorded, and a last checkpoint under way.
+    Checkpoint,
+    /// That is complete.
+    Done,
+}
+
+impl Store {
+    /// Goes on with a checkpoint, or begins one that is due.
+    pub(super) fn go_on_with_checkpoint(&mut self, now: &Clock) {
+        if self.checkpoint.is_none() {
+            let wanted = self.log.checkpoint_due() || self.stopping == Stopping::Checkpoint;
+            // Where the beginning of a transaction lies is not told to its stream before its end.
+            let between = !self.parts.is_empty();
+            if !wanted || between || self.log.is_checkpointing() || self.log.fault().is_some() {
+                return;
+            }
+            self.log.begin_checkpoint();
+            let streams = self.streams.iter().filter(|(_, slot)| !slot.stream.config().is_memory()).map(|(of, _)| *of);
+            let left = streams.chain(self.key_values.sets()).collect();
+            let is_last = self.stopping == Stopping::Checkpoint;
+            self.checkpoint =
+                Some(Snapshots { left, chunks: VecDeque::new(), of: None, after: Pending::NONE, is_last });
+        }
+        if !self.checkpoint_goes_on() {
+            return;
+        }
+        let is_patient = self.stopping == Stopping::No;
+        let mut bytes = 0;
+        let mut snapshot = Vec::new();
+        loop {
+            let Some(snapshots) = &mut self.checkpoint else { return };
+            while let Some((of, chunk)) = snapshots.of.zip(snapshots.chunks.pop_front()) {
+                let pending = self.log.snapshot(now, of, &chunk);
+                if bytes == 0 {
+                    snapshots.after = pending;
+                }
+                bytes += chunk.len();
+                if bytes >= SNAPSHOT_SLICE && is_patient {
+                    return;
+                }
+            }
+            if let Some(of) = snapshots.of.take() {
+                self.checkpoint_candidates(now, of);
+                continue;
+            }
+            let Some(of) = snapshots.left.pop_front() else { break };
+            snapshot.clear();
+            if self.key_values.contains(of) {
+                snapshot.push(OF_SET);
+                self.key_values.snapshot(of, &mut snapshot);
+            } else if self.snapshot_stream(of, &mut snapshot).is_none() {
+                // It has ended meanwhile.
+                continue;
+            }
+            if let Some(snapshots) = &mut self.checkpoint {
+                (snapshots.of, snapshots.chunks) = (Some(of), snapshot_chunks(&snapshot).collect());
+            }
+        }
+        let is_last = self.checkpoint.take().is_some_and(|snapshots| snapshots.is_last);
+        let urgency = if self.stopping == Stopping::No { Urgency::RideAlong } else { Urgency::Now };
+        if is_last {
+            self.stopping = Stopping::Done;
+        }
+        self.log.end_checkpoint(now, urgency);
+        self.cleaner.awake = true;
+    }
+
+    /// Whether a checkpoint has something to append now.
+    pub(super) fn checkpoint_goes_on(&self) -> bool {
+        let Some(snapshots) = &self.checkpoint else { return false };
+        let is_taken = snapshots.after.is_none() || self.proof.is_some_and(|proof| proof.covers(snapshots.after));
+        is_taken || self.stopping != Stopping::No
+    }
+
+    /// A stream with its consumers: configuration, the stream's own, and each consumer's.
+    fn snapshot_stream(&mut self, of: Incarnation, out: &mut Vec<u8>) -> Option<()> {
+        out.push(OF_STREAM);
+        let StreamSlot { stream, meta, consumers, next_consumer, .. } = self.streams.get_mut(&of)?.as_mut();
+        put_part(out, &encode_meta(stream.config(), meta));
+        let mut part = Vec::new();
+        stream.snapshot(&mut part);
+        put_part(out, &part);
+        varint::put(out, (*next_consumer).into());
+        for (number, entry) in consumers {
+            if entry.consumer.config().memory {
+                continue;
+            }
+            varint::put(out, (*number).into());
+            put_part(out, &entry.meta);
+            part.clear();
+            entry.consumer.snapshot(&mut part);
+            put_part(out, &part);
+        }
+        Some(())
+    }
+
+    /// Begins a clean stop: appends what consumers have to say and a last checkpoint, so that opening takes no time.
+    pub fn stop(&mut self, now: &Clock) {
+        let mut content = Vec::new();
+        for (of, slot) in &mut self.streams {
+            if slot.stream.config().is_memory() {
+                continue;
+            }
+            for (number, entry) in &mut slot.consumers {
+                if !entry.consumer.config().memory {
+                    content.clear();
+                    content.extend_from_slice(&super::head(*number, super::DELTA));
+                    entry.consumer.stop(&mut content);
+                    self.log.control(now, Some(*of), Kind::Consumer, &content, Urgency::Now);
+                }
+            }
+        }
+        self.stopping = if self.access == Access::ReadWrite { Stopping::Checkpoint } else { Stopping::Done };
+    }
+
+    /// Whether a stop that was begun is complete.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.stopping == Stopping::Done && !self.log.is_checkpointing() && self.log.is_at_rest() && self.log.is_noted()
+    }
+}
+
+fn put_part(out: &mut Vec<u8>, part: &[u8]) {
+    varint::put(out, part.len() as u64);
+    out.extend_from_slice(part);
+}

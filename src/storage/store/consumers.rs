@@ -1,0 +1,273 @@
+//! Making, changing and asking consumers of a store's streams.
+
+use super::*;
+use crate::storage::consumer::progress::Progress;
+use crate::storage::log::{Kind, Urgency};
+
+impl Store {
+    /// Creates a consumer that begins at `origin` (see [`consumer::Start`]). `meta` is the face's own.
+    ///
+    /// # Errors
+    /// The configuration is not valid; `Ok(None)` if there is no such stream.
+    pub fn create_consumer(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        config: consumer::Config,
+        origin: Origin,
+        meta: &[u8],
+    ) -> Result<Option<(ConsumerKey, Pending)>, consumer::Invalid> {
+        Ok(self.add_consumer(now, of, Consumer::new(now, config, origin)?, meta))
+    }
+
+    /// Creates a consumer that goes on where another one was.
+    ///
+    /// # Errors
+    /// As [`Store::create_consumer`].
+    pub(crate) fn resume_consumer(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        config: consumer::Config,
+        progress: &Progress,
+        meta: &[u8],
+    ) -> Result<Option<(ConsumerKey, Pending)>, consumer::Invalid> {
+        Ok(self.add_consumer(now, of, Consumer::resumed(now, config, progress)?, meta))
+    }
+
+    fn add_consumer(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        mut consumer: Consumer,
+        meta: &[u8],
+    ) -> Option<(ConsumerKey, Pending)> {
+        let slot = self.streams.get_mut(&of)?;
+        let number = slot.next_consumer;
+        slot.next_consumer += 1;
+        let key = ConsumerKey { stream: of, number };
+        let mut content = head(number, CREATE);
+        varint::put(&mut content, meta.len() as u64);
+        content.extend_from_slice(meta);
+        let mark = consumer.first_record(&mut content);
+        let mut entry = ConsumerSlot::new(consumer, meta);
+        let pending = if entry.consumer.config().memory || slot.stream.config().is_memory() {
+            entry.consumer.flushed(mark);
+            Pending::NONE
+        } else {
+            let pending = self.log.control(now, Some(of), Kind::Consumer, &content, Urgency::Now);
+            entry.marks.push_back((pending, mark));
+            self.unproven.push_back((pending, Wake::Consumer(key)));
+            pending
+        };
+        entry.made = pending;
+        slot.audience.join(number, &entry.consumer.config().filters, entry.consumer.config().copies);
+        slot.consumers.insert(number, entry);
+        self.recount(key);
+        self.wake(Wake::Consumer(key));
+        Some((key, pending))
+    }
+
+    /// Ends a consumer. Its pull requests are told.
+    ///
+    /// # Errors
+    /// There is no such consumer.
+    pub(crate) fn delete_consumer(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        outlet: &mut impl Outlet,
+    ) -> Result<Pending, NotFound> {
+        self.commit_acks(now, key);
+        let slot = self.streams.get_mut(&key.stream).ok_or(NotFound)?;
+        let mut entry = slot.consumers.remove(&key.number).ok_or(NotFound)?;
+        slot.audience.leave(key.number, &entry.consumer.config().filters, entry.holds);
+        entry.consumer.close();
+        entry.consumer.drain_events().for_each(|event| outlet.event(key, event));
+        let in_memory = entry.consumer.config().memory || slot.stream.config().is_memory();
+        self.interest_reduced(now, key.stream);
+        if in_memory {
+            return Ok(Pending::NONE);
+        }
+        Ok(self.log.control(now, Some(key.stream), Kind::Consumer, &head(key.number, END), Urgency::Now))
+    }
+
+    /// How far a consumer is.
+    pub(crate) fn consumer_info(&mut self, key: ConsumerKey) -> Option<consumer::Info> {
+        self.count_left(key);
+        self.consumer(key).map(Consumer::info)
+    }
+
+    /// The consumer, for questions; what is pending may be out of date, see [`Store::consumer_info`].
+    #[must_use]
+    pub(crate) fn consumer(&self, key: ConsumerKey) -> Option<&Consumer> {
+        self.streams.get(&key.stream)?.consumers.get(&key.number).map(|slot| &slot.consumer)
+    }
+
+    /// What an answer that a consumer is there, as it is configured, waits for.
+    #[must_use]
+    pub(crate) fn consumer_made(&self, key: ConsumerKey) -> Pending {
+        let slot = self.streams.get(&key.stream).and_then(|slot| slot.consumers.get(&key.number));
+        slot.map_or(Pending::NONE, |entry| entry.made)
+    }
+
+    /// What the face has stored with the consumer.
+    #[must_use]
+    pub(crate) fn consumer_meta(&self, key: ConsumerKey) -> Option<&[u8]> {
+        self.streams.get(&key.stream)?.consumers.get(&key.number).map(|slot| &slot.meta[..])
+    }
+
+    /// All consumers of a stream, in the order of their numbers.
+    pub(crate) fn consumers(&self, of: Incarnation) -> impl Iterator<Item = ConsumerKey> {
+        let numbers = self.streams.get(&of).into_iter().flat_map(|slot| slot.consumers.keys());
+        numbers.map(move |number| ConsumerKey { stream: of, number: *number })
+    }
+
+    /// Changes a consumer: members, acknowledgements, pull requests. What follows from it happens in the next turn.
+    pub fn with_consumer<R>(&mut self, key: ConsumerKey, change: impl FnOnce(&mut Consumer) -> R) -> Option<R> {
+        let slot = self.streams.get_mut(&key.stream)?.consumers.get_mut(&key.number)?;
+        let outcome = change(&mut slot.consumer);
+        self.wake(Wake::Consumer(key));
+        Some(outcome)
+    }
+
+    /// Somebody waits for a stream: it settles in the next turn, and what it has decided is committed without delay.
+    pub(crate) fn wake_stream(&mut self, of: Incarnation) {
+        self.expedite(of);
+        self.wake(Wake::Stream(of));
+    }
+
+    /// A consumer that could not deliver may be able to now.
+    pub(crate) fn wake_consumer(&mut self, key: ConsumerKey) {
+        self.wake(Wake::Consumer(key));
+    }
+
+    /// Whether the number of messages that a consumer has not delivered yet is known. Until then it delivers nothing.
+    #[must_use]
+    pub(crate) fn is_counted(&self, key: ConsumerKey) -> bool {
+        let slot = self.streams.get(&key.stream).and_then(|slot| slot.consumers.get(&key.number));
+        slot.is_none_or(|entry| entry.count.is_none() && entry.begins_after.is_none())
+    }
+
+    /// Whether some consumer of a stream wants messages of a subject.
+    #[must_use]
+    pub(crate) fn has_interest(&self, of: Incarnation, subject: &[u8]) -> bool {
+        self.streams.get(&of).is_some_and(|slot| slot.audience.is_interested(subject))
+    }
+
+    /// Changes a consumer's configuration and what the face has stored with it.
+    ///
+    /// # Errors
+    /// The configuration is not valid, or changes what cannot change; `Ok(None)` if there is no such consumer.
+    pub(crate) fn update_consumer(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        config: consumer::Config,
+        meta: &[u8],
+    ) -> Result<Option<Pending>, consumer::Invalid> {
+        let Some(known) = self.consumer(key).map(Consumer::config) else { return Ok(None) };
+        known.validate_change(&config)?;
+        let filters_differ = known.filters != config.filters;
+        self.commit_acks(now, key);
+        if filters_differ {
+            self.interest_reduced(now, key.stream);
+        }
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return Ok(None) };
+        let in_memory = slot.stream.config().is_memory() || config.memory;
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return Ok(None) };
+        let filters = entry.consumer.config().filters.clone();
+        entry.consumer.update(now, config)?;
+        if filters_differ {
+            slot.audience.leave(key.number, &filters, entry.holds.take());
+            slot.audience.join(key.number, &entry.consumer.config().filters, entry.consumer.config().copies);
+            entry.waits = false;
+        }
+        entry.meta = meta.into();
+        let pending = if in_memory {
+            Pending::NONE
+        } else {
+            // The same record as that of a new consumer: what it had done is in it.
+            let mut content = head(key.number, CREATE);
+            varint::put(&mut content, meta.len() as u64);
+            content.extend_from_slice(meta);
+            let mark = entry.consumer.first_record(&mut content);
+            let pending = self.log.control(now, Some(key.stream), Kind::Consumer, &content, Urgency::Now);
+            entry.marks.push_back((pending, mark));
+            self.unproven.push_back((pending, Wake::Consumer(key)));
+            pending
+        };
+        entry.made = pending;
+        if filters_differ {
+            self.recount(key);
+        }
+        self.wake(Wake::Consumer(key));
+        Ok(Some(pending))
+    }
+
+    /// A member joins.
+    ///
+    /// # Errors
+    /// There is no place for it; `Ok(None)` if there is no such consumer.
+    pub fn join(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        terms: impl Into<Terms>,
+    ) -> Result<Option<MemberId>, Occupied> {
+        self.with_consumer(key, |consumer| consumer.join(now.tick(), terms)).transpose()
+    }
+
+    /// A pull request comes.
+    ///
+    /// # Errors
+    /// Why it is not taken; `Ok(None)` if there is no such consumer.
+    pub fn pull(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        request: PullRequest,
+    ) -> Result<Option<consumer::RequestId>, consumer::NotAccepted> {
+        self.count_left(key);
+        self.with_consumer(key, |consumer| consumer.request(now.tick(), request)).transpose()
+    }
+
+    /// The server is shutting down: waiting pull requests end in the next turn.
+    pub(crate) fn end_pull_requests(&mut self) {
+        let is_pulled = |key: &ConsumerKey| self.consumer(*key).is_some_and(|consumer| consumer.info().num_waiting > 0);
+        for key in self.streams().flat_map(|of| self.consumers(of)).filter(is_pulled).collect::<Vec<_>>() {
+            self.with_consumer(key, |consumer| consumer.end_requests(consumer::Ended::Shutdown));
+        }
+    }
+
+    /// Lets a consumer begin again at `seq`, as if it had delivered nothing. One that copies the stream thereby
+    /// acknowledges what it may have been sent before `seq`.
+    pub(crate) fn reset_consumer(&mut self, now: &Clock, key: ConsumerKey, seq: u64) -> Option<Pending> {
+        self.commit_acks(now, key);
+        let slot = self.streams.get_mut(&key.stream)?;
+        let consumer = &mut slot.consumers.get_mut(&key.number)?.consumer;
+        let skipped = consumer.info().ack_floor.stream_seq + 1..seq;
+        let has_copied = consumer.config().copies && consumer.may_have_delivered();
+        consumer.reset(seq);
+        if has_copied && slot.draft.config().retention == stream::Retention::WorkQueue {
+            self.sweep(now, key.stream, skipped);
+        }
+        self.interest_reduced(now, key.stream);
+        self.recount(key);
+        self.sync_consumer(now, key)
+    }
+
+    /// Appends what has happened to a consumer at once; when that is flushed, its acknowledgements are final.
+    /// [`Pending::NONE`] if they are already.
+    pub fn sync_consumer(&mut self, now: &Clock, key: ConsumerKey) -> Option<Pending> {
+        let entry = self.streams.get(&key.stream)?.consumers.get(&key.number)?;
+        if entry.consumer.config().memory {
+            // The removals are all that the log learns of its acknowledgements.
+            return Some(self.commit_acks(now, key));
+        }
+        if entry.marks.is_empty() && entry.consumer.changed().is_none() {
+            return Some(Pending::NONE);
+        }
+        Some(self.record(now, key, Urgency::Now))
+    }
+}

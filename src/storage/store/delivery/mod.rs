@@ -1,0 +1,604 @@
+//! Lets consumers deliver: finds what they want, hands it out, and records what has happened.
+
+pub(super) mod audience;
+pub(super) mod candidates;
+pub(super) mod interest;
+
+use self::audience::Numbers;
+use super::reads::Fetched;
+use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
+use crate::base::clock::Clock;
+use crate::base::subject::matches;
+use crate::storage::consumer::{Event, FoundMessage, Step, Target, Want};
+use crate::storage::log::{Incarnation, Kind, Pending, PlacedRun, Urgency};
+use crate::storage::stream::{Block, Inbound, Lookup, Retention};
+
+/// Deliveries of one consumer in one turn, so that others get theirs, and its receivers can say that it is too much.
+const SLICE: u32 = 1024;
+/// So many bytes cost as much as another delivery.
+const COST_BYTES: u32 = 8 << 10;
+
+#[cfg(test)]
+thread_local! {
+    static SERVED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// How often consumers are looked after while `f` runs.
+#[cfg(test)]
+pub(crate) fn consumers_served(f: impl FnOnce()) -> usize {
+    let before = SERVED.get();
+    f();
+    SERVED.get() - before
+}
+
+/// What a delivery takes of the slice of a turn.
+fn cost(found: &FoundMessage) -> u32 {
+    1 + found.bytes / COST_BYTES
+}
+
+/// Counting the messages that a consumer with filters will get.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Count {
+    /// Counted so far.
+    matching: u64,
+    /// The next number to be looked at; zero before the first.
+    next: u64,
+    /// Counted up to here; what can be read later is counted as it comes.
+    upto: u64,
+}
+
+/// What a look for the next message has found.
+enum NextMessage {
+    Found(std::sync::Arc<super::reads::cache::DecodedRun>, u64),
+    /// Nothing matches from the number on.
+    Dry,
+    /// It has to be read. Nothing matches up to the number: what was read for that need not stay in memory.
+    Wait(u64),
+    /// So far nothing was found; the slice is used up.
+    Later(u64),
+}
+
+impl Store {
+    /// A consumer is new, or has another position or other filters: its matching messages are to be counted. The audience
+    /// learns at once what it needs, since a review may come before its next turn.
+    pub(super) fn recount(&mut self, key: ConsumerKey) {
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        entry.count = (!entry.consumer.config().filters.is_empty()).then(Count::default);
+        if !slot.draft.consumed().is_none() {
+            entry.begins_after = self.log.pending();
+            self.log.expedite(entry.begins_after);
+            self.unproven.push_back((entry.begins_after, Wake::Consumer(key)));
+        }
+        self.note_held(key);
+        self.wake(Wake::Consumer(key));
+    }
+
+    /// Delivers to one consumer what it may get now.
+    pub(super) fn pump(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        entry.dirty = false;
+        let may_begin = entry.begins_after.is_none();
+        #[cfg(test)]
+        SERVED.set(SERVED.get() + 1);
+        // Each delivery tells how many messages are left. Without filters the stream knows; with filters they are
+        // counted, and nothing is delivered before that is done.
+        self.count_left(key);
+        if !may_begin || !self.counted(key) {
+            // That may take long on a disk that fails: requests end in their time all the same.
+            if let Some(entry) = self.entry(key) {
+                entry.expire(now.tick());
+            }
+            return self.tell(now, key, outlet);
+        }
+        let mut budget = SLICE;
+        loop {
+            if budget == 0 {
+                self.wake(Wake::Consumer(key));
+                break;
+            }
+            // Asked anew after each message: credit, the next member and pull requests have changed with it.
+            let Some(entry) = self.entry(key) else { return };
+            let (seq, to, is_new) = match entry.next(now.tick()) {
+                Want::Nothing => break,
+                Want::Again { seq, to } | Want::This { seq, to } => (seq, to, false),
+                Want::New { from, to } => (from, to, true),
+            };
+            match outlet.takes(key, to) {
+                Takes::Now => {}
+                Takes::Later => break,
+                Takes::Never => {
+                    if let Target::Request(request) = to {
+                        entry.cancel(request);
+                        continue;
+                    }
+                    break;
+                }
+            }
+            let found = if is_new { self.search(key, seq, &mut budget) } else { self.find(key, seq) };
+            match found {
+                // The read wakes this consumer. By then the cache may have dropped what was read before, so the search
+                // must not begin at the same message again: with a small cache it would never end.
+                NextMessage::Wait(upto) => {
+                    if let Some(entry) = self.entry(key).filter(|_| upto >= seq) {
+                        entry.passed(upto);
+                    }
+                    break;
+                }
+                NextMessage::Later(upto) => {
+                    if let Some(entry) = self.entry(key) {
+                        entry.passed(upto);
+                    }
+                }
+                NextMessage::Dry => {
+                    let stream = self.stream(key.stream);
+                    let goes_with_ack = stream
+                        .is_some_and(|stream| stream.config().retention != Retention::Limits && stream.is_live(seq));
+                    let Some(entry) = self.entry(key) else { return };
+                    match is_new {
+                        true => entry.dry(),
+                        // It cannot be read, which is no reason to remove it: its file may come back.
+                        false if goes_with_ack => entry.unreadable(seq),
+                        // It was removed, or is damaged, since the consumer noted its number.
+                        false => {
+                            entry.removed(seq, seq);
+                            entry.passed_each(seq);
+                        }
+                    }
+                }
+                NextMessage::Found(run, seq) => {
+                    let cost = self.hand_out(now, key, to, &run, seq, outlet);
+                    budget = budget.saturating_sub(cost);
+                    self.hand_out_more(now, key, &run, &mut budget, outlet);
+                    self.keep_current(key, run);
+                }
+            }
+        }
+        self.tell(now, key, outlet);
+    }
+
+    fn hand_out(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        to: Target,
+        run: &super::reads::cache::DecodedRun,
+        seq: u64,
+        outlet: &mut impl Outlet,
+    ) -> u32 {
+        let Some((message, _)) = run.find(seq) else { return 1 };
+        let bytes = message.subject.len() + message.headers.len() + message.payload.len();
+        let found = FoundMessage { seq, time: message.time, bytes: bytes as u32 };
+        let Some(entry) = self.entry(key) else { return 1 };
+        if let Step::Send(delivery) = entry.deliver(now.tick(), to, &found) {
+            outlet.deliver(key, to, &message, &delivery);
+        }
+        cost(&found)
+    }
+
+    /// Goes on with new messages that lie one behind the other in the run at hand, which need no search.
+    fn hand_out_more(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        run: &super::reads::cache::DecodedRun,
+        budget: &mut u32,
+        outlet: &mut impl Outlet,
+    ) {
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        let mut index = run.index_of(entry.consumer.next_seq());
+        while *budget > 0
+            && let Some((message, _)) = run.get(index)
+            && let Want::New { from, to } = entry.consumer.next(now.tick())
+            && from == message.seq
+            && slot.stream.is_live(from)
+            && outlet.takes(key, to) == Takes::Now
+        {
+            index += 1;
+            if !entry.wants(message.subject) {
+                entry.consumer.passed(from);
+                continue;
+            }
+            let bytes = message.subject.len() + message.headers.len() + message.payload.len();
+            let found = FoundMessage { seq: from, time: message.time, bytes: bytes as u32 };
+            let Step::Send(delivery) = entry.consumer.deliver(now.tick(), to, &found) else { return };
+            *budget = budget.saturating_sub(cost(&found));
+            outlet.deliver(key, to, &message, &delivery);
+        }
+    }
+
+    /// Events, records and the timer, after whatever has happened to a consumer.
+    fn tell(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
+        self.apply_acks(now, key);
+        let Some(entry) = self.entry(key) else { return };
+        for event in entry.drain_events().filter(|event| !matches!(event, Event::Acknowledged { .. })) {
+            outlet.event(key, event);
+        }
+        if let Some(urgency) = entry.changed() {
+            self.record(now, key, urgency);
+        }
+        let due = self.entry(key).and_then(|consumer| consumer.next_deadline());
+        self.arm(Wake::Consumer(key), due);
+        self.note_held(key);
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        let is_unfiltered = entry.consumer.config().filters.is_empty();
+        if is_unfiltered && entry.consumer.awaits_messages() && !std::mem::replace(&mut entry.waits, true) {
+            slot.audience.wait(key.number);
+        }
+    }
+
+    /// The stream's audience hears which message a consumer without filters has not done with.
+    fn note_held(&mut self, key: ConsumerKey) {
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        if entry.consumer.config().filters.is_empty() {
+            let keeps_all = slot.draft.config().retention == Retention::Limits;
+            let next = (!keeps_all).then(|| entry.consumer.next_seq());
+            let lowest = entry.consumer.lowest_held().into_iter().chain(next).min();
+            slot.audience.holds(key.number, std::mem::replace(&mut entry.holds, lowest), lowest);
+        }
+    }
+
+    /// Without filters the stream knows how many messages are left for a consumer.
+    pub(super) fn count_left(&mut self, key: ConsumerKey) {
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        if entry.consumer.config().filters.is_empty() {
+            let left = slot.stream.readable_from(entry.consumer.next_seq()) + entry.consumer.each_left() as u64;
+            entry.consumer.set_num_pending(left);
+        }
+    }
+
+    /// Consumers hear which messages of a stream have gone, if it concerns them. They have heard of those up to
+    /// `counted_upto`.
+    #[inline]
+    pub(super) fn heed_removals(&mut self, of: Incarnation, counted_upto: u64) {
+        if !self.removed.is_empty() {
+            self.tell_removals(of, counted_upto);
+        }
+    }
+
+    fn tell_removals(&mut self, of: Incarnation, counted_upto: u64) {
+        let mut removed = std::mem::take(&mut self.removed);
+        let mut concerned = Numbers::new();
+        if let Some(slot) = self.streams.get_mut(&of) {
+            for (seq, subject) in removed.singles() {
+                slot.doubtful.removed(seq..=seq);
+                let selecting = slot.audience.selecting(subject);
+                let numbers = selecting.iter().chain(&slot.audience.holders(seq)).copied().collect::<Numbers>();
+                for (place, number) in numbers.iter().enumerate() {
+                    let Some(entry) = slot.consumers.get_mut(number) else { continue };
+                    entry.consumer.removed(seq, seq);
+                    if place < selecting.len() {
+                        entry.uncount(seq, counted_upto);
+                    }
+                }
+                concerned.extend(numbers);
+            }
+            for range in &removed.ranges {
+                slot.doubtful.removed(range.clone());
+                for (number, entry) in &mut slot.consumers {
+                    entry.consumer.removed(*range.start(), *range.end());
+                    let is_filtered = !entry.consumer.config().filters.is_empty();
+                    if is_filtered && *range.end() >= entry.consumer.next_seq() {
+                        entry.count = Some(Count::default());
+                    }
+                    concerned.push(*number);
+                }
+            }
+        }
+        removed.clear();
+        self.removed = removed;
+        self.wake_these(of, &concerned);
+    }
+
+    fn wake_these(&mut self, of: Incarnation, numbers: &[u32]) {
+        numbers.iter().for_each(|number| self.wake(Wake::Consumer(ConsumerKey { stream: of, number: *number })));
+    }
+
+    /// The configuration of a stream has changed.
+    pub(super) fn consumers_changed(&mut self, of: Incarnation) {
+        for key in self.consumers(of).collect::<Vec<_>>() {
+            self.note_held(key);
+            self.wake(Wake::Consumer(key));
+        }
+    }
+
+    /// Messages of a stream in memory can be read now.
+    #[inline]
+    pub(super) fn appeared(&mut self, of: Incarnation, messages: &[Inbound<'_>]) {
+        let Some(slot) = self.streams.get_mut(&of).filter(|_| !messages.is_empty()) else { return };
+        if slot.consumers.is_empty() {
+            return;
+        }
+        let mut concerned = Numbers::new();
+        for message in messages.iter().filter(|message| !message.unwanted) {
+            slot.count_one(message.subject, slot.stream.last_seq(), &mut concerned);
+        }
+        self.wake_these(of, &concerned);
+        self.wake_waiting(of);
+    }
+
+    fn wake_waiting(&mut self, of: Incarnation) {
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let waiting = slot.audience.take_waiting();
+        for number in &waiting {
+            if let Some(entry) = slot.consumers.get_mut(number) {
+                entry.waits = false;
+            }
+        }
+        self.wake_these(of, &waiting);
+    }
+
+    /// Appends what has happened to a consumer since the last time.
+    pub(super) fn record(&mut self, now: &Clock, key: ConsumerKey, urgency: Urgency) -> Pending {
+        let Some(slot) = self.streams.get_mut(&key.stream) else { return Pending::NONE };
+        let in_memory = slot.stream.config().is_memory();
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return Pending::NONE };
+        let in_memory = in_memory || entry.consumer.config().memory;
+        let mut content = std::mem::take(&mut self.scratch);
+        content.clear();
+        content.extend_from_slice(&head(key.number, DELTA));
+        let mark = entry.consumer.take_delta(&mut content);
+        let pending = if in_memory {
+            if entry.consumer.flushed(mark) {
+                self.wake(Wake::Consumer(key));
+            }
+            Pending::NONE
+        } else {
+            let pending = self.log.control(now, Some(key.stream), Kind::Consumer, &content, urgency);
+            debug_assert!(entry.marks.back().is_none_or(|(last, _)| *last <= pending), "records are flushed in order");
+            entry.marks.push_back((pending, mark));
+            self.unproven.push_back((pending, Wake::Consumer(key)));
+            pending
+        };
+        self.scratch = content;
+        pending
+    }
+
+    fn entry(&mut self, key: ConsumerKey) -> Option<&mut crate::storage::consumer::Consumer> {
+        self.streams.get_mut(&key.stream)?.consumers.get_mut(&key.number).map(|entry| &mut entry.consumer)
+    }
+
+    fn keep_current(&mut self, key: ConsumerKey, run: std::sync::Arc<super::reads::cache::DecodedRun>) {
+        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
+        if let Some(entry) = slot {
+            entry.current = Some(run);
+        }
+    }
+
+    /// One message by its number.
+    fn find(&mut self, key: ConsumerKey, seq: u64) -> NextMessage {
+        let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
+        let current = slot.consumers.get(&key.number).and_then(|entry| entry.current.clone());
+        let Lookup::Found { block, .. } = slot.stream.locate(seq) else { return NextMessage::Dry };
+        if let Some(run) = current.as_ref().filter(|run| run.find(seq).is_some()) {
+            return NextMessage::Found(run.clone(), seq);
+        }
+        match self.fetch(key.stream, seq, block.position, current.as_ref(), Wake::Consumer(key)) {
+            Fetched::Run(run) if run.find(seq).is_some() => NextMessage::Found(run, seq),
+            Fetched::Run(_) | Fetched::Lost(_) => NextMessage::Dry,
+            Fetched::Wait(_) => NextMessage::Wait(0),
+        }
+    }
+
+    /// The first message from `from` on that a consumer wants.
+    ///
+    /// The index knows subjects only in part. It names a message that matches, or a block of messages in which one may.
+    /// Such a block is read run by run until a message matches. Example: the filter is `a`, and messages 1 to 900 have
+    /// subject `b`. The index excludes the blocks without any `a`, and the others are read.
+    fn search(&mut self, key: ConsumerKey, from: u64, budget: &mut u32) -> NextMessage {
+        let mut seq = from;
+        loop {
+            let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
+            let Some(entry) = slot.consumers.get(&key.number) else { return NextMessage::Dry };
+            let filters = &entry.consumer.config().filters;
+            let lookup = if filters.is_empty() {
+                slot.stream.next(seq)
+            } else {
+                let lookups = filters.iter().map(|filter| slot.stream.next_match(filter.as_bytes(), seq));
+                lookups.min_by_key(first_of).unwrap_or(Lookup::None)
+            };
+            let (block, any) = match lookup {
+                Lookup::None => return NextMessage::Dry,
+                Lookup::Found { block, .. } => (block, true),
+                // From its first message that is there.
+                Lookup::Read(Block { from, upto, .. }) => match slot.stream.next(from) {
+                    Lookup::Found { seq: first, block } if first <= upto => (Block { upto, ..block }, false),
+                    // All of the block was removed.
+                    _ => {
+                        seq = upto + 1;
+                        continue;
+                    }
+                },
+            };
+            // The run of the last message usually holds the next one too: then nothing is looked up.
+            let current = entry.current.clone().filter(|run| run.first_seq <= block.from && run.last_seq >= block.from);
+            let run = match current {
+                Some(run) => run,
+                None => {
+                    let near = entry.current.clone();
+                    match self.fetch(key.stream, block.from, block.position, near.as_ref(), Wake::Consumer(key)) {
+                        Fetched::Run(run) => run,
+                        Fetched::Wait(_) => return NextMessage::Wait(seq - 1),
+                        // Damaged messages are passed by, as if they had been removed.
+                        Fetched::Lost(upto) => {
+                            seq = upto.unwrap_or(block.upto.max(block.from)).max(seq) + 1;
+                            continue;
+                        }
+                    }
+                }
+            };
+            let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
+            let Some(entry) = slot.consumers.get(&key.number) else { return NextMessage::Dry };
+            let wanted = |subject: &[u8]| any && entry.consumer.config().filters.is_empty() || entry.wants(subject);
+            // The run may reach beyond the block. What cleaning has moved of the stream lies elsewhere, and the index
+            // says where: only numbers within the block count.
+            let upto = block.upto.min(run.last_seq);
+            for index in run.index_of(block.from).. {
+                let Some((message, _)) = run.get(index) else { break };
+                if message.seq > upto {
+                    break;
+                }
+                if slot.stream.is_live(message.seq) && wanted(message.subject) {
+                    let seq = message.seq;
+                    return NextMessage::Found(run, seq);
+                }
+            }
+            // A run without any match costs as much as a delivery.
+            seq = upto.max(block.from) + 1;
+            *budget = budget.saturating_sub(1);
+            if *budget == 0 {
+                return NextMessage::Later(seq - 1);
+            }
+        }
+    }
+
+    /// Counts on. Returns whether the number is known.
+    fn counted(&mut self, key: ConsumerKey) -> bool {
+        let mut budget = COUNT_SLICE;
+        loop {
+            let Some(slot) = self.streams.get_mut(&key.stream) else { return false };
+            let Some(entry) = slot.consumers.get_mut(&key.number) else { return false };
+            let Some(count) = &mut entry.count else { return true };
+            if count.next == 0 {
+                *count = Count { matching: 0, next: entry.consumer.next_seq(), upto: slot.stream.last_seq() };
+                // What begins with the first message is known by the subjects.
+                if count.next <= slot.stream.first_seq()
+                    && let [filter] = &entry.consumer.config().filters[..]
+                    && let Some(matching) = slot.stream.count_matching(filter.as_bytes())
+                {
+                    *count = Count { matching, next: count.upto + 1, upto: count.upto };
+                }
+            }
+            let (next, upto) = (count.next, count.upto);
+            let lookup = if next > upto { Lookup::None } else { slot.stream.next(next) };
+            let block = match lookup {
+                Lookup::Found { block, .. } | Lookup::Read(block) if block.from <= upto => block,
+                _ => {
+                    let total = count.matching + entry.consumer.each_left() as u64;
+                    entry.consumer.set_num_pending(total);
+                    entry.count = None;
+                    self.has_found = true;
+                    return true;
+                }
+            };
+            let near = entry.current.clone();
+            let run = match self.fetch(key.stream, block.from, block.position, near.as_ref(), Wake::Consumer(key)) {
+                Fetched::Wait(_) => return false,
+                Fetched::Lost(lost) => {
+                    self.count_on(key, 0, lost.unwrap_or(block.from) + 1);
+                    continue;
+                }
+                Fetched::Run(run) => run,
+            };
+            let Some(slot) = self.slot(key.stream) else { return false };
+            let Some(entry) = slot.consumers.get(&key.number) else { return false };
+            let mut matching = 0;
+            for index in run.index_of(block.from).. {
+                let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= upto) else { break };
+                matching += u64::from(slot.stream.is_live(message.seq) && entry.wants(message.subject));
+            }
+            self.count_on(key, matching, run.last_seq.max(block.from) + 1);
+            self.keep_current(key, run);
+            budget -= 1;
+            if budget == 0 {
+                self.wake(Wake::Consumer(key));
+                return false;
+            }
+        }
+    }
+
+    fn count_on(&mut self, key: ConsumerKey, matching: u64, next: u64) {
+        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
+        if let Some(count) = slot.and_then(|entry| entry.count.as_mut()) {
+            count.matching += matching;
+            count.next = next;
+        }
+    }
+
+    /// Messages can be read now: consumers that want them hear of it.
+    pub(super) fn count_placed(&mut self, run: &PlacedRun) {
+        let of = run.stream;
+        if self.streams.get(&of).is_some_and(|slot| slot.audience.is_selective()) {
+            let fetched = self.fetch(of, run.first_seq, Some(run.position), None, Wake::Stream(of));
+            let Some(slot) = self.streams.get_mut(&of) else { return };
+            let mut concerned = Numbers::new();
+            if let Fetched::Run(decoded) = fetched {
+                for index in decoded.index_of(run.first_seq).. {
+                    let Some((message, _)) = decoded.get(index) else { break };
+                    if slot.stream.is_live(message.seq) {
+                        slot.count_one(message.subject, message.seq, &mut concerned);
+                    }
+                }
+            } else {
+                // It was in memory a moment ago; everything is counted again.
+                for (number, entry) in &mut slot.consumers {
+                    if !entry.consumer.config().filters.is_empty() {
+                        entry.count = Some(Count::default());
+                        concerned.push(*number);
+                    }
+                }
+            }
+            self.wake_these(of, &concerned);
+        }
+        self.wake_waiting(of);
+    }
+}
+
+impl super::StreamSlot {
+    /// A message can be read from now on: consumers with filters that want it count it.
+    fn count_one(&mut self, subject: &[u8], seq: u64, concerned: &mut Numbers) {
+        for number in self.audience.selecting(subject) {
+            let Some(entry) = self.consumers.get_mut(&number) else { continue };
+            if seq < entry.consumer.next_seq() {
+                // It begins behind that.
+                continue;
+            }
+            match &mut entry.count {
+                // Behind what is being counted.
+                Some(counting) if counting.next > 0 && seq > counting.upto => counting.matching += 1,
+                Some(_) => {}
+                None => entry.consumer.stored(1),
+            }
+            if concerned.last() != Some(&number) {
+                concerned.push(number);
+            }
+        }
+    }
+}
+
+impl super::ConsumerSlot {
+    pub(super) fn wants(&self, subject: &[u8]) -> bool {
+        let filters = &self.consumer.config().filters;
+        filters.is_empty() || filters.iter().any(|filter| matches(filter.as_bytes(), subject))
+    }
+
+    /// A message that matches has gone: it was counted if it is new and had been committed.
+    fn uncount(&mut self, seq: u64, counted_upto: u64) {
+        if seq < self.consumer.next_seq() {
+            return;
+        }
+        match &mut self.count {
+            Some(count) if count.next == 0 => {}
+            Some(count) if seq < count.next || seq > count.upto && seq <= counted_upto => count.matching -= 1,
+            Some(_) => {}
+            None if seq <= counted_upto => self.consumer.unstored(1),
+            None => {}
+        }
+    }
+}
+
+fn first_of(lookup: &Lookup) -> u64 {
+    match lookup {
+        Lookup::None => u64::MAX,
+        Lookup::Found { seq, .. } => *seq,
+        Lookup::Read(block) => block.from,
+    }
+}
+
+/// Runs that one look counts.
+const COUNT_SLICE: u32 = 64;

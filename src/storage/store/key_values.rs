@@ -1,0 +1,184 @@
+//! What protocol faces remember: values by key, durable like everything else.
+
+use std::collections::BTreeMap;
+
+use super::{NotFound, Store};
+use crate::base::clock::Clock;
+use crate::storage::log::format::varint;
+use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
+
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
+/// Several records of the other forms, each with its length.
+const SEVERAL: u8 = 3;
+
+/// Changes of a set that belong to an entry of a stream: see [`Store::append`].
+#[derive(Debug)]
+pub struct Values {
+    set: Incarnation,
+    record: Vec<u8>,
+}
+
+impl Values {
+    /// No changes yet.
+    #[must_use]
+    pub fn of(set: Incarnation) -> Self {
+        Self { set, record: vec![SEVERAL] }
+    }
+
+    /// Sets a value, or removes it.
+    pub fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
+        varint::put_bytes(&mut self.record, &record_of(key, value));
+    }
+
+    pub(super) fn set(&self) -> Incarnation {
+        self.set
+    }
+
+    pub(super) fn record(&self) -> &[u8] {
+        &self.record
+    }
+}
+
+fn record_of(key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
+    let Some(value) = value else { return [&[DELETE], key].concat() };
+    let mut record = vec![PUT];
+    varint::put_bytes(&mut record, key);
+    record.extend_from_slice(value);
+    record
+}
+
+impl Store {
+    /// A new set of values by key. The face finds it again by what it puts in.
+    pub fn create_set(&mut self) -> Incarnation {
+        let of = self.log.new_incarnation();
+        self.key_values.sets.insert(of, BTreeMap::new());
+        of
+    }
+
+    /// All sets.
+    pub(crate) fn sets(&self) -> impl Iterator<Item = Incarnation> {
+        self.key_values.sets()
+    }
+
+    /// Sets a value.
+    ///
+    /// # Errors
+    /// There is no such set.
+    pub fn put(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        key: &[u8],
+        value: &[u8],
+        urgency: Urgency,
+    ) -> Result<Pending, NotFound> {
+        self.change_set(now, of, &record_of(key, Some(value)), urgency)
+    }
+
+    /// Removes a value.
+    ///
+    /// # Errors
+    /// There is no such set.
+    pub(crate) fn unset(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        key: &[u8],
+        urgency: Urgency,
+    ) -> Result<Pending, NotFound> {
+        self.change_set(now, of, &record_of(key, None), urgency)
+    }
+
+    fn change_set(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        record: &[u8],
+        urgency: Urgency,
+    ) -> Result<Pending, NotFound> {
+        apply(self.key_values.sets.get_mut(&of).ok_or(NotFound)?, record).expect("the record was made here");
+        Ok(self.log.control(now, Some(of), Kind::Face, record, urgency))
+    }
+
+    /// The values of a set, in order of their keys.
+    pub(crate) fn values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.key_values.sets.get(&of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
+    }
+
+    /// Those of them whose keys begin with `prefix`, which is left out.
+    pub(crate) fn values_under<const N: usize>(
+        &self,
+        of: Incarnation,
+        prefix: [u8; N],
+    ) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let values = self.key_values.sets.get(&of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
+        values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
+    }
+}
+
+/// The sets of a store.
+#[derive(Debug, Default)]
+pub(super) struct KeyValues {
+    sets: BTreeMap<Incarnation, BTreeMap<Vec<u8>, Vec<u8>>>,
+}
+
+impl KeyValues {
+    pub(super) fn sets(&self) -> impl Iterator<Item = Incarnation> {
+        self.sets.keys().copied()
+    }
+
+    pub(super) fn contains(&self, of: Incarnation) -> bool {
+        self.sets.contains_key(&of)
+    }
+
+    /// Applies a record again.
+    pub(super) fn replay(&mut self, of: Incarnation, record: &[u8]) -> Option<()> {
+        apply(self.sets.entry(of).or_default(), record)
+    }
+
+    pub(super) fn apply(&mut self, values: &Values) {
+        let set = self.sets.get_mut(&values.set).expect("values are of a set of this store");
+        apply(set, &values.record).expect("the record was made here");
+    }
+
+    pub(super) fn snapshot(&self, of: Incarnation, out: &mut Vec<u8>) {
+        for (key, value) in self.sets.get(&of).into_iter().flatten() {
+            varint::put(out, key.len() as u64);
+            out.extend_from_slice(key);
+            varint::put(out, value.len() as u64);
+            out.extend_from_slice(value);
+        }
+    }
+
+    pub(super) fn restore(&mut self, of: Incarnation, mut snapshot: &[u8]) -> Option<()> {
+        let set = self.sets.entry(of).or_default();
+        let mut take = || {
+            let length = usize::try_from(varint::take(&mut snapshot)?).ok()?;
+            let (part, rest) = snapshot.split_at_checked(length)?;
+            snapshot = rest;
+            Some(part)
+        };
+        while let Some(key) = take() {
+            set.insert(key.to_vec(), take()?.to_vec());
+        }
+        Some(())
+    }
+}
+
+/// `None` for a record that makes no sense.
+fn apply(set: &mut BTreeMap<Vec<u8>, Vec<u8>>, record: &[u8]) -> Option<()> {
+    let (&form, rest) = record.split_first()?;
+    let mut reader = varint::Reader::new(rest);
+    match form {
+        PUT => drop(set.insert(reader.bytes().ok()?.to_vec(), reader.rest().to_vec())),
+        DELETE => drop(set.remove(rest)),
+        SEVERAL => {
+            while !reader.rest().is_empty() {
+                apply(set, reader.bytes().ok().filter(|record| record.first() != Some(&SEVERAL))?)?;
+            }
+        }
+        _ => return None,
+    }
+    Some(())
+}

@@ -1,0 +1,478 @@
+//! The engines of one log together: streams, their consumers, what protocol faces remember, and the log they share.
+//!
+//! This is all that a protocol face sees of storage and delivery. A face creates streams and consumers, publishes, and
+//! acknowledges; messages, events and failures come back through its [`Outlet`]. Nothing here names a protocol, and
+//! nothing does I/O: requests for the log's files come out of [`Store::turn`] and their outcomes go into
+//! [`Store::completed`].
+//!
+//! ```text
+//!      face: publish, acknowledge, join ...            Outlet: deliver, event, notice
+//!                     |                                            ^
+//!   +-----------------v--------------------------------------------+------+
+//!   | Store    streams: admission, limits, index    consumers: cursors,   |
+//!   |                                               credit, redelivery    |
+//!   |          cache: runs that were read or written lately               |
+//!   |          log: group commit, segments, checkpoints, cleaning         |
+//!   +-----------------+--------------------------------------------^------+
+//!                     | Request                                    | Outcome
+//!                     v                                            |
+//!                          files (disk) or the simulator
+//! ```
+//!
+//! **Changes** of a stream are decided, recorded, committed and applied (`changing.rs`; [`stream`] describes the steps).
+//! Whatever changes something returns a [`Pending`]. An answer that depends on it goes into a
+//! [`Waiting`](crate::storage::log::Waiting) of the face and leaves it with the proof that [`Outlet::flushed`] brings.
+//!
+//! **Reads and deliveries** see committed state only, so they need no such care (`reads/views.rs`). Consumers themselves
+//! run ahead of their records: what a crash takes back is delivered again.
+//!
+//! **Turns.** [`Store::turn`] comes once per turn of the shard, after everything that the turn has brought: it lets
+//! streams settle and consumers deliver, in slices, and asks for the commit.
+//!
+//! **Bounds.** [`Store::has_room`] says whether to go on publishing; the cache has a size ([`Options::cache_bytes`]);
+//! reads for one consumer are one at a time.
+
+mod answers;
+mod changing;
+mod checkpoint;
+mod cleaning;
+mod consumers;
+mod delivery;
+mod key_values;
+mod memory;
+mod notice;
+mod opening;
+mod reads;
+mod recording;
+mod turn;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+
+pub(crate) use answers::WaitingAnswers;
+pub use changing::Messages;
+#[cfg(test)]
+pub(crate) use delivery::consumers_served;
+pub use key_values::Values;
+pub use notice::{FileOf, Notice};
+pub use opening::{Opened, Report};
+pub(crate) use reads::search::Backwards;
+pub use reads::search::Search;
+pub use reads::views::Barrier;
+pub(crate) use reads::views::Hold;
+pub use turn::Next;
+
+use crate::base::clock::{Clock, Tick, Time};
+use crate::storage::consumer::{self, Consumer, Delivery, MemberId, Occupied, Origin, PullRequest, Target, Terms};
+use crate::storage::log::format::varint;
+use crate::storage::log::{
+    DiskFault, Durable, Incarnation, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo, StoreId,
+};
+use crate::storage::stream::{self, Draft, Refused, Stream};
+use checkpoint::{Snapshots, Stopping};
+use cleaning::Cleaner;
+use delivery::audience::{Audience, Removed};
+use delivery::candidates::Candidates;
+use key_values::KeyValues;
+use memory::MemoryMessages;
+use reads::cache::{Cache, DecodedRun, MessageSearch};
+use turn::Wake;
+
+/// How a store is to work.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The log.
+    pub log: crate::storage::log::Options,
+    /// Most bytes of what was read or written lately that are kept in memory.
+    pub cache_bytes: usize,
+    /// Bytes per second that cleaning may read and write, while there is space.
+    pub cleaning_bytes_per_second: u64,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            log: crate::storage::log::Options::default(),
+            cache_bytes: 64 << 20,
+            cleaning_bytes_per_second: 64 << 20,
+        }
+    }
+}
+
+/// What a store may do with its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    ReadWrite,
+    /// For tools. What limits remove is applied at once and not recorded, and no message is taken.
+    Read,
+    /// There are no files.
+    None,
+}
+
+/// A consumer of a stream. Never used twice for one stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ConsumerKey {
+    /// The stream.
+    pub(crate) stream: Incarnation,
+    /// Counted from one.
+    pub(crate) number: u32,
+}
+
+/// Whether somebody can take the next message of a consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takes {
+    /// Yes.
+    Now,
+    /// Not at the moment. Whoever says so wakes the consumer when that changes: [`Store::wake_consumer`].
+    Later,
+    /// Never again: a pull request whose client has gone. It ends, and no message is lost to it.
+    Never,
+}
+
+/// Where a store's results go: a protocol face, or several.
+pub trait Outlet {
+    /// Whether it has had enough for one turn: further consumers are the first of the next one.
+    fn is_full(&self) -> bool {
+        false
+    }
+
+    /// Whether a member or a pull request can take a message. Asked before each delivery, and before the message is
+    /// looked for.
+    fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
+        let _ = (consumer, to);
+        Takes::Now
+    }
+
+    /// Sends a message. What cannot be sent now has to be queued; a member that is to get nothing more is told so with
+    /// [`Consumer::set_presence`] through [`Store::consumer`].
+    fn deliver(&mut self, consumer: ConsumerKey, to: Target, message: &Message<'_>, delivery: &Delivery);
+
+    /// Something has happened to a consumer.
+    fn event(&mut self, consumer: ConsumerKey, event: consumer::Event);
+
+    /// What waits for this proof may be answered.
+    fn flushed(&mut self, proof: &Durable);
+
+    /// A marker has taken the place of a subject's last message, which was too old.
+    fn marked(&mut self, stream: Incarnation, marked: &stream::Marked) {
+        let _ = (stream, marked);
+    }
+
+    /// Messages of a stream have gone although nobody has asked for that just now: they were too old, or are needed no
+    /// longer.
+    fn shrunk(&mut self, stream: Incarnation) {
+        let _ = stream;
+    }
+
+    /// Something for the operator.
+    fn notice(&mut self, notice: &Notice);
+}
+
+/// No such stream, or no such consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotFound;
+
+#[derive(Debug)]
+struct StreamSlot {
+    /// What is committed.
+    stream: Stream,
+    /// What is decided beyond that.
+    draft: Draft,
+    meta: Box<[u8]>,
+    consumers: BTreeMap<u32, Box<ConsumerSlot>>,
+    next_consumer: u32,
+    audience: Audience,
+    /// Messages of a stream that lives in memory.
+    memory: MemoryMessages,
+    dirty: bool,
+    armed: Option<Tick>,
+    /// The last flush that it is going to hear of.
+    awaited: Pending,
+    /// What was read of a block that it wants details of.
+    gathering: Option<Box<reads::Gathering>>,
+    /// Messages that may be needed no longer: see `interest.rs`.
+    doubtful: Candidates,
+}
+
+#[derive(Debug)]
+struct ConsumerSlot {
+    consumer: Consumer,
+    meta: Box<[u8]>,
+    /// The run that the last message came from.
+    current: Option<Arc<DecodedRun>>,
+    /// What its newest configuration waits for.
+    made: Pending,
+    /// It counts and delivers nothing before this is committed: see [`Draft::consumed`].
+    begins_after: Pending,
+    /// What is on its way to the disk.
+    marks: VecDeque<(Pending, consumer::Mark)>,
+    /// Matching messages are being counted.
+    count: Option<delivery::Count>,
+    /// Without filters: the lowest message that it has not done with, as the audience knows it.
+    holds: Option<u64>,
+    /// The audience knows that it waits for the next message.
+    waits: bool,
+    dirty: bool,
+    armed: Option<Tick>,
+}
+
+/// The engines of one log.
+#[derive(Debug)]
+pub struct Store {
+    log: Log,
+    cache: Cache,
+    /// In boxes, as nodes of the map are half empty.
+    streams: BTreeMap<Incarnation, Box<StreamSlot>>,
+    key_values: KeyValues,
+    dirty: VecDeque<Wake>,
+    timers: BTreeSet<(Tick, Wake)>,
+    reads: HashMap<RequestId, reads::Reading>,
+    /// In these segments messages of these streams are missing, and that has been told.
+    missed: HashSet<(Incarnation, SegmentNo)>,
+    /// What is read block by block, by where it begins.
+    salvages: HashMap<Position, reads::Salvage>,
+    /// Who waits for the read that begins at a position; the end of what it reads.
+    waiters: BTreeMap<Position, (Position, Vec<Wake>)>,
+    /// Looks for messages that wait for a read, the latest at the back.
+    searches: VecDeque<MessageSearch>,
+    /// Reads that have failed, oldest first, until they may be tried again.
+    failed_reads: VecDeque<reads::FailedRead>,
+    /// Who waits for a flush, in order.
+    unproven: VecDeque<(Pending, Wake)>,
+    /// Runs of transactions that are not complete.
+    parts: HashMap<crate::storage::log::Transaction, Vec<crate::storage::log::PlacedRun>>,
+    requests: Vec<Request>,
+    notices: Vec<Notice>,
+    marked: Vec<(Incarnation, stream::Marked)>,
+    removed: Removed,
+    /// Streams that have become smaller by themselves.
+    shrunk: Vec<Incarnation>,
+    /// The checkpoint that is being written.
+    checkpoint: Option<Snapshots>,
+    stopping: Stopping,
+    cleaner: Cleaner,
+    proof: Option<Durable>,
+    /// For records that are put together.
+    scratch: Vec<u8>,
+    /// The segments that readers hold.
+    leases: reads::views::Leases,
+    /// Consumers may not deliver at present.
+    withholds: bool,
+    /// Whoever was told to ask again may get further now.
+    has_found: bool,
+    access: Access,
+    /// See [`Store::latest_time`].
+    latest_time: Option<Time>,
+}
+
+impl Store {
+    /// An empty store.
+    #[must_use]
+    pub fn create(id: LogId, store: StoreId, options: Options) -> Self {
+        Self::with_log(Log::create(id, store, options.log), store, options)
+    }
+
+    /// An empty store without files, for streams and consumers in memory alone.
+    #[must_use]
+    pub(crate) fn in_memory(id: LogId, store: StoreId, options: Options) -> Self {
+        Self { access: Access::None, ..Self::create(id, store, options) }
+    }
+
+    fn with_log(log: Log, store: StoreId, options: Options) -> Self {
+        Self {
+            cache: Cache::new(log.id(), store.tag(), options.cache_bytes),
+            log,
+            streams: BTreeMap::new(),
+            key_values: KeyValues::default(),
+            dirty: VecDeque::new(),
+            timers: BTreeSet::new(),
+            reads: HashMap::new(),
+            missed: HashSet::new(),
+            salvages: HashMap::new(),
+            waiters: BTreeMap::new(),
+            searches: VecDeque::new(),
+            failed_reads: VecDeque::new(),
+            unproven: VecDeque::new(),
+            parts: HashMap::new(),
+            requests: Vec::new(),
+            notices: Vec::new(),
+            marked: Vec::new(),
+            removed: Removed::default(),
+            shrunk: Vec::new(),
+            checkpoint: None,
+            stopping: Stopping::No,
+            cleaner: Cleaner::new(options.cleaning_bytes_per_second),
+            proof: None,
+            scratch: Vec::new(),
+            leases: reads::views::Leases::default(),
+            withholds: false,
+            has_found: false,
+            access: Access::ReadWrite,
+            latest_time: None,
+        }
+    }
+
+    /// The log, for numbers about it.
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// Whether more may be published. Whoever publishes waits while it says no.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.log.has_room()
+    }
+
+    /// Tells how many bytes are free on the file system.
+    pub fn set_free_space(&mut self, bytes: u64) {
+        self.log.set_free_space(bytes);
+    }
+
+    /// Nothing has happened for a while: gives back the memory of buffers, and what was read or written lately.
+    pub(crate) fn rest(&mut self) {
+        self.log.rest();
+        self.cache.clear();
+        self.dirty.shrink_to_fit();
+        self.unproven.shrink_to_fit();
+        self.scratch = Vec::new();
+    }
+
+    /// What a stream will be when all that is decided is committed: for decisions, never for readers.
+    #[must_use]
+    pub fn draft(&self, of: Incarnation) -> Option<&Draft> {
+        self.streams.get(&of).map(|slot| &slot.draft)
+    }
+
+    /// What an answer about one message waits for.
+    #[must_use]
+    pub(crate) fn pending_of(&self, of: Incarnation, seq: u64) -> Pending {
+        self.streams.get(&of).map_or(Pending::NONE, |slot| slot.draft.pending_of(&slot.stream, seq))
+    }
+
+    /// The committed state of a stream.
+    #[must_use]
+    pub fn stream(&self, of: Incarnation) -> Option<&Stream> {
+        self.streams.get(&of).map(|slot| &slot.stream)
+    }
+
+    /// What the face has stored with the stream.
+    #[must_use]
+    pub fn stream_meta(&self, of: Incarnation) -> Option<&[u8]> {
+        self.streams.get(&of).map(|slot| &slot.meta[..])
+    }
+
+    /// The latest time that this server had given to a message when the store was opened.
+    #[must_use]
+    pub(crate) fn latest_time(&self) -> Option<Time> {
+        self.latest_time
+    }
+
+    /// All streams, in the order of their numbers.
+    pub fn streams(&self) -> impl Iterator<Item = Incarnation> {
+        self.streams.keys().copied()
+    }
+}
+
+/// The outcome of [`Store::get`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Got {
+    /// The message was handed over.
+    Message,
+    /// There is no such message.
+    Nothing,
+    /// It has to be read first.
+    Later,
+    /// It was stored and not removed, and cannot be read.
+    Unreadable(ReadError),
+}
+
+/// Why a message cannot be read. Never a reason to say that there is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadError {
+    /// The device has failed: ask again after a while.
+    Device(DiskFault),
+    /// The message with this number is damaged or missing on disk: asking again does not help.
+    Damaged(u64),
+    /// It was held for a slow reader, and the disk has become too full for that.
+    Evicted,
+}
+
+impl fmt::Display for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Device(fault) => write!(f, "the store cannot be read: {fault}"),
+            Self::Damaged(seq) => write!(f, "message {seq} is damaged"),
+            Self::Evicted => f.write_str("the store has run out of space during the read"),
+        }
+    }
+}
+
+const NO_STREAM: Refused = Refused { why: stream::RefusalReason::NotFound, after: Pending::NONE };
+
+/// The forms of a record of a consumer.
+const CREATE: u8 = 1;
+const DELTA: u8 = 2;
+const END: u8 = 3;
+
+fn head(number: u32, form: u8) -> Vec<u8> {
+    let mut content = Vec::new();
+    varint::put(&mut content, number.into());
+    content.push(form);
+    content
+}
+
+/// A stream's configuration and the face's own, as on disk.
+fn encode_meta(config: &stream::Config, meta: &[u8]) -> Vec<u8> {
+    let config = serde_json::to_vec(config).unwrap_or_default();
+    let mut content = Vec::new();
+    varint::put(&mut content, config.len() as u64);
+    content.extend_from_slice(&config);
+    content.extend_from_slice(meta);
+    content
+}
+
+/// The reverse of [`encode_meta`].
+fn decode_meta(mut content: &[u8]) -> Option<(stream::Config, &[u8])> {
+    let length = usize::try_from(varint::take(&mut content)?).ok()?;
+    let (config, meta) = content.split_at_checked(length)?;
+    Some((serde_json::from_slice(config).ok()?, meta))
+}
+
+impl StreamSlot {
+    fn new(stream: Stream, meta: &[u8]) -> Box<Self> {
+        Box::new(Self {
+            draft: Draft::new(&stream),
+            stream,
+            meta: meta.into(),
+            consumers: BTreeMap::new(),
+            next_consumer: 1,
+            audience: Audience::default(),
+            memory: MemoryMessages::default(),
+            dirty: false,
+            armed: None,
+            awaited: Pending::NONE,
+            gathering: None,
+            doubtful: Candidates::default(),
+        })
+    }
+}
+
+impl ConsumerSlot {
+    fn new(consumer: Consumer, meta: &[u8]) -> Box<Self> {
+        Box::new(Self {
+            consumer,
+            meta: meta.into(),
+            current: None,
+            made: Pending::NONE,
+            begins_after: Pending::NONE,
+            marks: VecDeque::new(),
+            count: None,
+            holds: None,
+            waits: false,
+            dirty: false,
+            armed: None,
+        })
+    }
+}

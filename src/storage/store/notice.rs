@@ -1,0 +1,77 @@
+//! What an operator should know of a store.
+
+use std::fmt;
+
+use crate::storage::log::recovery::Fileless;
+use crate::storage::log::{DiskFault, Flaw, Incarnation, SegmentNo, Slot};
+
+/// What an operator should know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// Writing to the log has failed: nothing is acknowledged for now.
+    Faulted(DiskFault),
+    /// What was appended before the fault is flushed now.
+    Healed,
+    /// Messages are refused for want of space, or no longer.
+    Space {
+        /// Whether there is none.
+        full: bool,
+    },
+    /// Messages of a stream are damaged on disk; consumers skip them, and whoever asks for one gets an error.
+    Damaged {
+        /// The stream.
+        stream: Incarnation,
+        /// The file.
+        file: FileOf,
+        /// Where and how.
+        flaw: Flaw,
+    },
+    /// A file could not be read.
+    ReadFailed {
+        /// The file.
+        file: FileOf,
+        /// Why.
+        fault: DiskFault,
+    },
+    /// A file has become shorter than what was written to it: what is missing is lost.
+    CutShort {
+        /// The file.
+        file: FileOf,
+        /// Nothing can be read from there on.
+        end: u32,
+    },
+}
+
+/// The file of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileOf {
+    /// The segment.
+    pub(crate) segment: SegmentNo,
+    /// Its file; `None` if it is not there.
+    pub(crate) slot: Option<Slot>,
+}
+
+impl fmt::Display for FileOf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.slot {
+            Some(slot) => write!(f, "{:08}.segment", slot.0),
+            None => write!(f, "{}, which is missing,", Fileless(self.segment)),
+        }
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Faulted(fault) => write!(f, "writing to the log failed, nothing is acknowledged: {fault}"),
+            Self::Healed => f.write_str("the log is flushed again, in a new segment"),
+            Self::Space { full: true } => f.write_str("no space left for messages, publishes are refused"),
+            Self::Space { full: false } => f.write_str("there is space for messages again"),
+            Self::Damaged { stream, file, flaw } => {
+                write!(f, "{file}: messages of stream {} are damaged: {flaw}", stream.get())
+            }
+            Self::ReadFailed { file, fault } => write!(f, "{file} cannot be read: {fault}"),
+            Self::CutShort { file, end } => write!(f, "{file} ends at byte {end}, what was behind it is lost"),
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! Opening a store: its streams, consumers and sets from what the log holds.
+//!
+//! No message goes because a configuration cannot be read. Records of a stream that nothing has created make an
+//! *orphan*: a stream without limits and without a face, which cleaning and checkpoints keep like any other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use super::checkpoint::{OF_SET, OF_STREAM};
+use super::delivery::candidates::{CANDIDATES, Candidates};
+use super::key_values::KeyValues;
+use super::{Access, CREATE, ConsumerKey, ConsumerSlot, DELTA, END, Options, Store, StreamSlot, decode_meta};
+use crate::base::clock::Clock;
+use crate::storage::consumer::Consumer;
+use crate::storage::log::format::varint;
+use crate::storage::log::recovery::{Effect, Files, Recovered, Refusal, Repair, Visitor, recover};
+use crate::storage::log::{Flaw, Incarnation, Kind, LogId, Message, PlacedRun, SegmentNo, StoreId};
+use crate::storage::stream::{Config, Draft, Observer, Sizes, Stream};
+
+/// A store that was opened.
+#[derive(Debug)]
+pub struct Opened {
+    /// The store.
+    pub store: Store,
+    /// What was found.
+    pub(crate) report: Report,
+}
+
+/// What opening a store has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// What had to be repaired in the log.
+    pub repairs: Vec<Repair>,
+    /// Records that make no sense; they were passed over.
+    pub senseless: u64,
+    /// Batches that were read, beside snapshots.
+    pub(crate) batches: u64,
+}
+
+impl Store {
+    /// Opens a log with everything in it.
+    ///
+    /// # Errors
+    /// When the log cannot be opened at all.
+    pub fn open(
+        files: &mut impl Files,
+        now: &Clock,
+        id: LogId,
+        store: StoreId,
+        options: Options,
+    ) -> Result<Opened, Refusal> {
+        Self::open_for(Access::ReadWrite, files, now, id, store, options)
+    }
+
+    /// As [`Store::open`].
+    pub(crate) fn open_for(
+        access: Access,
+        files: &mut impl Files,
+        now: &Clock,
+        id: LogId,
+        store: StoreId,
+        options: Options,
+    ) -> Result<Opened, Refusal> {
+        let (opening, recovered) = Opening::replay_log(files, id, store, options)?;
+        Ok(Self::from_replay(access, opening, recovered, now, store, options))
+    }
+
+    /// What an election does to the groups of this store, whose `files` hold exactly what is committed. A second copy is
+    /// made from those. Each stream is compared with it, and goes on with its own committed state and a new draft.
+    /// Consumers and values run ahead of their records, so they come from the second copy.
+    #[cfg(test)]
+    pub(crate) fn drop_uncommitted(
+        mut self,
+        files: &mut impl Files,
+        now: &Clock,
+        store: StoreId,
+        options: Options,
+    ) -> Opened {
+        let (mut opening, recovered) = Opening::replay_log(files, self.log.id(), store, options).expect("opens");
+        for (of, second) in &mut opening.streams {
+            let Some(own) = self.streams.remove(of) else { continue };
+            assert_eq!(own.stream.facts(), second.stream.facts(), "{of:?} and a copy that has got only its entries");
+            second.stream = own.stream;
+        }
+        for (of, own) in self.streams.iter().filter(|(_, own)| !own.stream.config().is_memory()) {
+            assert!(
+                own.stream.messages() == 0 && !own.draft.pending().is_none(),
+                "the creation of {of:?} is committed"
+            );
+        }
+        Self::from_replay(Access::ReadWrite, opening, recovered, now, store, options)
+    }
+
+    fn from_replay(
+        access: Access,
+        mut opening: Opening,
+        recovered: Recovered,
+        now: &Clock,
+        store: StoreId,
+        options: Options,
+    ) -> Opened {
+        let mut report =
+            Report { repairs: recovered.repairs, senseless: opening.senseless, batches: recovered.batches };
+        let latest = opening.streams.values().filter_map(|slot| slot.stream.last_time()).max();
+        // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
+        let latest = latest.min(recovered.written_at);
+        let now = &now.clone().go_on_from(latest);
+        let mut opened = Self { latest_time: latest, access, ..Self::with_log(recovered.log, store, options) };
+        opening.streams.values_mut().for_each(|slot| slot.resume(now));
+        opening.streams.retain(|_, slot| !slot.is_orphan() || slot.stream.messages() > 0);
+        for slot in opening.streams.values() {
+            slot.stream.occupied().for_each(|(segment, bytes)| opened.log.occupied(segment, bytes));
+        }
+        opened.key_values = opening.key_values;
+        opened.streams = opening.streams;
+        report.repairs.extend(opened.missing_segments(&report.repairs));
+        if report.repairs.iter().any(|repair| matches!(repair, Repair::MissingSegments { .. })) {
+            report.repairs.extend(recovered.empty.into_iter().map(|slot| Repair::EmptyFile { slot }));
+        }
+        if report
+            .repairs
+            .iter()
+            .any(|repair| matches!(repair, Repair::NewestMissing { .. } | Repair::NewestShort { .. }))
+        {
+            report.repairs.extend(opened.unknown_ends());
+        }
+        // Nothing goes on the word of a damaged log.
+        let is_damaged = report.senseless > 0 || report.repairs.iter().any(Repair::is_damage);
+        for slot in opened.streams.values_mut() {
+            for (number, entry) in &mut slot.consumers {
+                entry.consumer.fit_to_stream(slot.stream.last_seq(), is_damaged);
+                slot.audience.join(*number, &entry.consumer.config().filters, entry.consumer.config().copies);
+            }
+            if is_damaged {
+                // Acknowledgements too: a checkpoint would hand them to a start that no longer sees the damage.
+                slot.doubtful = Candidates::default();
+            } else {
+                slot.doubtful.review_acknowledged();
+            }
+        }
+        for (of, slot) in &opened.streams {
+            if slot.is_orphan() {
+                report.repairs.push(Repair::OrphanedStream { stream: *of, messages: slot.stream.messages() });
+            } else if slot.stream.config().is_fallback {
+                report.repairs.push(Repair::LimitsSuspended { stream: *of });
+            }
+            opened.cache.found(*of, slot.stream.config().accounting);
+        }
+        let streams = opened.streams.keys().copied().collect::<Vec<_>>();
+        for of in streams {
+            let consumers = opened.consumers(of).collect::<Vec<ConsumerKey>>();
+            for key in consumers {
+                opened.recount(key);
+            }
+            // Time has passed, and limits that need reads may not have been reached.
+            opened.settle(now, of);
+            opened.expedite(of);
+        }
+        Opened { store: opened, report }
+    }
+
+    /// What is known of the streams' ends where that of the log is lost.
+    fn unknown_ends(&self) -> impl Iterator<Item = Repair> {
+        let on_disk = self.streams.iter().filter(|(_, slot)| !slot.stream.config().is_memory());
+        on_disk.map(|(of, slot)| Repair::EndUnknown { stream: *of, last_seq: slot.stream.last_seq() })
+    }
+
+    /// Segments in which streams have messages, and which are not there: recovery misses only those behind the
+    /// checkpoint.
+    fn missing_segments(&self, told: &[Repair]) -> Vec<Repair> {
+        let occupied = self.streams.values().flat_map(|slot| slot.stream.occupied());
+        let needed = occupied.filter(|(_, bytes)| *bytes > 0).map(|(segment, _)| segment).collect::<BTreeSet<_>>();
+        let is_told = |segment: SegmentNo| {
+            told.iter().any(|repair| match repair {
+                Repair::MissingSegments { first, last } => (*first..=*last).contains(&segment),
+                _ => false,
+            })
+        };
+        let missing = needed.into_iter().filter(|no| self.log.segment_end(*no).is_none() && !is_told(*no));
+        missing.map(|no| Repair::MissingSegments { first: no, last: no }).collect()
+    }
+}
+
+impl StreamSlot {
+    /// Begins to decide, and tells consumers what has gone.
+    fn resume(&mut self, now: &Clock) {
+        let Self { stream, draft, consumers, .. } = self;
+        *draft = Draft::new(stream);
+        for ConsumerSlot { consumer, .. } in consumers.values_mut().map(Box::as_mut) {
+            consumer.removed_below(stream.first_seq());
+            // A message can be delivered after its removal was recorded, until that is committed.
+            let gone = consumer.held().filter(|seq| *seq <= stream.last_seq() && !stream.is_live(*seq));
+            gone.collect::<Vec<_>>().into_iter().for_each(|seq| consumer.removed(seq, seq));
+            consumer.drain_events().for_each(drop);
+            // When a message was stored is not in memory: the last one is no earlier.
+            consumer.opened(now, |_| stream.last_time());
+        }
+    }
+
+    fn is_orphan(&self) -> bool {
+        self.stream.config().is_fallback && self.meta.is_empty()
+    }
+}
+
+/// Collects the state of a store while its log is read.
+#[derive(Default)]
+struct Opening {
+    streams: BTreeMap<Incarnation, Box<StreamSlot>>,
+    /// Streams that began as orphans in this replay: how their records count sizes is not known.
+    orphans: BTreeSet<Incarnation>,
+    /// Streams that have had no new message since batches were lost.
+    behind_gap: BTreeSet<Incarnation>,
+    key_values: KeyValues,
+    senseless: u64,
+}
+
+impl Opening {
+    fn replay_log(
+        files: &mut impl Files,
+        id: LogId,
+        store: StoreId,
+        options: Options,
+    ) -> Result<(Self, Recovered), Refusal> {
+        let mut opening = Self::default();
+        let recovered = recover(files, id, store, options.log, &mut opening)?;
+        opening.streams.values_mut().for_each(|slot| slot.stream.replayed(&mut Unobserved));
+        Ok((opening, recovered))
+    }
+
+    /// Makes an orphan of a stream that is not known. If it was deleted before its snapshot was due, its end follows.
+    fn ensure_stream(&mut self, of: Incarnation) {
+        self.streams.entry(of).or_insert_with(|| {
+            self.orphans.insert(of);
+            StreamSlot::new(Stream::new(Config::default().fallback(), of), &[])
+        });
+    }
+
+    fn config_lost(&mut self, of: Incarnation) {
+        if let Some(slot) = self.streams.get_mut(&of) {
+            slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
+        }
+    }
+
+    fn restore(&mut self, of: Incarnation, snapshot: &[u8]) -> Option<()> {
+        let (&what, mut rest) = snapshot.split_first()?;
+        match what {
+            OF_SET => return self.key_values.restore(of, rest),
+            OF_STREAM => {}
+            _ => return None,
+        }
+        let rest = &mut rest;
+        let (_, meta) = decode_meta(take_part(rest)?)?;
+        let stream = Stream::restore(take_part(rest)?, of).ok()?;
+        let mut slot = StreamSlot::new(stream, meta);
+        slot.next_consumer = u32::try_from(varint::take(rest)?).ok()?;
+        while !rest.is_empty() {
+            let number = u32::try_from(varint::take(rest)?).ok()?;
+            let meta = take_part(rest)?;
+            let consumer = Consumer::restore(take_part(rest)?).ok()?;
+            slot.consumers.insert(number, ConsumerSlot::new(consumer, meta));
+        }
+        self.streams.insert(of, slot);
+        Some(())
+    }
+
+    /// `None` for a record that makes no sense. What was appended when the disk failed is appended again, and may lie
+    /// behind a checkpoint of what came later: by then its stream, or its consumer, may have ended.
+    fn replay(&mut self, run: &PlacedRun, record: &[u8]) -> Option<()> {
+        let of = run.stream;
+        match run.kind {
+            Kind::StreamMeta => {
+                let Some((config, meta)) = decode_meta(record) else {
+                    self.config_lost(of);
+                    return None;
+                };
+                match self.streams.get_mut(&of) {
+                    Some(slot) => {
+                        slot.meta = meta.into();
+                        // An orphan gets its name back, and goes on counting as it has begun.
+                        let accounting = slot.stream.config().accounting;
+                        slot.stream.replay_update(Config { accounting, ..config }, &mut Unobserved);
+                    }
+                    None => drop(self.streams.insert(of, StreamSlot::new(Stream::new(config, of), meta))),
+                }
+            }
+            Kind::StreamEnd => drop(self.streams.remove(&of)),
+            Kind::Removal => {
+                self.ensure_stream(of);
+                let slot = self.streams.get_mut(&of)?;
+                let sizes = if self.orphans.contains(&of) { Sizes::Unknown } else { Sizes::Recorded };
+                slot.stream.replay_changes(record, sizes, &mut Unobserved).ok()?;
+            }
+            Kind::Consumer => self.replay_consumer(of, record)?,
+            Kind::Face => self.key_values.replay(of, record)?,
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn replay_consumer(&mut self, of: Incarnation, mut record: &[u8]) -> Option<()> {
+        let Some(slot) = self.streams.get_mut(&of) else { return Some(()) };
+        let number = u32::try_from(varint::take(&mut record)?).ok()?;
+        slot.next_consumer = slot.next_consumer.max(number + 1);
+        let (&form, mut rest) = record.split_first()?;
+        match form {
+            CREATE => {
+                let meta = take_part(&mut rest)?;
+                let consumer = Consumer::restore(rest).ok()?;
+                slot.consumers.insert(number, ConsumerSlot::new(consumer, meta));
+            }
+            DELTA if number == CANDIDATES => slot.doubtful.replay(rest)?,
+            DELTA => {
+                let Some(entry) = slot.consumers.get_mut(&number) else { return Some(()) };
+                let acknowledged = entry.consumer.replay(rest).ok()?;
+                entry.consumer.drain_events().for_each(drop);
+                slot.replay_acks(number, &acknowledged);
+            }
+            END => {
+                slot.consumers.remove(&number);
+                slot.replay_consumer_end();
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+impl Visitor for Opening {
+    fn snapshot(&mut self, of: Incarnation, snapshot: &[u8]) -> Result<(), &'static str> {
+        self.restore(of, snapshot).ok_or("a snapshot makes no sense")
+    }
+
+    fn reset(&mut self) {
+        *self = Self::default();
+    }
+
+    fn messages<'a>(
+        &mut self,
+        run: &PlacedRun,
+        _: Effect,
+        messages: &mut dyn Iterator<Item = Result<(Message<'a>, u32), Flaw>>,
+    ) {
+        self.ensure_stream(run.stream);
+        let Some(slot) = self.streams.get_mut(&run.stream) else { return };
+        if slot.stream.wants(run) && self.behind_gap.remove(&run.stream) {
+            slot.stream.replay_gap(run);
+        }
+        let mut flawed = false;
+        let sound = messages.map_while(|message| message.inspect_err(|_| flawed = true).ok());
+        slot.stream.replay(run, sound, &mut Unobserved);
+        self.senseless += u64::from(flawed);
+    }
+
+    fn piece(&mut self, run: &PlacedRun) {
+        if let Some(slot) = self.streams.get_mut(&run.stream) {
+            slot.stream.placed(run, &mut Unobserved);
+        }
+    }
+
+    fn control(&mut self, run: &PlacedRun, effect: Effect, record: &[u8]) {
+        // The snapshot of a stream lacks what was not committed, and recognises the rest.
+        let is_news = effect == Effect::Whole || matches!(run.kind, Kind::StreamMeta | Kind::Removal);
+        if is_news && self.replay(run, record).is_none() {
+            self.senseless += 1;
+        }
+    }
+
+    fn damaged(&mut self, run: &PlacedRun, _: Effect, _: Flaw) {
+        if run.kind == Kind::StreamMeta {
+            self.config_lost(run.stream);
+        }
+        if run.kind == Kind::Messages
+            && let Some(slot) = self.streams.get_mut(&run.stream)
+        {
+            slot.stream.replay_damaged(run, &mut Unobserved);
+        }
+    }
+
+    fn gap(&mut self) {
+        self.behind_gap.extend(self.streams.keys());
+        // Any stream may have been updated in what is lost. That matters without limits too: an update completes a restore
+        // or an import, and faces delete what is certainly incomplete.
+        for slot in self.streams.values_mut() {
+            slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
+        }
+    }
+}
+
+fn take_part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(varint::take(rest)?).ok()?;
+    let (part, behind) = rest.split_at_checked(length)?;
+    *rest = behind;
+    Some(part)
+}
+
+/// What streams need of each segment, and which messages consumers lack, is looked at when all is read.
+struct Unobserved;
+
+impl Observer for Unobserved {
+    fn dead(&mut self, _: SegmentNo, _: u64) {}
+
+    fn removed(&mut self, _: RangeInclusive<u64>) {}
+}

@@ -1,0 +1,564 @@
+//! What has been read from a log or written to it lately, in memory and bounded.
+//!
+//! Three layers. *Extents* are stretches of a segment as they were read, which may begin and end within batches.
+//! *Batches* are whole: each that was flushed, and each that was put together from two extents. *Runs* are decoded: the
+//! verified content of one run with the place of each record in it. All readers of a stream share them, so that ten
+//! consumers that replay it side by side read the disk about once.
+//!
+//! Of each batch that was looked at there is a [`BatchIndex`]: a batch of two thousand streams holds a run of each, and
+//! is looked at by two thousand readers.
+//!
+//! They are bounded in bytes together; what was not used for the longest time goes first. A reader that holds a run
+//! keeps its memory, and no more than that.
+
+mod run;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::storage::log::{
+    Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Incarnation, Kind, Log, LogId, Message, Position,
+    RECORD_BYTES_MAX, Run, RunEntry, SegmentNo, Summary, Transaction, parse, parse_index,
+};
+use crate::storage::stream::{Accounting, Counted, entry_covers};
+pub(in crate::storage::store) use run::DecodedRun;
+
+#[derive(Debug)]
+struct Chunk {
+    bytes: Bytes,
+    used: u64,
+    /// Whoever comes here first will want what follows.
+    leads_on: bool,
+}
+
+impl Chunk {
+    /// The bytes from `position` on, if it begins at `start` and holds any.
+    fn from(&self, start: Position, position: Position) -> Option<Bytes> {
+        let within = position.offset().checked_sub(start.offset()).filter(|_| start.segment() == position.segment())?;
+        let within = within as usize;
+        (within < self.bytes.len()).then(|| self.bytes.slice(within..))
+    }
+}
+
+/// Where the runs of messages of each stream are in a batch that was verified. Good as long as the batch is in memory.
+#[derive(Debug)]
+struct BatchIndex {
+    summary: Summary,
+    /// Streams and the places of their runs, ascending.
+    places: Box<[(Incarnation, u32)]>,
+}
+
+impl BatchIndex {
+    fn of(batch: &Batch<'_>) -> Self {
+        let messages = batch.numbered_runs().filter(|(_, run)| run.entry.kind == Kind::Messages);
+        let places = messages.filter_map(|(place, run)| Some((run.entry.stream?, place)));
+        let mut places = places.collect::<Box<[_]>>();
+        places.sort_unstable();
+        Self { summary: batch.summary(), places }
+    }
+
+    /// The places of a stream's runs.
+    fn places_of(&self, stream: Incarnation) -> impl Iterator<Item = u32> {
+        let begin = self.places.partition_point(|(of, _)| *of < stream);
+        self.places[begin..].iter().take_while(move |(of, _)| *of == stream).map(|(_, place)| *place)
+    }
+
+    fn memory(&self) -> usize {
+        size_of::<Self>() + size_of_val(&*self.places)
+    }
+}
+
+#[derive(Debug)]
+struct CachedRun {
+    run: Arc<DecodedRun>,
+    used: u64,
+}
+
+/// The outcome of a look for a message.
+#[derive(Debug)]
+pub(in crate::storage::store) enum Looked {
+    /// The run that holds it, by its numbers.
+    Run(Arc<DecodedRun>),
+    /// So many bytes are missing at that place.
+    Missing(Position, u32),
+    /// What is there is damaged: where, up to which number of the stream (`None`: all of the index entry), and how.
+    Damaged { position: Position, upto: Option<u64>, flaw: Flaw },
+}
+
+/// A look for one message: through the batches that its index entry [covers](entry_covers), to the first run of its
+/// stream that has it. (Runs that cleaning has moved lie between the others, so that a run with greater numbers means
+/// nothing.)
+///
+/// It keeps how far it has come, and the parts of a message that it has met: whatever the cache has let go of when the
+/// bytes come that were missing, it goes on from there.
+#[derive(Debug)]
+pub(in crate::storage::store) struct MessageSearch {
+    pub(in crate::storage::store) stream: Incarnation,
+    pub(in crate::storage::store) seq: u64,
+    /// The batch where the index says to begin.
+    pub(in crate::storage::store) from: Position,
+    /// The batch it has come to.
+    at: Position,
+    parts: Option<Box<Parts>>,
+    /// It began behind `from`, where the message usually is.
+    short_cut: bool,
+    /// The first damaged batch that it passed.
+    damage: Option<(Position, Flaw)>,
+    /// The lowest number above `seq` that the runs it passed may hold. A loss ends before that.
+    next_seen: Option<u64>,
+}
+
+impl MessageSearch {
+    /// `near` is the batch of the run that the caller has read before. The next run usually lies behind it; but one that
+    /// cleaning has moved may lie before.
+    pub(in crate::storage::store) fn new(
+        stream: Incarnation,
+        seq: u64,
+        from: Position,
+        near: Option<Position>,
+    ) -> Self {
+        let at = near.filter(|near| entry_covers(from, *near)).unwrap_or(from);
+        Self { stream, seq, from, at, parts: None, short_cut: at > from, damage: None, next_seen: None }
+    }
+}
+
+/// A large message that is being put together.
+#[derive(Debug)]
+struct Parts {
+    transaction: Transaction,
+    /// The batch of the first part.
+    position: Position,
+    /// The next batch to be looked at for more parts.
+    at: Position,
+    assembler: Assembler,
+    record_bytes: u32,
+    births: Vec<Position>,
+}
+
+/// The cache of one log.
+#[derive(Debug)]
+pub(in crate::storage::store) struct Cache {
+    log: LogId,
+    store_tag: u64,
+    extents: BTreeMap<Position, Chunk>,
+    batches: BTreeMap<Position, Chunk>,
+    indexes: HashMap<Position, Arc<BatchIndex>>,
+    /// Ends of extents that readers have come to and that lead on.
+    leads: Vec<Position>,
+    /// By stream and last number.
+    runs: BTreeMap<(Incarnation, u64), CachedRun>,
+    /// Streams whose subjects may not be stored as they would be now.
+    accounting: HashMap<Incarnation, Accounting>,
+    bytes: usize,
+    bytes_max: usize,
+    clock: u64,
+}
+
+/// Runs in memory that one look-up tries.
+const RUNS_LOOKED_AT: usize = 8;
+
+/// A cache of this size can hold what is read ahead for some readers.
+const ROOMY_BYTES: usize = 4 << 20;
+
+/// Bytes of a read: enough for the disk to be at full speed with a few of them.
+pub(in crate::storage::store) const READ_BYTES: u32 = 512 << 10;
+
+impl Cache {
+    pub(in crate::storage::store) fn new(log: LogId, store_tag: u64, bytes_max: usize) -> Self {
+        Self {
+            log,
+            store_tag,
+            extents: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            indexes: HashMap::new(),
+            leads: Vec::new(),
+            runs: BTreeMap::new(),
+            accounting: HashMap::new(),
+            bytes: 0,
+            bytes_max,
+            clock: 0,
+        }
+    }
+
+    /// A stream was there when the store was opened.
+    pub(in crate::storage::store) fn found(&mut self, stream: Incarnation, accounting: Accounting) {
+        if accounting.counted != Counted::Parts {
+            self.accounting.insert(stream, accounting);
+        }
+    }
+
+    /// The messages of a run.
+    fn decode(&self, run: &Run<'_>, position: Position, chunk: &Bytes) -> Result<DecodedRun, Flaw> {
+        let accounting = run.entry.stream.and_then(|stream| self.accounting.get(&stream));
+        DecodedRun::decode(run, position, chunk, accounting)
+    }
+
+    /// Takes over a whole batch that lies at `position`.
+    pub(in crate::storage::store) fn insert_batch(&mut self, position: Position, bytes: Bytes) {
+        self.clock += 1;
+        self.bytes += bytes.len();
+        let chunk = Chunk { bytes, used: self.clock, leads_on: false };
+        if let Some(old) = self.batches.insert(position, chunk) {
+            self.bytes -= old.bytes.len();
+        }
+        self.make_room();
+    }
+
+    /// Takes over what was read at `position`. If it `leads_on`, [`Cache::take_leads`] tells when a reader comes to it.
+    pub(in crate::storage::store) fn insert_extent(&mut self, position: Position, bytes: Bytes, leads_on: bool) {
+        self.clock += 1;
+        self.bytes += bytes.len();
+        let chunk = Chunk { bytes, used: self.clock, leads_on };
+        if let Some(old) = self.extents.insert(position, chunk) {
+            self.bytes -= old.bytes.len();
+        }
+        self.make_room();
+    }
+
+    /// Where what comes next should be read ahead.
+    pub(in crate::storage::store) fn take_leads(&mut self) -> Vec<Position> {
+        std::mem::take(&mut self.leads)
+    }
+
+    /// The end of the extent that holds the byte at `position`.
+    pub(in crate::storage::store) fn extent_end(&self, position: Position) -> Option<Position> {
+        let (start, chunk) = self.extents.range(..=position).next_back()?;
+        let end = start.offset() + chunk.bytes.len() as u32;
+        (start.segment() == position.segment() && end > position.offset()).then(|| Position::new(start.segment(), end))
+    }
+
+    /// Bytes from `position` up to the next extent, `most` at most.
+    pub(in crate::storage::store) fn gap(&self, position: Position, most: u32) -> u32 {
+        let next = self.extents.range(position..).next().map(|(start, _)| *start);
+        let next = next.filter(|start| start.segment() == position.segment());
+        next.map_or(most, |start| most.min(start.offset() - position.offset()))
+    }
+
+    /// Whether there is room for what is read ahead.
+    pub(in crate::storage::store) fn is_roomy(&self) -> bool {
+        self.bytes_max >= ROOMY_BYTES
+    }
+
+    /// Forgets a segment that nobody needs any more.
+    pub(in crate::storage::store) fn forget(&mut self, segment: SegmentNo) {
+        self.indexes.retain(|position, index| {
+            let keep = position.segment() != segment;
+            if !keep {
+                self.bytes -= index.memory();
+            }
+            keep
+        });
+        let range = Position::new(segment, 0)..=Position::new(segment, u32::MAX);
+        for chunks in [&mut self.extents, &mut self.batches] {
+            let positions = chunks.range(range.clone()).map(|(position, _)| *position).collect::<Vec<_>>();
+            for position in positions {
+                if let Some(chunk) = chunks.remove(&position) {
+                    self.bytes -= chunk.bytes.len();
+                }
+            }
+        }
+        self.runs.retain(|_, cached| {
+            let keep = cached.run.position.segment() != segment;
+            if !keep {
+                self.bytes -= cached.run.memory();
+            }
+            keep
+        });
+    }
+
+    /// The decoded run that holds a number of a stream, if it is in memory.
+    pub(in crate::storage::store) fn run(&mut self, stream: Incarnation, seq: u64) -> Option<Arc<DecodedRun>> {
+        self.clock += 1;
+        // Ranges of runs that were moved overlap others; one that holds the number is usually the first.
+        let mut behind = self.runs.range_mut((stream, seq)..=(stream, u64::MAX)).take(RUNS_LOOKED_AT);
+        let (_, cached) = behind.find(|(_, cached)| cached.run.find(seq).is_some())?;
+        cached.used = self.clock;
+        Some(Arc::clone(&cached.run))
+    }
+
+    /// Goes on with a search until something is missing or its outcome is known.
+    pub(in crate::storage::store) fn look(&mut self, log: &Log, search: &mut MessageSearch) -> Looked {
+        self.find(log, search).unwrap_or_else(|looked| looked)
+    }
+
+    fn find(&mut self, log: &Log, search: &mut MessageSearch) -> Result<Looked, Looked> {
+        loop {
+            if let Some(parts) = &mut search.parts {
+                let run = self.assemble(log, search.stream, search.seq, parts)?;
+                return Ok(Looked::Run(self.keep(search.stream, run)));
+            }
+            // The index names this segment, so it is needed: if the log does not have it, its file is missing.
+            let end = log.segment_end(search.at.segment()).unwrap_or(0);
+            if search.at.offset() >= end || !entry_covers(search.from, search.at) {
+                if search.short_cut {
+                    *search = MessageSearch::new(search.stream, search.seq, search.from, None);
+                    continue;
+                }
+                let absent = (search.from, Flaw::new(search.from.offset(), Defect::Absent));
+                let (position, flaw) = search.damage.unwrap_or(absent);
+                return Ok(Looked::Damaged { position, upto: search.next_seen.map(|next| next - 1), flaw });
+            }
+            if let Some(run) = self.find_in_batch(search, end)? {
+                return Ok(Looked::Run(self.keep(search.stream, run)));
+            }
+        }
+    }
+
+    /// Looks at the batch that a search has come to. Ends behind it, or at the first part of the message.
+    fn find_in_batch(&mut self, search: &mut MessageSearch, end: u32) -> Result<Option<DecodedRun>, Looked> {
+        let MessageSearch { stream, seq, at, .. } = *search;
+        let (bytes, index) = match self.verified(at, end) {
+            Ok(found) => found,
+            Err(Looked::Damaged { flaw, .. }) => {
+                search.damage.get_or_insert((at, flaw));
+                search.at = Position::new(at.segment(), at.offset() + BLOCK_BYTES as u32);
+                return Ok(None);
+            }
+            Err(looked) => return Err(looked),
+        };
+        let damaged = |upto, flaw| Looked::Damaged { position: at, upto, flaw };
+        let batch = Batch::of(index.summary, &bytes);
+        for place in index.places_of(stream) {
+            let Some(run) = batch.run(place) else { continue };
+            let RunEntry { first_seq, last_seq, fragment, piece, part, .. } = run.entry;
+            if last_seq > seq {
+                search.next_seen = Some(first_seq.max(seq + 1).min(search.next_seen.unwrap_or(u64::MAX)));
+            }
+            if !(first_seq..=last_seq).contains(&seq) || fragment && piece > 0 {
+                continue;
+            }
+            if let Some(part) = part.filter(|_| fragment) {
+                search.parts = Some(Box::new(Parts {
+                    transaction: part.transaction,
+                    position: at,
+                    at,
+                    assembler: Assembler::new(usize::MAX),
+                    record_bytes: 0,
+                    births: Vec::new(),
+                }));
+                return Ok(None);
+            }
+            let decoded = self.decode(&run, at, &bytes).map_err(|flaw| damaged(Some(last_seq), flaw))?;
+            // A run that was moved may have left out what lies between its messages.
+            if decoded.find(seq).is_some() {
+                return Ok(Some(decoded));
+            }
+        }
+        search.at = Position::new(at.segment(), at.offset() + batch.bytes());
+        Ok(None)
+    }
+
+    /// Follows the parts of a message to the last one.
+    fn assemble(&mut self, log: &Log, stream: Incarnation, seq: u64, parts: &mut Parts) -> Result<DecodedRun, Looked> {
+        loop {
+            let at = parts.at;
+            let damaged = |flaw| Looked::Damaged { position: at, upto: Some(seq), flaw };
+            let absent = || damaged(Flaw::new(at.offset(), Defect::Absent));
+            let Some(end) = log.segment_end(at.segment()).filter(|end| at.offset() < *end) else {
+                parts.at = super::first_batch(log.segment_after(at.segment()).ok_or_else(absent)?);
+                continue;
+            };
+            let bytes = self.batch(at, end).map_err(|looked| match looked {
+                Looked::Damaged { flaw, .. } => damaged(flaw),
+                looked => looked,
+            })?;
+            let batch = parse(&bytes, &self.expect(at)).map_err(damaged)?;
+            let (mut has_part, mut has_others, mut is_last) = (false, false, false);
+            for run in batch.runs() {
+                is_last |= run.entry.kind == Kind::Seal;
+                if run.entry.first_seq != seq || run.entry.part.is_none_or(|part| part.transaction != parts.transaction)
+                {
+                    has_others |= run.entry.stream.is_some();
+                    continue;
+                }
+                has_part = true;
+                for record in run.records().map_err(damaged)? {
+                    let record = record.map_err(damaged)?;
+                    parts.record_bytes += record.bytes;
+                    parts.births.push(run.entry.birth.unwrap_or(at));
+                    if let Some(message) = parts.assembler.add(&run.entry, &record).map_err(damaged)? {
+                        let births = std::mem::take(&mut parts.births).into();
+                        let accounting = self.accounting.get(&stream);
+                        let subject = accounting.map_or(message.subject, |of| of.subject_of(message.subject));
+                        let message = Message { subject, ..message };
+                        return Ok(DecodedRun::whole(&message, parts.position, parts.record_bytes, Some(births)));
+                    }
+                }
+            }
+            // The parts lie in neighbouring batches; between them there is only what ends segments.
+            if !has_part && has_others {
+                return Err(absent());
+            }
+            // Where the next segment was cleaned away, a log that was opened again does not know the end of this one.
+            let next = if is_last { end } else { at.offset() + batch.bytes() };
+            parts.at = Position::new(at.segment(), next);
+        }
+    }
+
+    /// The batch at `position`, verified now or earlier, and its index.
+    fn verified(&mut self, position: Position, end: u32) -> Result<(Bytes, Arc<BatchIndex>), Looked> {
+        if let Some(index) = self.indexes.get(&position).cloned() {
+            let bytes = index.summary.bytes() as usize;
+            if let Some(there) = self.at(position).filter(|there| there.len() >= bytes) {
+                return Ok((there.slice(..bytes), index));
+            }
+        }
+        let bytes = self.batch(position, end)?;
+        let index = self.index_of(position, &bytes)?;
+        Ok((bytes, index))
+    }
+
+    /// The index of a batch that is in memory.
+    fn index_of(&mut self, position: Position, batch: &Bytes) -> Result<Arc<BatchIndex>, Looked> {
+        if let Some(index) = self.indexes.get(&position) {
+            return Ok(Arc::clone(index));
+        }
+        let damaged = |flaw| Looked::Damaged { position, upto: None, flaw };
+        let index = Arc::new(BatchIndex::of(&parse(batch, &self.expect(position)).map_err(damaged)?));
+        // In this order, as making room takes all of them: whoever goes through the batch asks for it with each run.
+        self.make_room();
+        self.bytes += index.memory();
+        self.indexes.insert(position, Arc::clone(&index));
+        Ok(index)
+    }
+
+    /// The bytes of the batch at `position`, whole, in a segment whose batches end at `end`.
+    pub(in crate::storage::store) fn batch(&mut self, position: Position, end: u32) -> Result<Bytes, Looked> {
+        let left = end.saturating_sub(position.offset());
+        let Some(bytes) = self.at(position) else {
+            return Err(Looked::Missing(position, READ_BYTES.min(left)));
+        };
+        let damaged = |flaw| Looked::Damaged { position, upto: None, flaw };
+        let needed = match parse_index(&bytes, &self.expect(position)) {
+            Ok(batch) => batch.bytes(),
+            Err(Flaw { defect: Defect::Short { needed, .. }, .. }) if needed <= left => {
+                let needed = needed.next_multiple_of(BLOCK_BYTES as u32);
+                let bytes = self.join(position, needed, left)?;
+                parse_index(&bytes, &self.expect(position)).map_err(damaged)?.bytes()
+            }
+            Err(flaw) => return Err(damaged(flaw)),
+        };
+        if needed as usize <= bytes.len() {
+            return Ok(bytes.slice(..needed as usize));
+        }
+        if needed > left {
+            // The file has been cut off in the middle of it.
+            let defect = Defect::Short { needed, there: left };
+            return Err(damaged(Flaw { offset: position.offset(), defect }));
+        }
+        let bytes = self.join(position, needed, left)?;
+        self.insert_batch(position, bytes.clone());
+        Ok(bytes)
+    }
+
+    /// So many bytes from `position` on, of neighbouring extents.
+    fn join(&mut self, position: Position, needed: u32, left: u32) -> Result<Bytes, Looked> {
+        let mut joined = BytesMut::with_capacity(needed as usize);
+        while joined.len() < needed as usize {
+            let come = joined.len() as u32;
+            let at = Position::new(position.segment(), position.offset() + come);
+            match self.at(at) {
+                Some(bytes) => joined.extend_from_slice(&bytes[..bytes.len().min((needed - come) as usize)]),
+                None if self.is_roomy() => return Err(Looked::Missing(at, READ_BYTES.min(left.saturating_sub(come)))),
+                // What is there would have to give way to what is missing.
+                None => return Err(Looked::Missing(position, needed.max(READ_BYTES).min(left))),
+            }
+        }
+        Ok(joined.freeze())
+    }
+
+    /// Decodes the run of messages at a place of a batch's index, for cleaning. `None` if there are no more; an error
+    /// for one that holds no messages, cannot be read, or is not the first part of its message.
+    pub(in crate::storage::store) fn run_of(
+        &mut self,
+        batch: &Bytes,
+        position: Position,
+        place: u32,
+    ) -> Option<Result<(Incarnation, Arc<DecodedRun>), NotMessages>> {
+        let index = self.index_of(position, batch).ok()?;
+        let batch_of = Batch::of(index.summary, batch);
+        let Some(run) = batch_of.run(place) else {
+            return (place < batch_of.places()).then_some(Err(NotMessages { fragment: None, seq: 0 }));
+        };
+        let (Kind::Messages, Some(stream), false) = (run.entry.kind, run.entry.stream, run.entry.fragment) else {
+            return Some(Err(NotMessages {
+                fragment: run.entry.stream.filter(|_| run.entry.fragment),
+                seq: run.entry.first_seq,
+            }));
+        };
+        let decoded = self.decode(&run, position, batch);
+        Some(decoded.map(|run| (stream, Arc::new(run))).map_err(|_| NotMessages { fragment: None, seq: 0 }))
+    }
+
+    fn expect(&self, position: Position) -> Expect {
+        Expect { log: self.log, store_tag: self.store_tag, position, next: None }
+    }
+
+    fn keep(&mut self, stream: Incarnation, run: DecodedRun) -> Arc<DecodedRun> {
+        self.clock += 1;
+        let run = Arc::new(run);
+        self.bytes += run.memory();
+        let cached = CachedRun { run: Arc::clone(&run), used: self.clock };
+        if let Some(old) = self.runs.insert((stream, run.last_seq), cached) {
+            self.bytes -= old.run.memory();
+        }
+        self.make_room();
+        run
+    }
+
+    /// The bytes in memory from `position` on.
+    fn at(&mut self, position: Position) -> Option<Bytes> {
+        self.clock += 1;
+        for chunks in [&mut self.batches, &mut self.extents] {
+            let Some((start, chunk)) = chunks.range_mut(..=position).next_back() else { continue };
+            let Some(bytes) = chunk.from(*start, position) else { continue };
+            chunk.used = self.clock;
+            if std::mem::take(&mut chunk.leads_on) {
+                let end = start.offset() + chunk.bytes.len() as u32;
+                self.leads.push(Position::new(start.segment(), end));
+            }
+            return Some(bytes);
+        }
+        None
+    }
+
+    /// Forgets all that was read or written. Readers keep the runs that they hold.
+    pub(in crate::storage::store) fn clear(&mut self) {
+        let accounting = std::mem::take(&mut self.accounting);
+        *self = Self { accounting, ..Self::new(self.log, self.store_tag, self.bytes_max) };
+    }
+
+    /// Lets go of the older half of everything when there is too much.
+    fn make_room(&mut self) {
+        if self.bytes <= self.bytes_max {
+            return;
+        }
+        let chunks = self.extents.values().chain(self.batches.values());
+        let mut uses = chunks.map(|chunk| chunk.used).collect::<Vec<_>>();
+        uses.extend(self.runs.values().map(|cached| cached.used));
+        let middle = uses.len() / 2;
+        let (_, oldest_kept, _) = uses.select_nth_unstable(middle);
+        let oldest_kept = *oldest_kept;
+        self.extents.retain(|_, chunk| chunk.used >= oldest_kept);
+        self.batches.retain(|_, chunk| chunk.used >= oldest_kept);
+        self.runs.retain(|_, cached| cached.used >= oldest_kept);
+        // What comes into memory again has to be verified again.
+        self.indexes.clear();
+        let chunks = self.extents.values().chain(self.batches.values());
+        self.bytes = chunks.map(|chunk| chunk.bytes.len()).sum::<usize>()
+            + self.runs.values().map(|cached| cached.run.memory()).sum::<usize>();
+    }
+}
+
+/// A run that cleaning does not move as such.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::storage::store) struct NotMessages {
+    /// The stream, if it is a part of a message.
+    pub(in crate::storage::store) fragment: Option<Incarnation>,
+    /// The number of that message.
+    pub(in crate::storage::store) seq: u64,
+}
+
+const _: () = assert!(RECORD_BYTES_MAX <= READ_BYTES as usize);

@@ -1,0 +1,140 @@
+//! Decoded runs: the messages of one run, ready to be handed out.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::storage::log::{Flaw, Message, Position, Run, SegmentNo, Time};
+use crate::storage::stream::Accounting;
+
+/// Where the parts of a message lie in the bytes of its run.
+#[derive(Clone, Copy, Debug)]
+struct MessageSpans {
+    seq: u64,
+    time: Time,
+    subject: (u32, u32),
+    reply: (u32, u32),
+    headers: (u32, u32),
+    payload: (u32, u32),
+    expires: Option<Time>,
+    record_bytes: u32,
+}
+
+/// The messages of a run.
+#[derive(Debug)]
+pub(in crate::storage::store) struct DecodedRun {
+    /// The batch it lies in.
+    pub(in crate::storage::store) position: Position,
+    pub(in crate::storage::store) first_seq: u64,
+    pub(in crate::storage::store) last_seq: u64,
+    bytes: Bytes,
+    /// One alone needs no memory of its own.
+    places: SmallVec<[MessageSpans; 1]>,
+    /// Of a message in parts: where each part was first.
+    births: Option<Box<[Position]>>,
+}
+
+impl DecodedRun {
+    /// Where the parts of its one message were first, if it is in parts.
+    pub(in crate::storage::store) fn births(&self) -> Option<&[Position]> {
+        self.births.as_deref()
+    }
+
+    /// The index of the first message whose number is not below `seq`.
+    pub(in crate::storage::store) fn index_of(&self, seq: u64) -> usize {
+        self.places.partition_point(|place| place.seq < seq)
+    }
+
+    /// The message at an index, and the bytes of its record.
+    pub(in crate::storage::store) fn get(&self, index: usize) -> Option<(Message<'_>, u32)> {
+        let place = self.places.get(index)?;
+        let part = |(start, end): (u32, u32)| &self.bytes[start as usize..end as usize];
+        let message = Message {
+            seq: place.seq,
+            time: place.time,
+            subject: part(place.subject),
+            reply: part(place.reply),
+            headers: part(place.headers),
+            payload: part(place.payload),
+            expires: place.expires,
+            id: None,
+        };
+        Some((message, place.record_bytes))
+    }
+
+    /// The message with that number.
+    pub(in crate::storage::store) fn find(&self, seq: u64) -> Option<(Message<'_>, u32)> {
+        self.get(self.index_of(seq)).filter(|(message, _)| message.seq == seq)
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.bytes.len() + size_of_val(&*self.places)
+    }
+
+    /// `accounting` is that of a stream whose subjects may not be stored as they would be now.
+    pub(super) fn decode(
+        run: &Run<'_>,
+        position: Position,
+        chunk: &Bytes,
+        accounting: Option<&Accounting>,
+    ) -> Result<Self, Flaw> {
+        let content = run.content()?;
+        let bytes = chunk.slice_ref(content);
+        let base = content.as_ptr().addr();
+        let span = |part: &[u8]| {
+            if part.is_empty() {
+                return (0, 0);
+            }
+            let start = (part.as_ptr().addr() - base) as u32;
+            (start, start + part.len() as u32)
+        };
+        let mut places = Vec::with_capacity(run.entry.count as usize);
+        for record in run.records()? {
+            let record = record?;
+            let message = record.message;
+            places.push(MessageSpans {
+                seq: message.seq,
+                time: message.time,
+                subject: span(accounting.map_or(message.subject, |of| of.subject_of(message.subject))),
+                reply: span(message.reply),
+                headers: span(message.headers),
+                payload: span(message.payload),
+                expires: message.expires,
+                record_bytes: record.bytes,
+            });
+        }
+        let (first_seq, last_seq) = (run.entry.first_seq, run.entry.last_seq);
+        Ok(Self { position, first_seq, last_seq, bytes, places: SmallVec::from_vec(places), births: None })
+    }
+
+    /// A message that is kept in memory.
+    pub(in crate::storage::store) fn in_memory(message: &Message<'_>) -> Self {
+        Self::whole(message, Position::new(SegmentNo(0), 0), 0, None)
+    }
+
+    pub(super) fn whole(
+        message: &Message<'_>,
+        position: Position,
+        record_bytes: u32,
+        births: Option<Box<[Position]>>,
+    ) -> Self {
+        let parts = [message.subject, message.reply, message.headers, message.payload];
+        let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
+        let mut add = |part: &[u8]| {
+            let start = bytes.len() as u32;
+            bytes.extend_from_slice(part);
+            (start, bytes.len() as u32)
+        };
+        let place = MessageSpans {
+            seq: message.seq,
+            time: message.time,
+            subject: add(message.subject),
+            reply: add(message.reply),
+            headers: add(message.headers),
+            payload: add(message.payload),
+            expires: message.expires,
+            record_bytes,
+        };
+        let (first_seq, last_seq) = (message.seq, message.seq);
+        Self { position, first_seq, last_seq, bytes: bytes.into(), places: SmallVec::from_buf([place]), births }
+    }
+}

@@ -1,0 +1,473 @@
+//! Finding messages: in memory, or by a read that wakes whoever wants it.
+
+pub(super) mod cache;
+pub(super) mod search;
+pub(super) mod views;
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use self::cache::{DecodedRun, Looked, MessageSearch, READ_BYTES};
+use super::recording::StreamRecorder;
+use super::{FileOf, Notice, ReadError, Store, StreamSlot, Wake};
+use crate::base::clock::{Clock, Tick};
+use crate::storage::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Incarnation, Position, RequestId, SegmentNo};
+use crate::storage::stream::{Block, Draft, Inbound, Settled, Stream};
+
+/// After a read that failed it is tried again so much later.
+const READ_RETRY_NS: i64 = 1_000_000_000;
+/// Reads that are under way or done ahead of a reader.
+const READ_AHEAD: usize = 4;
+/// Searches that wait for a read and are kept; whoever else waits begins again.
+const SEARCHES_MAX: usize = 64;
+
+/// Streams and segments in which messages were missed, that are remembered.
+const MISSED_MAX: usize = 4096;
+
+/// A read that is under way.
+#[derive(Debug)]
+pub(super) enum Reading {
+    /// As it was wanted.
+    Whole(Wanted),
+    /// The head of the segment in which something could not be read.
+    Head(Wanted, DiskFault),
+    /// The head of another file, as that one cannot be read either.
+    Other(Wanted, DiskFault),
+    /// One block of what could not be read in one go.
+    Block(Position, Position),
+}
+
+/// What a read is to bring.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wanted {
+    position: Position,
+    bytes: u32,
+    leads_on: bool,
+}
+
+/// A read that has failed as a whole. It counts as under way until `retry_at`, so that nobody repeats it before.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FailedRead {
+    position: Position,
+    end: Position,
+    fault: DiskFault,
+    retry_at: Tick,
+}
+
+/// Reading block by block, as one bad sector must not spoil what lies around it.
+#[derive(Debug)]
+pub(super) struct Salvage {
+    /// Blocks of which nothing is known yet.
+    left: usize,
+    /// What was read; zeros where it could not be.
+    read: BytesMut,
+    /// Blocks that could not be read.
+    bad: usize,
+    /// How the read failed.
+    fault: DiskFault,
+}
+
+/// The outcome of a fetch.
+pub(super) enum Fetched {
+    /// The run that holds the message.
+    Run(Arc<DecodedRun>),
+    /// This is being read.
+    Wait(Position),
+    /// It is damaged, and so is everything up to this number if that is known.
+    Lost(Option<u64>),
+}
+
+impl Wanted {
+    fn end(&self) -> Position {
+        Position::new(self.position.segment(), self.position.offset() + self.bytes)
+    }
+}
+
+impl Store {
+    /// The run with a message that the index has at `position` or behind it. `near` is the run that the caller has read
+    /// before, from which it is usually a step.
+    pub(super) fn fetch(
+        &mut self,
+        of: Incarnation,
+        seq: u64,
+        position: Option<Position>,
+        near: Option<&Arc<DecodedRun>>,
+        waiter: Wake,
+    ) -> Fetched {
+        let Some(position) = position else {
+            let memory = self.streams.get(&of).and_then(|slot| slot.memory.first_from(seq));
+            return memory.map_or(Fetched::Lost(None), |run| Fetched::Run(Arc::clone(run)));
+        };
+        if let Some(run) = self.cache.run(of, seq) {
+            return Fetched::Run(run);
+        }
+        let begun =
+            self.searches.iter().position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
+        let mut search = begun
+            .and_then(|index| self.searches.remove(index))
+            .unwrap_or_else(|| MessageSearch::new(of, seq, position, near.map(|run| run.position)));
+        let looked = self.cache.look(&self.log, &mut search);
+        for lead in self.cache.take_leads() {
+            self.read_ahead(lead);
+        }
+        match looked {
+            Looked::Run(run) => Fetched::Run(run),
+            Looked::Missing(position, bytes) => {
+                if self.searches.len() >= SEARCHES_MAX {
+                    self.searches.pop_front();
+                }
+                self.searches.push_back(search);
+                self.read(position, bytes, waiter);
+                Fetched::Wait(position)
+            }
+            Looked::Damaged { position, upto, flaw } => {
+                self.damaged(of, position, flaw);
+                // Messages of other index entries lie elsewhere.
+                let last = self.stream(of).map_or(seq, |stream| stream.last_of_entry(seq));
+                Fetched::Lost(Some(upto.map_or(last, |upto| upto.min(last))))
+            }
+        }
+    }
+
+    fn damaged(&mut self, stream: Incarnation, position: Position, flaw: Flaw) {
+        // What is not there at all is told once for a segment: it may be very much.
+        if matches!(flaw.defect, Defect::Absent | Defect::Blank) {
+            if self.missed.len() >= MISSED_MAX {
+                self.missed.clear();
+            }
+            if !self.missed.insert((stream, position.segment())) {
+                return;
+            }
+        }
+        let notice = Notice::Damaged { stream, file: self.file_of(position.segment()), flaw };
+        if self.notices.last() != Some(&notice) {
+            self.notices.push(notice);
+        }
+    }
+
+    /// For messages to people.
+    fn file_of(&self, segment: SegmentNo) -> FileOf {
+        FileOf { segment, slot: self.log.slot_of(segment) }
+    }
+
+    /// Asks for a read, unless it is under way, and wakes `waiter` when it has ended.
+    pub(super) fn read(&mut self, position: Position, bytes: u32, waiter: Wake) {
+        if let Some((_, waiters)) = self.under_way(position) {
+            if !waiters.contains(&waiter) {
+                waiters.push(waiter);
+            }
+            return;
+        }
+        // A reader that has come here from before goes on.
+        let before = position.offset().checked_sub(BLOCK_BYTES as u32);
+        let before = before.map(|offset| Position::new(position.segment(), offset));
+        let leads_on = self.cache.is_roomy() && before.is_some_and(|before| self.cache.extent_end(before).is_some());
+        match self.ask(position, bytes, leads_on) {
+            Some(end) => {
+                self.waiters.insert(position, (end, vec![waiter]));
+                if leads_on {
+                    self.read_ahead(end);
+                }
+            }
+            // The segment has gone: whoever looks again finds the new place.
+            None => self.wake(waiter),
+        }
+    }
+
+    /// The read that is going to bring the byte at `position`.
+    fn under_way(&mut self, position: Position) -> Option<&mut (Position, Vec<Wake>)> {
+        self.waiters.range_mut(..=position).next_back().map(|(_, read)| read).filter(|(end, _)| *end > position)
+    }
+
+    /// Begins a read; returns where it ends.
+    fn ask(&mut self, position: Position, bytes: u32, leads_on: bool) -> Option<Position> {
+        let left = self.log.segment_end(position.segment())?.checked_sub(position.offset())?;
+        let wanted = Wanted { position, bytes: bytes.min(left), leads_on };
+        self.ask_for(position, wanted.bytes, Reading::Whole(wanted)).then(|| wanted.end())
+    }
+
+    /// Returns whether there is anything to read.
+    fn ask_for(&mut self, position: Position, bytes: u32, reading: Reading) -> bool {
+        let id = (bytes > 0).then(|| self.log.read(position, bytes, &mut self.requests)).flatten();
+        if let Some(id) = id {
+            self.reads.insert(id, reading);
+        }
+        id.is_some()
+    }
+
+    /// Reads what a reader that comes to `from` is going to want, so that it need not wait.
+    fn read_ahead(&mut self, from: Position) {
+        let mut at = from;
+        for _ in 0..READ_AHEAD {
+            // A segment may be cleaned away while somebody reads it. What follows is read when it is asked for.
+            let Some(end) = self.log.segment_end(at.segment()) else { return };
+            if at.offset() >= end {
+                match self.log.segment_after(at.segment()) {
+                    Some(segment) => at = first_batch(segment),
+                    None => return,
+                }
+                continue;
+            }
+            let there = self.cache.extent_end(at).or_else(|| self.under_way(at).map(|(end, _)| *end));
+            if let Some(there) = there {
+                at = there;
+                continue;
+            }
+            // The end of the log is in memory.
+            if self.log.segment_after(at.segment()).is_none() && end - at.offset() < READ_BYTES {
+                return;
+            }
+            let coming = self.waiters.range(at..).next().map(|(start, _)| *start);
+            let coming =
+                coming.filter(|start| start.segment() == at.segment()).map(|start| start.offset() - at.offset());
+            let most = READ_BYTES.min(end - at.offset()).min(coming.unwrap_or(u32::MAX));
+            let bytes = self.cache.gap(at, most);
+            let Some(end) = self.ask(at, bytes, true) else { return };
+            self.waiters.insert(at, (end, Vec::new()));
+            at = end;
+        }
+    }
+
+    fn wake_waiters(&mut self, position: Position) {
+        for waiter in self.waiters.remove(&position).into_iter().flat_map(|(_, waiters)| waiters) {
+            self.wake(waiter);
+        }
+    }
+
+    pub(super) fn read_ended(&mut self, now: &Clock, id: RequestId, outcome: Result<Bytes, DiskFault>) {
+        let Some(reading) = self.reads.remove(&id) else { return };
+        match (reading, outcome) {
+            (Reading::Whole(wanted), Ok(read)) if read.is_empty() => self.file_ends(wanted),
+            (Reading::Whole(wanted), Ok(read)) => self.read_done(wanted, read),
+            // If another place of the file can be read, it is not the device that does not answer.
+            (Reading::Whole(wanted), Err(fault)) => {
+                let head = Position::new(wanted.position.segment(), 0);
+                if !self.ask_for(head, BLOCK_BYTES as u32, Reading::Head(wanted, fault)) {
+                    self.read_failed(now, wanted, fault);
+                }
+            }
+            (Reading::Head(wanted, fault), Ok(_)) => self.salvage(wanted, fault),
+            // Nor is it if another file can be read.
+            (Reading::Head(wanted, _), Err(fault)) => {
+                let other =
+                    fault.is_of_the_file().then(|| self.log.read_other(wanted.position.segment(), &mut self.requests));
+                match other.flatten() {
+                    Some(id) => drop(self.reads.insert(id, Reading::Other(wanted, fault))),
+                    None => self.read_failed(now, wanted, fault),
+                }
+            }
+            (Reading::Other(wanted, fault), Ok(_)) => match fault {
+                DiskFault::Io(_) => self.salvage(wanted, fault),
+                _ => self.file_lost(wanted, fault),
+            },
+            (Reading::Other(wanted, _), Err(fault)) => self.read_failed(now, wanted, fault),
+            (Reading::Block(of, at), outcome) => self.block_ended(of, at, outcome.ok()),
+        }
+    }
+
+    fn read_done(&mut self, wanted: Wanted, read: Bytes) {
+        let position = wanted.position;
+        self.cache.insert_extent(position, read, wanted.leads_on);
+        self.wake_waiters(position);
+    }
+
+    /// The file is shorter than the segment: what is missing is lost, and nobody asks for it again.
+    fn file_ends(&mut self, Wanted { position, .. }: Wanted) {
+        let (file, end) = (self.file_of(position.segment()), position.offset());
+        self.log.cut_short(position);
+        self.notices.push(Notice::CutShort { file, end });
+        self.wake_waiters(position);
+    }
+
+    /// There is no such file any more.
+    fn file_lost(&mut self, Wanted { position, .. }: Wanted, fault: DiskFault) {
+        self.notices.push(Notice::ReadFailed { file: self.file_of(position.segment()), fault });
+        self.log.cut_short(Position::new(position.segment(), 0));
+        self.wake_waiters(position);
+    }
+
+    /// Reads all blocks by themselves, at once: a device may try each for long.
+    fn salvage(&mut self, wanted: Wanted, fault: DiskFault) {
+        let Wanted { position, bytes, .. } = wanted;
+        let mut salvage = Salvage { left: 0, read: BytesMut::zeroed(bytes as usize), bad: 0, fault };
+        for offset in (0..bytes).step_by(BLOCK_BYTES) {
+            let at = Position::new(position.segment(), position.offset() + offset);
+            salvage.left += usize::from(self.ask_for(at, BLOCK_BYTES as u32, Reading::Block(position, at)));
+        }
+        if salvage.left == 0 {
+            // The segment has gone, or ends before.
+            return self.wake_waiters(position);
+        }
+        self.salvages.insert(position, salvage);
+    }
+
+    /// Blocks that cannot be read count as damaged, so that what is around them can be read.
+    fn block_ended(&mut self, of: Position, at: Position, read: Option<Bytes>) {
+        let Some(salvage) = self.salvages.get_mut(&of) else { return };
+        let from = (at.offset() - of.offset()) as usize;
+        match read.filter(|read| read.len() == BLOCK_BYTES) {
+            Some(read) => salvage.read[from..from + BLOCK_BYTES].copy_from_slice(&read),
+            None => salvage.bad += 1,
+        }
+        salvage.left -= 1;
+        if salvage.left > 0 {
+            return;
+        }
+        let Some(Salvage { read, bad, fault, .. }) = self.salvages.remove(&of) else { return };
+        if bad > 0 {
+            self.notices.push(Notice::ReadFailed { file: self.file_of(of.segment()), fault });
+        }
+        self.read_done(Wanted { position: of, bytes: read.len() as u32, leads_on: false }, read.freeze());
+    }
+
+    fn read_failed(&mut self, now: &Clock, wanted: Wanted, fault: DiskFault) {
+        let position = wanted.position;
+        self.notices.push(Notice::ReadFailed { file: self.file_of(position.segment()), fault });
+        let retry_at = now.tick() + READ_RETRY_NS;
+        self.failed_reads.push_back(FailedRead { position, end: wanted.end(), fault, retry_at });
+    }
+
+    /// How the read at this place has failed, if it is not yet time to try again.
+    pub(super) fn failed_read(&self, position: Position) -> Option<ReadError> {
+        let failed = self.failed_reads.iter().find(|failed| (failed.position..failed.end).contains(&position))?;
+        Some(ReadError::Device(failed.fault))
+    }
+
+    /// When the oldest failed read may be tried again.
+    pub(super) fn next_retry(&self) -> Option<Tick> {
+        self.failed_reads.front().map(|failed| failed.retry_at)
+    }
+
+    /// Wakes those who wait for a failed read that may be tried again.
+    pub(super) fn retry_failed_reads(&mut self, now: &Clock) {
+        while self.next_retry().is_some_and(|at| at <= now.tick())
+            && let Some(failed) = self.failed_reads.pop_front()
+        {
+            self.wake_waiters(failed.position);
+            self.has_found = true;
+        }
+    }
+
+    /// Lets a stream do what its limits demand.
+    pub(super) fn settle(&mut self, now: &Clock, of: Incarnation) {
+        if let Some(slot) = self.streams.get_mut(&of) {
+            slot.dirty = false;
+        }
+        let was_delayed = self.slot(of).is_some_and(|slot| slot.doubtful.delays_state());
+        self.review(now, of);
+        self.has_found |= was_delayed && self.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
+        // Each round has read one block; what is not in memory ends it.
+        for _ in 0..SETTLE_ROUNDS {
+            let Some(settled) =
+                self.decide_unasked(now, of, |stream, draft, recorder| draft.settle(stream, now, recorder))
+            else {
+                return;
+            };
+            let slot = self.streams.get_mut(&of).expect("it has just settled");
+            self.has_found |= slot.draft.is_settled();
+            match settled {
+                Settled::Done => {
+                    let due = slot.draft.on(&slot.stream).next_deadline(now);
+                    return self.arm(Wake::Stream(of), due);
+                }
+                // It was committed at once.
+                Settled::AfterCommit if slot.draft.pending().is_none() => {}
+                Settled::AfterCommit => {
+                    self.expedite(of);
+                    return self.arm(Wake::Stream(of), None);
+                }
+                Settled::Again => break,
+                Settled::Needs(block) => {
+                    let Some(gathering) = self.gather(of, &block) else { return };
+                    let details = gathering.details();
+                    self.decide_unasked(now, of, |stream, draft, recorder| {
+                        draft.supply(stream, now, details, recorder)
+                    });
+                    self.has_found = true;
+                }
+            }
+        }
+        self.wake(Wake::Stream(of));
+    }
+
+    /// Lets a stream make decisions of its own, which may store markers.
+    fn decide_unasked<T>(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        decide: impl FnOnce(&mut Stream, &mut Draft, &mut StreamRecorder<'_>) -> T,
+    ) -> Option<T> {
+        let before = self.marked.len();
+        let (stream, draft, mut recorder) = self.decide(now, of)?;
+        let outcome = decide(stream, draft, &mut recorder);
+        let subjects = self.marked[before..].iter().map(|(_, marked)| marked.subject.clone()).collect::<Vec<_>>();
+        let markers = subjects.iter().map(|subject| Inbound { subject, ..Inbound::default() });
+        self.await_commit(of, &markers.collect::<Vec<_>>());
+        Some(outcome)
+    }
+
+    /// The runs with the needed messages of a block; `None` if they are being read. What was read before that is kept.
+    fn gather(&mut self, of: Incarnation, block: &Block) -> Option<Box<Gathering>> {
+        let kept = self.streams.get_mut(&of)?.gathering.take();
+        let kept = kept.filter(|kept| kept.block == *block);
+        let anew = || Box::new(Gathering { block: *block, from: block.from, runs: Vec::new() });
+        let mut gathering = kept.unwrap_or_else(anew);
+        loop {
+            let needed = self.streams.get(&of)?.stream.next_needed(gathering.from);
+            let Some(seq) = needed.filter(|seq| *seq <= block.upto) else { return Some(gathering) };
+            let near = gathering.runs.last().map(|(_, run)| run);
+            match self.fetch(of, seq, block.position, near, Wake::Stream(of)) {
+                Fetched::Wait(_) => {
+                    self.streams.get_mut(&of)?.gathering = Some(gathering);
+                    return None;
+                }
+                Fetched::Lost(upto) => gathering.from = upto.unwrap_or(seq).max(seq) + 1,
+                Fetched::Run(run) => {
+                    gathering.from = run.last_seq.max(seq) + 1;
+                    gathering.runs.push((seq, run));
+                }
+            }
+        }
+    }
+
+    pub(super) fn slot(&self, of: Incarnation) -> Option<&StreamSlot> {
+        self.streams.get(&of).map(Box::as_ref)
+    }
+}
+
+/// Blocks that one settle looks at.
+const SETTLE_ROUNDS: usize = 8;
+
+/// Where the batches of a segment begin.
+pub(super) fn first_batch(segment: SegmentNo) -> Position {
+    Position::new(segment, BLOCK_BYTES as u32)
+}
+
+/// A block that is read for details of its messages.
+#[derive(Debug)]
+pub(super) struct Gathering {
+    block: Block,
+    /// The next message to be looked at.
+    from: u64,
+    /// Runs that hold messages of the block, each with the first that counts.
+    runs: Vec<(u64, Arc<DecodedRun>)>,
+}
+
+impl Gathering {
+    /// Details of all messages in the runs.
+    fn details(&self) -> impl Iterator<Item = Detail<'_>> {
+        self.runs.iter().flat_map(|(first, run)| {
+            let messages = (run.index_of(*first)..).map_while(|index| run.get(index));
+            messages.map(|(message, record_bytes)| Detail {
+                seq: message.seq,
+                time: message.time,
+                subject: message.subject,
+                reply_bytes: message.reply.len() as u32,
+                headers_bytes: message.headers.len() as u32,
+                payload_bytes: message.payload.len() as u32,
+                record_bytes,
+            })
+        })
+    }
+}

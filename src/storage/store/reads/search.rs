@@ -1,0 +1,180 @@
+//! Looking for one message: by its subject, or by its time.
+//!
+//! What the indexes do not know is read. Then the answer is [`Search::Later`], and whoever asks does so again in a later
+//! turn: the read brings one.
+
+use super::Fetched;
+use crate::base::clock::Time;
+use crate::base::subject::matches;
+use crate::storage::log::Incarnation;
+use crate::storage::store::{Got, ReadError, Store, StreamSlot, Wake};
+use crate::storage::stream::{Block, Lookup};
+
+/// Blocks that one look reads, so that it does not last.
+const BLOCKS: usize = 64;
+
+/// The outcome of a look for a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Search {
+    /// Its number.
+    Found(u64),
+    /// There is none.
+    Nothing,
+    /// Something has to be read first: ask again after the next turn.
+    Later,
+    /// A message that may be the one cannot be read.
+    Failed(ReadError),
+}
+
+/// How far a look for the newest message of a subject has come.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Backwards {
+    /// The first number that was not committed when the look began.
+    from: u64,
+    /// Nothing matched after this number; `None` before the look has begun.
+    upto: Option<u64>,
+}
+
+impl Store {
+    /// The last message whose subject `filter` matches. If that is replaced while older blocks are read, its successor
+    /// is found.
+    pub(crate) fn newest_match(&mut self, of: Incarnation, filter: &[u8], search: &mut Backwards) -> Search {
+        let last = self.stream(of).map_or(0, |stream| stream.last_seq());
+        if let Some(upto) = &mut search.upto {
+            let found = self.last_match(of, filter, upto);
+            if found == Search::Later || search.from > last {
+                return found;
+            }
+            // An older message would be the wrong answer too, since it never was the last one.
+            match self.first_match(of, filter, &mut search.from) {
+                Search::Nothing => return found,
+                Search::Later => return Search::Later,
+                Search::Found(_) | Search::Failed(_) => {}
+            }
+        }
+        search.from = last + 1;
+        self.last_match(of, filter, search.upto.insert(last))
+    }
+
+    /// As [`Store::search_since`], for those who wait until the device works again.
+    pub(crate) fn first_since(&mut self, of: Incarnation, time: Time) -> Option<u64> {
+        self.search_since(of, time)?.ok()
+    }
+
+    /// The first message that is not older than `time` (or is damaged, and may not be), or the number that the next one
+    /// will get. `None` if something has to be read first: ask again after the next turn.
+    pub(crate) fn search_since(&mut self, of: Incarnation, time: Time) -> Option<Result<u64, ReadError>> {
+        let Some(StreamSlot { stream, draft, .. }) = self.slot(of) else { return Some(Ok(1)) };
+        let (mut low, mut high) = match stream.locate_time(time) {
+            Lookup::Found { seq, .. } => return Some(Ok(seq)),
+            // What is not committed yet is later than all else.
+            Lookup::None if draft.last_time().is_some_and(|last| last >= time) => {
+                return Some(Ok(stream.last_seq() + 1));
+            }
+            Lookup::None => return Some(Ok(draft.last_seq() + 1)),
+            Lookup::Read(block) => (block.from, block.upto + 1),
+        };
+        let mut first = high;
+        while low < high {
+            let middle = low + (high - low) / 2;
+            // A number without a message tells nothing: the next message does.
+            let (mut from, mut candidate, mut stored) = (middle, None, None);
+            while stored.is_none()
+                && let Some(Lookup::Found { seq, .. }) = self.stream(of).map(|stream| stream.next(from))
+                && seq < high
+            {
+                candidate.get_or_insert(seq);
+                match self.get(of, seq, |message| stored = Some(message.time)) {
+                    Ok(Got::Later) => return None,
+                    Ok(Got::Unreadable(error @ ReadError::Device(_))) => return Some(Err(error)),
+                    _ => from = seq + 1,
+                }
+            }
+            if stored.is_some_and(|stored| stored < time) {
+                low = from;
+            } else {
+                (first, high) = (candidate.unwrap_or(first), middle);
+            }
+        }
+        Some(Ok(first))
+    }
+
+    /// The first message from `from` on whose subject `filter` matches. `from` moves on with what has been excluded: a
+    /// later call is to have it.
+    pub(crate) fn first_match(&mut self, of: Incarnation, filter: &[u8], from: &mut u64) -> Search {
+        self.find_match(of, filter, from, Direction::Forward)
+    }
+
+    /// The last message up to `upto` whose subject `filter` matches. `upto` moves back with what has been excluded.
+    pub(crate) fn last_match(&mut self, of: Incarnation, filter: &[u8], upto: &mut u64) -> Search {
+        self.find_match(of, filter, upto, Direction::Backward)
+    }
+
+    fn find_match(&mut self, of: Incarnation, filter: &[u8], cursor: &mut u64, direction: Direction) -> Search {
+        for _ in 0..BLOCKS {
+            let Some(stream) = self.stream(of) else { return Search::Nothing };
+            let lookup = match direction {
+                Direction::Forward => stream.next_match(filter, *cursor),
+                Direction::Backward => stream.prev_match(filter, *cursor),
+            };
+            let found = match lookup {
+                Lookup::None => Some(Search::Nothing),
+                Lookup::Found { seq, .. } => Some(Search::Found(seq)),
+                Lookup::Read(block) => self.match_in(of, &block, filter, cursor, direction),
+            };
+            if let Some(found) = found {
+                return found;
+            }
+        }
+        self.has_found = true;
+        Search::Later
+    }
+
+    /// `None` if nothing in the block matches. `cursor` moves with each run, since the cache may not keep a whole block
+    /// until the next call.
+    fn match_in(
+        &mut self,
+        of: Incarnation,
+        block: &Block,
+        filter: &[u8],
+        cursor: &mut u64,
+        direction: Direction,
+    ) -> Option<Search> {
+        let (is_forward, mut near) = (direction == Direction::Forward, None);
+        let (mut from, mut upto) = (block.from, block.upto);
+        while let Some(stream) = self.stream(of)
+            && let Lookup::Found { seq, .. } = if is_forward { stream.next(from) } else { stream.prev(upto) }
+            && (from..=upto).contains(&seq)
+        {
+            *cursor = seq;
+            let run = match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
+                Fetched::Run(run) => run,
+                Fetched::Wait(position) => {
+                    return Some(self.failed_read(position).map_or(Search::Later, Search::Failed));
+                }
+                Fetched::Lost(_) => return Some(Search::Failed(ReadError::Damaged(seq))),
+            };
+            let stream = self.stream(of)?;
+            let messages = (run.index_of(from)..run.index_of(upto + 1)).filter_map(|index| run.get(index));
+            let mut found =
+                messages.filter(|(message, _)| stream.is_live(message.seq) && matches(filter, message.subject));
+            if let Some((message, _)) = if is_forward { found.next() } else { found.next_back() } {
+                return Some(Search::Found(message.seq));
+            }
+            if is_forward {
+                from = run.last_seq.max(seq) + 1;
+                near = Some(run);
+            } else {
+                upto = run.first_seq.min(seq) - 1;
+            }
+        }
+        *cursor = if is_forward { block.upto + 1 } else { block.from - 1 };
+        None
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Direction {
+    Forward,
+    Backward,
+}

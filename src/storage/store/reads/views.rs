@@ -1,0 +1,199 @@
+//! What readers see: committed state, at a moment that is late enough for them and lasts long enough.
+//!
+//! A [`Barrier`] holds a reader back until what its client may know of is committed. A [`Hold`] keeps messages readable
+//! that are removed while a reader needs several turns for them.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use super::Fetched;
+use super::cache::DecodedRun;
+use crate::storage::log::{Incarnation, Message, Pending, SegmentNo};
+use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
+use crate::storage::stream::{Durability, Extent, Lookup, State};
+
+/// What one reader waits for. It is fixed when the reader first asks, so that steady traffic cannot put it off.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Barrier(Option<Pending>);
+
+/// Messages as they were at one moment, read in order. While it exists, cleaning gives no segment away that may hold
+/// them, unless the disk is full.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    of: Incarnation,
+    extent: Extent,
+    /// Of a stream in memory: the messages that are left.
+    memory: VecDeque<Arc<DecodedRun>>,
+    /// The run that the last message came from.
+    near: Option<Arc<DecodedRun>>,
+    lease: Arc<Lease>,
+}
+
+/// The segments that one hold reads from.
+#[derive(Debug)]
+struct Lease {
+    segments: BTreeSet<SegmentNo>,
+    is_revoked: AtomicBool,
+}
+
+/// The leases of a store. Each ends with its hold.
+#[derive(Debug, Default)]
+pub(in crate::storage::store) struct Leases(Vec<Weak<Lease>>);
+
+impl Leases {
+    fn take(&mut self, segments: BTreeSet<SegmentNo>) -> Arc<Lease> {
+        let lease = Arc::new(Lease { segments, is_revoked: AtomicBool::new(false) });
+        if !lease.segments.is_empty() {
+            self.0.push(Arc::downgrade(&lease));
+        }
+        lease
+    }
+
+    fn on(&self, segment: SegmentNo) -> impl Iterator<Item = Arc<Lease>> {
+        self.0.iter().filter_map(Weak::upgrade).filter(move |lease| lease.segments.contains(&segment))
+    }
+
+    pub(in crate::storage::store) fn keep(&self, segment: SegmentNo) -> bool {
+        self.on(segment).any(|lease| !lease.is_revoked.load(Ordering::Relaxed))
+    }
+
+    pub(in crate::storage::store) fn revoke(&self, segment: SegmentNo) {
+        self.on(segment).for_each(|lease| lease.is_revoked.store(true, Ordering::Relaxed));
+    }
+
+    /// Whether any has ended since the last call.
+    pub(in crate::storage::store) fn take_ended(&mut self) -> bool {
+        let before = self.0.len();
+        self.0.retain(|lease| lease.strong_count() > 0);
+        self.0.len() < before
+    }
+}
+
+impl Store {
+    /// Whether everything is committed that a client may have known of when it asked: publishes that were acknowledged
+    /// early, and removals that no answer waits for. If not, ask again after the next turn.
+    pub(crate) fn is_current(&mut self, of: Incarnation, barrier: &mut Barrier) -> bool {
+        let expected = self.slot(of).map_or(Pending::NONE, |slot| slot.draft.expected());
+        // What is committed stays readable while the disk takes no writes.
+        self.has_passed(barrier, expected) || self.log.fault().is_some()
+    }
+
+    /// The same for a consumer's requests, which depend on publishes alone.
+    pub(crate) fn has_acknowledged(&mut self, of: Incarnation, barrier: &mut Barrier) -> bool {
+        let is_early = self.slot(of).is_some_and(|slot| slot.draft.config().durability == Durability::Interval);
+        !is_early || self.is_current(of, barrier)
+    }
+
+    fn has_passed(&mut self, barrier: &mut Barrier, pending: Pending) -> bool {
+        let pending = *barrier.0.get_or_insert(pending);
+        self.log.expedite(pending);
+        self.is_committed(pending)
+    }
+
+    pub(in crate::storage::store) fn is_committed(&self, pending: Pending) -> bool {
+        pending.is_none() || self.proof.is_some_and(|proof| proof.covers(pending))
+    }
+
+    /// Exact numbers of a stream, with all that was decided before the first call with this barrier, and all that the
+    /// limits demanded then. `Ok(None)` until that is committed and read for: ask again after the next turn. While it
+    /// cannot be read it stays so: it is tried again each second, and told as
+    /// [`Notice::ReadFailed`](crate::storage::store::Notice::ReadFailed).
+    ///
+    /// # Errors
+    /// There is no such stream.
+    pub fn state_after(&mut self, of: Incarnation, barrier: &mut Barrier) -> Result<Option<State>, NotFound> {
+        let slot = self.slot(of).ok_or(NotFound)?;
+        let is_decided = barrier.0.is_some() || slot.draft.is_settled() && !slot.doubtful.delays_state();
+        let pending = slot.draft.pending();
+        if is_decided && !self.has_passed(barrier, pending) {
+            return Ok(None);
+        }
+        let state = is_decided.then(|| self.committed_state(of)).flatten();
+        if state.is_none() {
+            self.wake_stream(of);
+        }
+        Ok(state)
+    }
+
+    fn committed_state(&mut self, of: Incarnation) -> Option<State> {
+        let slot = self.slot(of)?;
+        let mut state = slot.draft.committed_state(&slot.stream)?;
+        if state.messages > 0 && state.first_time.is_none() {
+            // A settle does not read for a message that is about to go, and under steady traffic the first one always is.
+            self.get(of, state.first_seq, |message| state.first_time = Some(message.time)).ok()?;
+            state.first_time?;
+        }
+        Some(state)
+    }
+
+    /// As [`Store::state_after`], for those who change nothing meanwhile.
+    ///
+    /// # Errors
+    /// There is no such stream.
+    pub fn state(&mut self, of: Incarnation) -> Result<Option<State>, NotFound> {
+        self.state_after(of, &mut Barrier::default())
+    }
+
+    /// Hands a message to `take`. [`Got::Later`] if it has to be read first: ask again after the next turn.
+    ///
+    /// A read that fails is [`Got::Unreadable`] for a second, and begun anew for whoever asks then. One that the device
+    /// never answers is [`Got::Later`] for ever, as it cannot be taken back: its memory is the kernel's. How long to
+    /// wait for it is up to whoever asks.
+    ///
+    /// # Errors
+    /// There is no such stream.
+    pub fn get(&mut self, of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
+        let stream = self.stream(of).ok_or(NotFound)?;
+        let Lookup::Found { block, .. } = stream.locate(seq) else {
+            return Ok(if stream.was_damaged(seq) { Got::Unreadable(ReadError::Damaged(seq)) } else { Got::Nothing });
+        };
+        let fetched = self.fetch(of, seq, block.position, None, Wake::Stream(of));
+        Ok(self.hand_over(&fetched, seq, take))
+    }
+
+    fn hand_over(&self, fetched: &Fetched, seq: u64, take: impl FnOnce(&Message<'_>)) -> Got {
+        match fetched {
+            Fetched::Run(run) => run.find(seq).map_or(Got::Unreadable(ReadError::Damaged(seq)), |(message, _)| {
+                take(&message);
+                Got::Message
+            }),
+            Fetched::Wait(position) => self.failed_read(*position).map_or(Got::Later, Got::Unreadable),
+            Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
+        }
+    }
+
+    /// Holds these messages of a stream, which are ascending, as far as they are there; all for `None`.
+    pub(crate) fn hold(&mut self, of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold> {
+        let slot = self.slot(of)?;
+        let extent = seqs.map_or_else(|| slot.stream.extent(), |seqs| slot.stream.extent_of(seqs.iter().copied()));
+        let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
+        let memory = in_memory.filter_map(|seq| slot.memory.first_from(seq).cloned()).collect();
+        let segments = match seqs {
+            Some(seqs) => seqs.iter().flat_map(|seq| slot.stream.segments_of(*seq)).collect(),
+            None => slot.stream.occupied().map(|(segment, _)| segment).collect(),
+        };
+        Some(Hold { of, extent, memory, near: None, lease: self.leases.take(segments) })
+    }
+
+    /// Hands the next message of a hold to `take`, as [`Store::get`] does. [`Got::Nothing`] at the end.
+    ///
+    /// # Errors
+    /// The stream has been deleted.
+    pub(crate) fn next_held(&mut self, hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
+        self.slot(hold.of).ok_or(NotFound)?;
+        let Some((seq, position)) = hold.extent.front() else { return Ok(Got::Nothing) };
+        let fetched = match hold.memory.pop_front().or_else(|| hold.near.clone().filter(|run| run.find(seq).is_some()))
+        {
+            Some(run) => Fetched::Run(run),
+            None if hold.lease.is_revoked.load(Ordering::Relaxed) => return Ok(Got::Unreadable(ReadError::Evicted)),
+            None => self.fetch(hold.of, seq, position, hold.near.as_ref(), Wake::Stream(hold.of)),
+        };
+        let got = self.hand_over(&fetched, seq, take);
+        if let (Got::Message, Fetched::Run(run)) = (got, fetched) {
+            hold.extent.advance();
+            hold.near = Some(run);
+        }
+        Ok(got)
+    }
+}

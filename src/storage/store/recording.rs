@@ -1,0 +1,106 @@
+//! Where a stream's entries go, and what it tells while they are applied.
+
+use std::ops::RangeInclusive;
+
+use smallvec::SmallVec;
+
+use super::delivery::audience::Removed;
+use super::memory::MemoryMessages;
+use super::reads::cache::DecodedRun;
+use crate::base::clock::Clock;
+use crate::storage::log::{self, Control, Incarnation, Kind, Log, Message, Pending, SegmentNo};
+use crate::storage::stream::{Entry, Full, Marked, Observer, RecordBytes, Recorder};
+
+/// Takes the entries of one stream.
+pub(super) struct StreamRecorder<'a> {
+    pub(super) destination: Destination<'a>,
+    pub(super) now: &'a Clock,
+    pub(super) of: Incarnation,
+    /// Values of a face that belong to the next entry.
+    pub(super) values: Option<Control<'a>>,
+    pub(super) marked: &'a mut Vec<(Incarnation, Marked)>,
+    pub(super) scratch: &'a mut Vec<u8>,
+}
+
+/// Where entries go.
+pub(super) enum Destination<'a> {
+    Log(&'a mut Log),
+    /// The stream lives in memory: only its messages are kept.
+    Memory(&'a mut MemoryMessages),
+    /// The store is only read.
+    Nowhere,
+}
+
+impl Recorder for StreamRecorder<'_> {
+    #[inline]
+    fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full> {
+        match &mut self.destination {
+            Destination::Log(log) => log.reserve(messages).map_err(|_| Full),
+            Destination::Memory(_) => Ok(()),
+            Destination::Nowhere => Err(Full),
+        }
+    }
+
+    #[inline]
+    fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
+        let Entry { first_live, messages, changes, urgency } = *entry;
+        let log = match &mut self.destination {
+            Destination::Log(log) => log,
+            Destination::Memory(memory) => {
+                for message in messages {
+                    memory.insert(message.seq, DecodedRun::in_memory(message));
+                    record_bytes.push(0);
+                }
+                return Pending::NONE;
+            }
+            Destination::Nowhere => return Pending::NONE,
+        };
+        self.scratch.clear();
+        changes.encode(self.scratch);
+        let mut controls: SmallVec<[Control<'_>; 2]> = self.values.take().into_iter().collect();
+        if !self.scratch.is_empty() {
+            controls.push(Control { of: self.of, kind: Kind::Removal, content: self.scratch });
+        }
+        if messages.is_empty() && controls.is_empty() {
+            return Pending::NONE;
+        }
+        let entry = log::Entry { stream: self.of, first_live, messages, controls: &controls, urgency };
+        log.entry(self.now, &entry, record_bytes)
+    }
+
+    fn marked(&mut self, marked: Marked) {
+        self.marked.push((self.of, marked));
+    }
+}
+
+/// Passes on what applying does to one stream.
+pub(super) struct StreamObserver<'a> {
+    pub(super) log: &'a mut Log,
+    pub(super) memory: &'a mut MemoryMessages,
+    /// Messages that have gone. `None` if there are no consumers.
+    pub(super) removed: Option<&'a mut Removed>,
+    /// Some consumers want some subjects only.
+    pub(super) with_subjects: bool,
+}
+
+impl Observer for StreamObserver<'_> {
+    fn dead(&mut self, segment: SegmentNo, bytes: u64) {
+        self.log.dead(segment, bytes);
+    }
+
+    fn removed(&mut self, seqs: RangeInclusive<u64>) {
+        if let Some(removed) = &mut self.removed {
+            removed.ranges.push(seqs);
+        }
+    }
+
+    fn removed_one(&mut self, seq: u64, subject: &[u8]) {
+        if let Some(removed) = &mut self.removed {
+            removed.push(seq, if self.with_subjects { subject } else { b"" });
+        }
+    }
+
+    fn gone(&mut self, seqs: RangeInclusive<u64>) {
+        self.memory.remove(seqs);
+    }
+}

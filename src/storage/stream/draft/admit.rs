@@ -1,0 +1,314 @@
+//! Publishing: checks, duplicates and limits that refuse; then the entry with all that a message causes.
+
+use super::queue::Subject;
+use super::*;
+use crate::storage::stream::change::Cause;
+
+/// What the earlier messages of an atomic batch will have done when a later one is looked at.
+#[derive(Default)]
+struct Ahead<'a> {
+    count: u64,
+    bytes: u64,
+    last_id: Option<u128>,
+    ids: hashbrown::HashSet<u128, RandomState>,
+    /// Messages and last number by subject.
+    subjects: HashMap<&'a [u8], (u64, u64), RandomState>,
+    /// Messages and bytes of them that give way.
+    replaced: (u64, u64),
+}
+
+/// What passed the checks.
+enum Passed {
+    Store { size: u32 },
+    Duplicate { seq: u64 },
+}
+
+impl Decider<'_> {
+    /// Stores a message, or refuses it, or recognises it as a duplicate.
+    ///
+    /// # Errors
+    /// The refusal and what it waits for; nothing has changed. After [`RefusalReason::Unsettled`]: settle, then call
+    /// again before any other publish.
+    #[inline]
+    pub fn admit(
+        &mut self,
+        now: &Clock,
+        message: &Inbound<'_>,
+        recorder: &mut impl Recorder,
+    ) -> Result<Admitted, Refused> {
+        let Stamp { seq, time } = match message.numbering {
+            Numbering::Next => Stamp { seq: self.draft.last + 1, time: now.time() },
+            Numbering::Copied(stamp) | Numbering::Restored(stamp) => stamp,
+        };
+        let stamp = Stamp { seq, time: self.time(time) };
+        if seq <= self.draft.last || seq >= config::SEQ_MAX {
+            return Err(self.draft.refused(RefusalReason::LastSeq { last: self.draft.last }));
+        }
+        if !matches!(message.numbering, Numbering::Restored(_))
+            && let Passed::Duplicate { seq } = self.check(now, message, None).map_err(|why| self.draft.refused(why))?
+        {
+            return Ok(Admitted {
+                seq,
+                time: stamp.time,
+                duplicate: true,
+                after: self.draft.pending_of(self.stream, seq),
+            });
+        }
+        self.append(stamp, std::slice::from_ref(message), None, recorder).map_err(|why| self.draft.refused(why))
+    }
+
+    /// Stores all messages of an atomic batch, or none. They get the next numbers; the answer is that of the last.
+    /// One that replaces the whole stream has to be the first, and one that replaces its subject the first of that.
+    ///
+    /// # Errors
+    /// The first message refused, and why; nothing has changed.
+    pub fn admit_batch(
+        &mut self,
+        now: &Clock,
+        messages: &[Inbound<'_>],
+        recorder: &mut impl Recorder,
+    ) -> Result<Admitted, BatchRefused> {
+        let mut ahead = Ahead { last_id: self.draft.last_id, ..Ahead::default() };
+        for (index, message) in messages.iter().enumerate() {
+            assert!(message.numbering == Numbering::Next, "a batch gets its numbers here");
+            let why = match self.check(now, message, Some(&ahead)) {
+                Ok(Passed::Store { size }) => {
+                    self.look_ahead(&mut ahead, message, size);
+                    continue;
+                }
+                Ok(Passed::Duplicate { seq }) => RefusalReason::DuplicateInBatch { original: Some(seq) },
+                Err(why) => why,
+            };
+            return Err(BatchRefused { index, refused: self.draft.refused(why) });
+        }
+        let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
+        let outcome = self.append(stamp, messages, None, recorder);
+        outcome.map_err(|why| BatchRefused { index: 0, refused: self.draft.refused(why) })
+    }
+
+    /// Timestamps never go back within a stream.
+    pub(super) fn time(&self, time: Time) -> Time {
+        self.draft.last_time.map_or(time, |last| last.max(time))
+    }
+
+    /// Makes the entry of messages that have passed their checks, numbered from `first` on. `instead` is a message that
+    /// goes with that. Every message enters a stream here.
+    #[inline]
+    pub(super) fn append(
+        &mut self,
+        first: Stamp,
+        messages: &[Inbound<'_>],
+        instead: Option<(u64, removing::Details<'_>)>,
+        recorder: &mut impl Recorder,
+    ) -> Result<Admitted, RefusalReason> {
+        let replaced = self.replaced_by(messages)?;
+        let wanted = || (first.seq..).zip(messages).filter(|(_, message)| !message.unwanted);
+        let records: SmallVec<[Message<'_>; 1]> =
+            wanted().map(|(seq, message)| message.record(seq, first.time)).collect();
+        if !records.is_empty() {
+            recorder.reserve(&records).map_err(|Full| RefusalReason::Full)?;
+        }
+
+        // Nothing is refused from here on.
+        if messages.first().is_some_and(|message| message.rollup == Rollup::Stream) {
+            self.remove_missing(self.draft.last);
+            self.clear(Cause::Other);
+        }
+        for (seq, message) in (first.seq..).zip(messages) {
+            self.push(Stamp { seq, ..first }, message);
+        }
+        if let Some((seq, details)) = instead {
+            self.evict(seq, Some(details), Cause::Other);
+        }
+        self.evict_all(replaced);
+        for record in &records {
+            self.enforce_subject(record.subject);
+        }
+        self.enforce_size(&mut { limits::PUBLISH_SLICE });
+        let after = self.record(&records, Urgency::Now, recorder);
+        Ok(Admitted { seq: self.draft.last, time: first.time, duplicate: false, after })
+    }
+
+    #[inline]
+    fn push(&mut self, Stamp { seq, time }: Stamp, message: &Inbound<'_>) {
+        let draft = &mut *self.draft;
+        let skipped = draft.last + 1..=seq - u64::from(!message.unwanted);
+        if draft.messages == 0 {
+            draft.first = skipped.end() + 1;
+        } else {
+            draft.doomed.insert_range(skipped);
+        }
+        (draft.last, draft.last_time, draft.last_id) = (seq, Some(time), message.id);
+        if let Some(id) = message.id.filter(|_| draft.config.duplicate_window > 0) {
+            draft.ids.insert(id, (seq, time));
+        }
+        if message.unwanted {
+            return draft.queue.push(&Change::Skip { seq, time, id: message.id });
+        }
+        let stored = draft.config.stored(&message.record(seq, time));
+        draft.messages += 1;
+        draft.bytes += u64::from(stored.size);
+        draft.queue.push(&Change::Store(stored).map(|subject| Subject::Given(subject)));
+    }
+
+    #[inline]
+    fn check(
+        &mut self,
+        now: &Clock,
+        message: &Inbound<'_>,
+        ahead: Option<&Ahead<'_>>,
+    ) -> Result<Passed, RefusalReason> {
+        let checks = &message.checks;
+        if let Some(expected) = &checks.last_subject_seq {
+            let last = self.last_matching(expected.filter, ahead)?;
+            if last != expected.seq {
+                return Err(RefusalReason::LastSubjectSeq { last });
+            }
+        }
+        let last = self.draft.last + ahead.map_or(0, |ahead| ahead.count);
+        if checks.last_seq.is_some_and(|expected| expected != last) {
+            return Err(RefusalReason::LastSeq { last });
+        }
+        if let Some(id) = message.id.filter(|_| self.draft.config.duplicate_window > 0) {
+            if ahead.is_some_and(|ahead| ahead.ids.contains(&id)) {
+                return Err(RefusalReason::DuplicateInBatch { original: None });
+            }
+            if let Some(seq) = self.original(now, id) {
+                return Ok(Passed::Duplicate { seq });
+            }
+        }
+        let last_id = ahead.map_or(self.draft.last_id, |ahead| ahead.last_id);
+        if checks.last_id.is_some() && checks.last_id != last_id {
+            return Err(RefusalReason::LastId { last: last_id });
+        }
+        let config = &*self.draft.config;
+        if message.subject.is_empty() || message.subject.len().max(message.reply.len()) > SUBJECT_BYTES_MAX {
+            return Err(RefusalReason::BadSubject);
+        }
+        if config.max_message_bytes.is_some_and(|max| message.headers.len() + message.payload.len() > max as usize) {
+            return Err(RefusalReason::MessageTooLarge);
+        }
+        if message.expires.is_some() && !config.allow_expiry {
+            return Err(RefusalReason::ExpiryNotAllowed);
+        }
+        if last + 1 >= config::SEQ_MAX {
+            return Err(RefusalReason::LastSeq { last: self.draft.last });
+        }
+        let size = config.accounting.size(&Parts::of(&message.record(last + 1, 0)));
+        if message.unwanted {
+            return Ok(Passed::Store { size });
+        }
+        if !self.stream.subjects.has_room() {
+            return Err(RefusalReason::Full);
+        }
+        if self.draft.is_overrun() {
+            return Err(RefusalReason::Unsettled);
+        }
+        if config.refuses_when_full() {
+            self.check_room(message, size, ahead)?;
+        }
+        Ok(Passed::Store { size })
+    }
+
+    /// The message that came with this id within the window.
+    fn original(&self, now: &Clock, id: u128) -> Option<u64> {
+        let window = self.draft.config.duplicate_window;
+        match self.draft.ids.get(&id) {
+            Some((seq, time)) => (now.tick_of(*time) + window > now.tick()).then_some(*seq),
+            None => self.stream.dedup.as_ref()?.find_within(id, now, window),
+        }
+    }
+
+    /// The limits of a stream that discards new messages.
+    fn check_room(&mut self, message: &Inbound<'_>, size: u32, ahead: Option<&Ahead<'_>>) -> Result<(), RefusalReason> {
+        // One of the same subject gives way to it.
+        let replaces = self.is_subject_full(message.subject, ahead);
+        let Draft { config, messages, bytes, owed, .. } = &*self.draft;
+        if replaces && !owed.is_empty() && self.subject(message.subject).is_some_and(|view| !view.is_listed()) {
+            return Err(RefusalReason::Unsettled);
+        }
+        if replaces && config.discard_new_per_subject && message.rollup == Rollup::Nothing {
+            return Err(RefusalReason::MaxPerSubject);
+        }
+        let (count, more, replaced) = ahead.map_or((0, 0, (0, 0)), |ahead| (ahead.count, ahead.bytes, ahead.replaced));
+        if config
+            .max_messages
+            .is_some_and(|max| messages + count + 1 > max.saturating_add(replaced.0 + u64::from(replaces)))
+        {
+            return Err(RefusalReason::MaxMessages);
+        }
+        if let Some(max) = config.max_bytes {
+            let gone = replaced.1 + if replaces { self.oldest_size(message.subject) } else { 0 };
+            if bytes + more + u64::from(size) > max.saturating_add(gone) {
+                // Owed messages might make this wrong: then it is no answer yet.
+                return Err(if owed.is_empty() { RefusalReason::MaxBytes } else { RefusalReason::Unsettled });
+            }
+        }
+        Ok(())
+    }
+
+    fn is_subject_full(&mut self, subject: &[u8], ahead: Option<&Ahead<'_>>) -> bool {
+        let Some(max) = self.draft.config.max_per_subject else { return false };
+        self.count_on(subject) + ahead.and_then(|ahead| ahead.subjects.get(subject)).map_or(0, |(count, _)| *count)
+            >= max
+    }
+
+    /// Messages of a subject that live, as far as that is known.
+    pub(super) fn count_on(&mut self, subject: &[u8]) -> u64 {
+        self.follow_subjects();
+        let Some(view) = self.subject(subject) else { return 0 };
+        let owed = &self.draft.owed;
+        let gone = if owed.is_empty() { 0 } else { view.known().filter(|kept| owed.contains(kept.seq)).count() };
+        view.subject.count - gone as u64
+    }
+
+    /// Size of a subject's oldest message; zero where that is not known (see [`Config::max_per_subject`]).
+    fn oldest_size(&self, subject: &[u8]) -> u64 {
+        let Some(view) = self.subject(subject) else { return 0 };
+        let size = if view.is_listed() {
+            view.known().find(|kept| self.is_live(kept.seq)).map(|kept| kept.size)
+        } else {
+            let (id, mut oldest) = (self.stream.subjects.find(subject), self.stream.head.iter());
+            oldest.find(|known| Some(known.subject) == id && self.is_live(known.seq)).map(|known| known.size)
+        };
+        size.map_or(0, u64::from)
+    }
+
+    /// Number of the last message that `filter` matches; zero if there is none.
+    fn last_matching(&mut self, filter: &[u8], ahead: Option<&Ahead<'_>>) -> Result<u64, RefusalReason> {
+        let in_batch = ahead.into_iter().flat_map(|ahead| &ahead.subjects);
+        let in_batch = in_batch.filter(|(subject, _)| crate::base::subject::selects(filter, subject));
+        if let Some(last) = in_batch.map(|(_, (_, last))| *last).max() {
+            return Ok(last);
+        }
+        self.follow_subjects();
+        let (mut last, mut bound) = (0, 0);
+        self.draft.overlay.visit(&self.stream.subjects, filter, |_, _, SubjectView { subject, .. }| {
+            let is_known = subject.is_exact && !self.draft.owed.contains(subject.last);
+            let highest = if is_known { &mut last } else { &mut bound };
+            *highest = subject.last.max(*highest);
+            true
+        });
+        if bound > last { Err(RefusalReason::Unsettled) } else { Ok(last) }
+    }
+
+    /// Number of the last message of a subject, or zero; `None` if that has to be looked up.
+    pub(crate) fn last_on(&mut self, subject: &[u8]) -> Option<u64> {
+        self.last_matching(subject, None).ok()
+    }
+
+    fn look_ahead<'m>(&mut self, ahead: &mut Ahead<'m>, message: &Inbound<'m>, size: u32) {
+        if self.is_subject_full(message.subject, Some(ahead)) {
+            ahead.replaced.0 += 1;
+            if !ahead.subjects.contains_key(message.subject) {
+                ahead.replaced.1 += self.oldest_size(message.subject);
+            }
+        }
+        ahead.count += 1;
+        ahead.bytes += u64::from(size);
+        ahead.last_id = message.id;
+        ahead.ids.extend(message.id);
+        let of_subject = ahead.subjects.entry(message.subject).or_default();
+        *of_subject = (of_subject.0 + 1, self.draft.last + ahead.count);
+    }
+}

@@ -1,0 +1,100 @@
+//! Messages whose time is over, by the stream's greatest age or by their own, and the markers that take their place.
+
+use super::removing::Details;
+use super::*;
+use crate::storage::stream::change::Cause;
+
+impl Decider<'_> {
+    /// When there is something to settle without a publish or a commit; `None` if never. Good after a settle that was
+    /// [`Settled::Done`].
+    #[must_use]
+    pub(crate) fn next_deadline(&self, now: &Clock) -> Option<Tick> {
+        let config = &self.draft.config;
+        let oldest = config.max_age.and_then(|_| self.details(self.next_live(self.draft.aged_upto + 1)));
+        let aged = oldest.and_then(|oldest| config.aged_at(now, oldest.time));
+        let forgotten =
+            self.stream.dedup.as_ref().and_then(|dedup| dedup.end(now, self.stream.config.duplicate_window));
+        let expired = self.stream.expiry.next().filter(|_| self.may_expire()).map(|time| now.tick_of(time));
+        [aged, expired, forgotten].into_iter().flatten().min()
+    }
+
+    /// The stream lists a message as due until its removal is applied. So that the same ones are not passed again and
+    /// again, each round waits for the commit of the one before.
+    fn may_expire(&self) -> bool {
+        !self.draft.config.sealed
+            && self.draft.overdue.is_empty()
+            && self.draft.expired_upto <= self.draft.queue.applied()
+    }
+
+    /// Removes committed messages whose own time has come. Returns whether to look again after the next commit.
+    pub(super) fn expire(&mut self, now: &Clock, budget: &mut usize, recorder: &mut impl Recorder) -> bool {
+        let (stream, time) = (self.stream, now.time_at(now.tick()));
+        if self.draft.config.sealed || stream.expiry.next().is_none_or(|next| next > time) {
+            return false;
+        }
+        if !self.may_expire() {
+            return true;
+        }
+        for seq in stream.expiry.due(time) {
+            if *budget == 0 {
+                break;
+            }
+            if self.is_live(seq) {
+                *budget -= 1;
+                self.retire(now, seq, None, recorder);
+            }
+        }
+        self.draft.expired_upto = self.draft.queue.end();
+        true
+    }
+
+    /// Removes messages that are too old. Returns the one whose time has to be read to go on.
+    pub(super) fn age(&mut self, now: &Clock, budget: &mut usize, recorder: &mut impl Recorder) -> Option<u64> {
+        self.draft.config.max_age?;
+        while *budget > 0 {
+            let seq = Some(self.next_live(self.draft.aged_upto + 1)).filter(|seq| *seq <= self.draft.last)?;
+            let Some(details) = self.details(seq) else { return Some(seq) };
+            let is_exempt = match self.draft.queue.message(seq) {
+                Some(queued) => queued.expires == Some(NEVER),
+                None => self.stream.exempt.contains(seq),
+            };
+            if !is_exempt {
+                self.draft.config.aged_at(now, details.time).filter(|due| *due <= now.tick())?;
+                *budget -= 1;
+                self.retire(now, seq, Some(details), recorder);
+            }
+            self.draft.aged_upto = seq;
+        }
+        None
+    }
+
+    /// Removes a message whose time is over. The last one of a subject leaves a marker, for which the subject may have to
+    /// be read first.
+    pub(super) fn retire(&mut self, now: &Clock, seq: u64, details: Option<Details<'_>>, recorder: &mut impl Recorder) {
+        let is_unmarked = || {
+            self.draft
+                .queue
+                .message(seq)
+                .map_or_else(|| self.stream.unmarked.contains(seq), |queued| queued.is_unmarked)
+        };
+        if self.draft.config.marker.is_none() || is_unmarked() {
+            return self.evict(seq, details, Cause::Other);
+        }
+        let Some(details) = details.or_else(|| self.details(seq)) else {
+            self.draft.overdue.insert(seq);
+            return;
+        };
+        let subject = self.draft.queue.subject(details.subject).to_vec();
+        let config = Arc::clone(&self.draft.config);
+        if let Some(marker) = config.marker.as_deref().filter(|_| self.count_on(&subject) == 1) {
+            let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
+            let (headers, expires) = (marker.headers.as_bytes(), Some(stamp.time.saturating_add(marker.lifetime)));
+            let message = Inbound { subject: &subject, headers, expires, ..Inbound::default() };
+            // Where there is no room for a marker there is none.
+            if stamp.seq < config::SEQ_MAX && self.append(stamp, &[message], Some((seq, details)), recorder).is_ok() {
+                return recorder.marked(Marked { subject, seq: stamp.seq, before: seq, time: stamp.time });
+            }
+        }
+        self.evict(seq, Some(details), Cause::Other);
+    }
+}

@@ -1,0 +1,130 @@
+//! The limits on messages per subject, on messages and on bytes: which messages they remove.
+
+use super::removing::Details;
+use super::*;
+use crate::storage::stream::change::Cause;
+
+/// Messages that a publish removes at most for the stream's limits: what is more waits for the settle of the turn.
+pub(super) const PUBLISH_SLICE: usize = 64;
+
+impl Decider<'_> {
+    /// Removes the oldest messages of a subject that has too many, or notes that they must be looked for.
+    #[inline]
+    pub(super) fn enforce_subject(&mut self, subject: &[u8]) {
+        let Some(max) = self.draft.config.max_per_subject else { return };
+        self.follow_subjects();
+        let Some(view) = self.subject(subject).filter(|view| view.subject.count > max) else {
+            if !self.draft.crowded.is_empty() {
+                self.draft.crowded.remove(subject);
+            }
+            return;
+        };
+        if !view.is_listed() {
+            if !self.draft.crowded.contains_key(subject) {
+                self.draft.crowded.insert(subject.into(), 0);
+            }
+            return;
+        }
+        // Owed messages still count on their subject, and go first.
+        let is_owed = |kept: &Kept| self.draft.owed.contains(kept.seq);
+        let mut victims: SmallVec<[Kept; 2]> = SmallVec::new();
+        if !self.draft.owed.is_empty() {
+            victims.extend(view.known().filter(is_owed));
+        }
+        let excess = ((view.subject.count - max) as usize).saturating_sub(victims.len());
+        victims.extend(view.known().filter(|kept| !is_owed(kept)).take(excess));
+        for kept in victims {
+            let details = Details::listed(subject, kept);
+            if self.is_live(kept.seq) {
+                self.evict(kept.seq, Some(details), Cause::Other);
+            } else {
+                // One that a read could not find gives way too, so that no other must.
+                let cause = if self.draft.owed.contains(kept.seq) { Cause::Other } else { Cause::Damage };
+                self.account(kept.seq, details, cause);
+            }
+        }
+        if !self.draft.crowded.is_empty() {
+            self.draft.crowded.remove(subject);
+        }
+    }
+
+    /// Goes through the subjects that may have too many messages, up to the first one that has to be read for.
+    pub(super) fn enforce_subjects(&mut self, budget: &mut usize) {
+        while *budget > 0
+            && let Some((subject, from)) =
+                self.draft.crowded.first_key_value().map(|(subject, from)| (subject.clone(), *from))
+        {
+            *budget -= 1;
+            self.enforce_subject(&subject);
+            if !self.draft.crowded.contains_key(&subject) {
+                continue;
+            }
+            // After a loss, the messages that are too many may not be there.
+            let may_be_found =
+                |view: SubjectView<'_>| self.live_in(from.max(view.subject.first)..=view.subject.last) > 0;
+            if !self.draft.owed.is_empty() || self.subject(&subject).is_some_and(may_be_found) {
+                return;
+            }
+            self.draft.crowded.remove(&subject);
+        }
+    }
+
+    /// Notes every subject that has too many messages.
+    pub(super) fn find_crowded(&mut self) {
+        self.draft.crowded.clear();
+        let Some(max) = self.draft.config.max_per_subject else { return };
+        self.follow_subjects();
+        let Draft { overlay, crowded, .. } = self.draft;
+        overlay.visit(&self.stream.subjects, b">", |subject, _, view| {
+            if view.subject.count > max {
+                crowded.insert(subject.into(), 0);
+            }
+            true
+        });
+    }
+
+    /// Removes the oldest messages while there are too many, or too many bytes of them.
+    #[inline]
+    pub(super) fn enforce_size(&mut self, budget: &mut usize) {
+        // A subject that has too many goes first: then fewer of the oldest must.
+        if !self.draft.crowded.is_empty() {
+            return;
+        }
+        while *budget > 0 && self.draft.has_too_many() {
+            *budget -= 1;
+            self.evict(self.draft.first, None, Cause::Other);
+        }
+        while *budget > 0
+            && self.draft.has_too_many_bytes()
+            && let Some(details) = self.details(self.draft.first)
+        {
+            *budget -= 1;
+            self.evict(self.draft.first, Some(details), Cause::Other);
+        }
+    }
+}
+
+impl Draft {
+    /// Whether publishes have to wait: the limits on size rest while subjects are read for, and are exceeded by an eighth.
+    #[inline]
+    pub(super) fn is_overrun(&self) -> bool {
+        let is_far_above = |amount: u64, max: Option<u64>| max.is_some_and(|max| amount.saturating_sub(max) > max / 8);
+        !self.crowded.is_empty()
+            && (is_far_above(self.messages, self.config.max_messages)
+                || is_far_above(self.bytes, self.config.max_bytes))
+    }
+
+    #[inline]
+    pub(super) fn has_too_many(&self) -> bool {
+        self.config.max_messages.is_some_and(|max| self.messages > max) && self.config.discard == Discard::Old
+    }
+
+    /// Whether the oldest message must go for its bytes. Not known while any are owed.
+    #[inline]
+    pub(super) fn has_too_many_bytes(&self) -> bool {
+        self.config.max_bytes.is_some_and(|max| self.bytes > max)
+            && self.config.discard == Discard::Old
+            && self.owed.is_empty()
+            && self.messages > u64::from(self.config.keep_newest)
+    }
+}

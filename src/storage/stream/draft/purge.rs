@@ -1,0 +1,179 @@
+//! Removing many messages on demand: purges, and messages that replace older ones.
+//!
+//! Everything that a purge or a rollup removes is one entry. Where subjects are not known message by message, the numbers
+//! are gathered first, by reading.
+
+use super::removing::Details;
+use super::*;
+use crate::base::subject::selects;
+use crate::storage::stream::change::Cause;
+
+/// Purges that one stream looks up messages for at the same time; others wait.
+const GATHERS_MAX: usize = 16;
+
+/// Messages of some subjects, gathered by reading.
+#[derive(Debug)]
+pub(super) struct Gather {
+    filter: Box<[u8]>,
+    purpose: Purpose,
+    /// Everything below has been looked at.
+    pub(super) next: u64,
+    pub(super) upto: u64,
+    found: Seqs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// A purge.
+    Purge,
+    /// A message that replaces its subject: the filter is that, wildcards included, as in nats-server.
+    Rollup,
+}
+
+impl Gather {
+    /// A message of a block that is read.
+    pub(super) fn look_at(&mut self, seq: u64, subject: &[u8]) {
+        if (self.next..=self.upto).contains(&seq) && selects(&self.filter, subject) {
+            self.found.insert(seq);
+        }
+    }
+
+    /// A block has been read; nothing lives below `first`.
+    pub(super) fn advance(&mut self, block: &Block, first: u64) {
+        if block.from <= self.next.max(first) {
+            self.next = self.next.max(block.upto + 1);
+        }
+    }
+}
+
+/// A message to be removed, and what the stream knows of it.
+type Victim = (u64, Option<Known>);
+
+impl Decider<'_> {
+    /// Removes messages. All go at once, and the count is exact. `None` if something has to be read first: settle, then
+    /// ask again with the same request.
+    pub fn purge(&mut self, purge: &Purge<'_>, recorder: &mut impl Recorder) -> Option<Purged> {
+        let upto = purge.below.map_or(self.draft.last, |below| below.saturating_sub(1).min(self.draft.last));
+        let before = self.draft.messages;
+        match purge.filter.filter(|filter| *filter != b">") {
+            None => self.purge_upto(upto, purge.keep),
+            Some(filter) => {
+                let mut victims = self.victims(filter, Purpose::Purge, upto)?;
+                victims.retain(|(seq, _)| self.is_live(*seq));
+                victims.truncate((victims.len() as u64).saturating_sub(purge.keep) as usize);
+                self.evict_all(victims);
+            }
+        }
+        Some(Purged { count: before - self.draft.messages, after: self.record(&[], Urgency::Now, recorder) })
+    }
+
+    /// Removes everything up to a number but the newest `keep`.
+    fn purge_upto(&mut self, upto: u64, keep: u64) {
+        let first = self.draft.first;
+        let live = self.live_in(first..=upto);
+        let count = live.saturating_sub(keep);
+        if count > 0 || keep == 0 {
+            self.remove_missing(upto);
+        }
+        if count == 0 {
+            return;
+        }
+        // The greatest number up to which `count` live.
+        let (mut low, mut high) = (first, upto);
+        while low < high && count < live {
+            let middle = low + (high - low).div_ceil(2);
+            if self.live_in(first..=middle) > count { high = middle - 1 } else { low = middle }
+        }
+        self.evict_range(first..=high, Cause::Other);
+    }
+
+    /// Records the removal of the messages up to a number that damage has taken from the front. That they are missing is
+    /// not recorded, so that they are back when their file is: but not after a purge.
+    pub(super) fn remove_missing(&mut self, upto: u64) {
+        let is_damaged = !self.stream.damaged.is_empty() || self.draft.missed_upto > self.draft.queue.applied();
+        let last = upto.min(self.draft.first - 1);
+        if is_damaged && last > 0 {
+            self.draft.queue.push(&Change::Remove { first: 1, last, cause: Cause::Other });
+        }
+    }
+
+    /// What messages are going to replace, subject by subject. Nothing is changed yet, but searches may have been begun.
+    #[inline]
+    pub(super) fn replaced_by(&mut self, messages: &[Inbound<'_>]) -> Result<Vec<Victim>, RefusalReason> {
+        let filters = || messages.iter().flat_map(Inbound::replaced_subjects);
+        if filters().next().is_none() {
+            return Ok(Vec::new());
+        }
+        let (upto, mut filters) = (self.draft.last, filters().collect::<Vec<_>>());
+        filters.sort_unstable();
+        filters.dedup();
+        // All are looked for together, and no search is used up before all have ended.
+        let mut is_found = true;
+        for filter in &filters {
+            is_found &= self.listed(filter, upto).is_some() || self.search_for(filter, Purpose::Rollup, upto).is_some();
+        }
+        if !is_found {
+            return Err(RefusalReason::Unsettled);
+        }
+        Ok(filters
+            .iter()
+            .flat_map(|filter| self.victims(filter, Purpose::Rollup, upto).expect("it is found"))
+            .collect())
+    }
+
+    #[inline]
+    pub(super) fn evict_all(&mut self, victims: Vec<Victim>) {
+        for (seq, known) in victims {
+            if self.is_live(seq) {
+                self.evict(seq, known.map(|known| Details::of(self.stream, &known)), Cause::Other);
+            }
+        }
+    }
+
+    /// Whether no message is left to be looked at.
+    pub(super) fn is_gathered(&self, gather: &Gather) -> bool {
+        self.live_in(gather.next..=gather.upto) == 0
+    }
+
+    /// The messages up to a number that `filter` matches, ascending; `None` while they are being looked for.
+    fn victims(&mut self, filter: &[u8], purpose: Purpose, upto: u64) -> Option<Vec<Victim>> {
+        self.listed(filter, upto).or_else(|| {
+            let place = self.search_for(filter, purpose, upto)?;
+            Some(self.draft.gathers.swap_remove(place).found.ranges().flatten().map(|seq| (seq, None)).collect())
+        })
+    }
+
+    /// The place of a search that has looked at everything up to a number; begins it if need be.
+    fn search_for(&mut self, filter: &[u8], purpose: Purpose, upto: u64) -> Option<usize> {
+        let is_this = |gather: &Gather| (gather.purpose, gather.upto, &*gather.filter) == (purpose, upto, filter);
+        if let Some(place) = self.draft.gathers.iter().position(is_this) {
+            return self.is_gathered(&self.draft.gathers[place]).then_some(place);
+        }
+        if purpose == Purpose::Rollup {
+            // Publishes wait for each other: others than for this one are needed no longer.
+            self.draft.gathers.retain(|gather| gather.purpose != purpose || gather.upto == upto);
+        } else if self.draft.gathers.len() >= GATHERS_MAX {
+            // Whoever has wanted the first one that has ended may have given up.
+            let ended = self.draft.gathers.iter().position(|gather| self.is_gathered(gather));
+            self.draft.gathers.remove(ended?);
+        }
+        let (next, found) = (self.draft.first, Seqs::default());
+        self.draft.gathers.push(Gather { filter: filter.into(), purpose, next, upto, found });
+        None
+    }
+
+    /// Messages whose subject `filter` matches, ascending, if each of them is known.
+    fn listed(&mut self, filter: &[u8], upto: u64) -> Option<Vec<Victim>> {
+        self.follow_subjects();
+        let (mut victims, mut is_known) = (Vec::new(), true);
+        self.draft.overlay.visit(&self.stream.subjects, filter, |_, id, view| {
+            is_known = view.is_listed();
+            victims.extend(view.known().filter(|kept| kept.seq <= upto).map(|Kept { seq, size, record }| {
+                (seq, id.map(|subject| Known { seq, time: 0, subject, size, record }))
+            }));
+            is_known
+        });
+        victims.sort_unstable_by_key(|(seq, _)| *seq);
+        is_known.then_some(victims)
+    }
+}

@@ -1,0 +1,150 @@
+//! Removing messages, whatever the reason: with their accounts where the details are known, else as owed.
+
+use super::queue::Subject;
+use super::*;
+use crate::storage::stream::change::Cause;
+
+/// What accounting for a message needs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Details<'a> {
+    pub(super) time: Time,
+    pub(super) subject: Subject<'a>,
+    pub(super) size: u32,
+    pub(super) record: u32,
+}
+
+impl<'a> Details<'a> {
+    /// Of a message that its subject lists; the time is not known there.
+    pub(super) fn listed(subject: &'a [u8], kept: Kept) -> Self {
+        Self { time: 0, subject: Subject::Given(subject), size: kept.size, record: kept.record }
+    }
+
+    pub(super) fn of(stream: &'a Stream, known: &Known) -> Self {
+        let Known { time, subject, size, record, .. } = *known;
+        Self { time, subject: Subject::Given(stream.subjects.text(subject)), size, record }
+    }
+}
+
+impl<'a> Decider<'a> {
+    /// Deletes one message. Returns what the answer waits for.
+    ///
+    /// # Errors
+    /// There is no such message.
+    pub(crate) fn remove(&mut self, seq: u64, recorder: &mut impl Recorder) -> Result<Pending, Refused> {
+        if !self.is_live(seq) {
+            return Err(self.draft.refused(RefusalReason::NotFound));
+        }
+        self.evict(seq, None, Cause::Other);
+        Ok(self.record(&[], Urgency::Now, recorder))
+    }
+
+    /// Interest and work-queue retention: no consumer needs these messages any more.
+    pub(crate) fn consumed(&mut self, seqs: impl IntoIterator<Item = u64>, recorder: &mut impl Recorder) {
+        let before = self.draft.messages;
+        for seq in seqs {
+            if self.is_live(seq) {
+                self.evict(seq, None, Cause::Consumed);
+            }
+        }
+        if self.draft.messages < before {
+            self.record_lazily(recorder);
+            self.draft.consumed = self.draft.latest;
+        }
+    }
+
+    /// The details of a living message, if they are known without its subject or a read.
+    #[inline]
+    pub(super) fn details(&self, seq: u64) -> Option<Details<'a>> {
+        if seq <= self.stream.last {
+            return self.stream.head.get(seq).map(|known| Details::of(self.stream, known));
+        }
+        let change::Stored { time, subject, size, record, .. } = *self.draft.queue.message(seq)?;
+        Some(Details { time, subject: Subject::Queued(subject), size, record })
+    }
+
+    /// Removes a living message. `details` are given if they are at hand.
+    #[inline]
+    pub(super) fn evict(&mut self, seq: u64, details: Option<Details<'_>>, cause: Cause) {
+        debug_assert!(self.is_live(seq), "{seq} does not live");
+        match details.or_else(|| self.details(seq)) {
+            Some(details) => self.account(seq, details, cause),
+            None if self.draft.messages == 1 => return self.clear(cause),
+            None => {
+                self.draft.owed.insert(seq);
+                self.draft.queue.push(&Change::Remove { first: seq, last: seq, cause });
+            }
+        }
+        self.draft.messages -= 1;
+        self.draft.overdue.remove(seq);
+        if seq == self.draft.first {
+            self.move_first(seq + 1);
+        } else {
+            self.draft.doomed.insert(seq);
+        }
+    }
+
+    /// Takes a message off the bytes and its subject.
+    #[inline]
+    pub(super) fn account(&mut self, seq: u64, details: Details<'_>, cause: Cause) {
+        let Details { subject, size, record, .. } = details;
+        assert!(u64::from(size) <= self.draft.bytes, "message {seq} has {size} of {} bytes", self.draft.bytes);
+        self.draft.bytes -= u64::from(size);
+        self.draft.owed.remove(seq);
+        self.draft.queue.push(&Change::Account { seq, size, record, subject, cause });
+    }
+
+    /// Removes all messages. Nothing has to be known of them for that.
+    pub(super) fn clear(&mut self, cause: Cause) {
+        let draft = &mut *self.draft;
+        if draft.messages == 0 {
+            return;
+        }
+        draft.queue.push(&Change::Remove { first: draft.first, last: draft.last, cause });
+        draft.overlay.clear(&draft.queue);
+        (draft.first, draft.messages, draft.bytes) = (draft.last + 1, 0, 0);
+        (draft.owed, draft.overdue) = Default::default();
+        draft.crowded.clear();
+    }
+
+    /// Removes the messages of a range: those whose details are known one by one, the others together. With
+    /// [`Cause::Damage`] those are lost and not owed.
+    pub(super) fn evict_range(&mut self, range: RangeInclusive<u64>, cause: Cause) {
+        let (first, last) = (*range.start(), *range.end());
+        if cause != Cause::Damage && self.live_in(range.clone()) == self.draft.messages {
+            return self.clear(cause);
+        }
+        for known in [first..=last.min(self.stream.head.upto()), first.max(self.stream.last + 1)..=last] {
+            let mut seq = self.next_live(*known.start());
+            while seq <= self.draft.last.min(*known.end()) {
+                self.evict(seq, None, cause);
+                seq = self.next_live(seq + 1);
+            }
+        }
+        let (mut start, is_front) = (self.next_live(first), first <= self.draft.first);
+        let draft_last = self.draft.last;
+        while start <= last.min(draft_last) {
+            let dead = [&self.stream.deleted, &self.draft.doomed].map(|dead| dead.next_present(start));
+            let end = dead.into_iter().flatten().fold(last.min(draft_last), |end, dead| end.min(dead - 1));
+            self.draft.messages -= end - start + 1;
+            self.draft.owed.insert_range(start..=end);
+            if !is_front {
+                self.draft.doomed.insert_range(start..=end);
+            }
+            start = self.next_live(end + 1);
+        }
+        if is_front {
+            self.move_first(start);
+        }
+        self.draft.overdue.remove_range(range.clone());
+        if cause == Cause::Damage {
+            self.draft.owed.remove_range(range);
+        }
+        self.draft.queue.push(&Change::Remove { first, last, cause });
+    }
+
+    /// No message below `from` will live.
+    #[inline]
+    fn move_first(&mut self, from: u64) {
+        self.draft.first = if self.draft.messages == 0 { self.draft.last + 1 } else { self.next_live(from) };
+    }
+}

@@ -1,0 +1,212 @@
+//! Settling: what limits demand without a publish, and the reads that decisions need.
+
+use super::removing::Details;
+use super::*;
+use crate::storage::log::Detail;
+use crate::storage::stream::change::Cause;
+use crate::storage::stream::learning::Reading;
+
+/// Messages that one call removes at most, so that it does not last.
+const SLICE: usize = 4096;
+
+/// A block that is to be read, and why.
+#[derive(Debug)]
+pub(super) struct BlockSearch {
+    block: Block,
+    target: Target,
+}
+
+/// What a block is read for. Owed messages, gathers and the oldest messages gain from every read.
+#[derive(Debug, PartialEq, Eq)]
+enum Target {
+    Owed,
+    /// Messages that leave markers.
+    Overdue,
+    /// The oldest messages of a subject that has too many.
+    Crowd(Box<[u8]>),
+    /// Messages to purge.
+    Gather,
+    /// The last message of a subject.
+    Last(SubjectId),
+    /// The messages after the known oldest ones.
+    Head,
+}
+
+impl Draft {
+    /// Decides what limits demand and asks for what is missing to do so. To be called once per turn with entries or
+    /// commits, and at [`Decider::next_deadline`]. The stream only lets go of what it need not know.
+    pub fn settle(&mut self, stream: &mut Stream, now: &Clock, recorder: &mut impl Recorder) -> Settled {
+        stream.forget_ids(now);
+        let vague = stream.first_vague();
+        self.on(stream).settle(now, vague, recorder)
+    }
+
+    /// Details of the messages of the block that the last settle has asked for: of all that [`Stream::is_needed`],
+    /// ascending. Messages that are not among them are [lost](Stream::lost).
+    pub(crate) fn supply<'a>(
+        &mut self,
+        stream: &mut Stream,
+        now: &Clock,
+        details: impl IntoIterator<Item = Detail<'a>>,
+        recorder: &mut impl Recorder,
+    ) {
+        let BlockSearch { block, target } = *self.search.take().expect("a settle has asked for the block");
+        let reading = stream.reading(block, details);
+        let head_max = match target {
+            Target::Head => stream.head.len() + stream.grain.head,
+            _ => stream.head.count_below(self.first) + stream.head_max(),
+        };
+        stream.learn_oldest(&reading, head_max);
+        match &target {
+            Target::Last(id) => stream.learn_last(&reading, *id),
+            Target::Crowd(subject) => stream.learn_first(&reading, subject),
+            Target::Owed | Target::Overdue | Target::Gather | Target::Head => {}
+        }
+        self.on(stream).use_reading(now, &reading, &target, recorder);
+    }
+
+    /// The numbers of the committed stream, perhaps without the time of its first message. Under steady traffic it always
+    /// owes accounts, so those are taken from the entries that wait. `None` if some are still to be read for.
+    #[must_use]
+    pub(crate) fn committed_state(&self, stream: &Stream) -> Option<State> {
+        let mut state = stream.rough_state();
+        if stream.owed.is_empty() {
+            return Some(state);
+        }
+        let mut gone = HashMap::<&[u8], u64, RandomState>::default();
+        for change in self.queue.since(self.queue.applied()) {
+            if let Change::Account { seq, size, subject, .. } = change
+                && stream.owed.contains(seq)
+            {
+                state.bytes -= u64::from(size);
+                let count = gone.entry(subject).or_default();
+                *count += 1;
+                let counted = stream.subjects.find(subject).map(|id| stream.subjects.get(id).count);
+                state.subjects -= u64::from(counted == Some(*count));
+            }
+        }
+        (gone.values().sum::<u64>() == stream.owed.len()).then_some(state)
+    }
+
+    /// Whether all is decided that the limits demand, and every removed message has its account.
+    #[must_use]
+    pub(crate) fn is_settled(&self) -> bool {
+        let keeps_limits = self.crowded.is_empty() && !self.has_too_many() && !self.has_too_many_bytes();
+        keeps_limits && !self.is_behind && self.owed.is_empty() && self.overdue.is_empty()
+    }
+}
+
+impl Decider<'_> {
+    fn settle(&mut self, now: &Clock, vague: Option<SubjectId>, recorder: &mut impl Recorder) -> Settled {
+        let (mut budget, mut more_expire, mut unknown_age) = (SLICE, false, None);
+        // What a subject had too many of goes first: what has expired since was still one of them.
+        self.enforce_subjects(&mut budget);
+        if self.draft.crowded.is_empty() {
+            more_expire = self.expire(now, &mut budget, recorder);
+            self.record(&[], Urgency::Now, recorder);
+            unknown_age = self.age(now, &mut budget, recorder);
+            // A steady stream ages all the time, and that must not double its flushes.
+            self.record_lazily(recorder);
+        }
+        self.enforce_size(&mut budget);
+        self.record(&[], Urgency::Now, recorder);
+        let Draft { first, last, messages, .. } = *self.draft;
+        debug_assert_eq!(messages, self.live_in(first..=last), "as many messages as living numbers");
+        self.draft.is_behind = budget == 0 || unknown_age.is_some();
+        if budget == 0 {
+            return Settled::Again;
+        }
+        if self.draft.queue.len() > 0 && self.draft.latest.is_none() {
+            // That is applied at once, and the stream must not change between the wish for a block and its details.
+            return Settled::AfterCommit;
+        }
+        let wanted = self.wanted(vague, unknown_age);
+        self.draft.search = None;
+        match wanted {
+            None if more_expire => Settled::AfterCommit,
+            None => Settled::Done,
+            Some((target, Some(block))) if self.draft.missed_upto <= self.draft.queue.applied() => {
+                self.draft.search = Some(Box::new(BlockSearch { block, target }));
+                Settled::Needs(block)
+            }
+            Some(_) => Settled::AfterCommit,
+        }
+    }
+
+    /// What must be read next, and where if that is committed.
+    fn wanted(&mut self, vague: Option<SubjectId>, unknown_age: Option<u64>) -> Option<(Target, Option<Block>)> {
+        let stream = self.stream;
+        for (target, seqs) in [(Target::Owed, &self.draft.owed), (Target::Overdue, &self.draft.overdue)] {
+            if let Some((from, upto)) = seqs.min().zip(seqs.max()) {
+                return Some((target, stream.block_from(from, upto)));
+            }
+        }
+        if let Some((text, from)) = self.draft.crowded.first_key_value().map(|(text, from)| (text.clone(), *from)) {
+            self.follow_subjects();
+            let subject = self.subject(&text).expect("a crowded subject has messages").subject;
+            // The overlay has not heard what reads have taught the stream since.
+            let learnt = stream.subjects.find(&text).map_or(0, |id| stream.subjects.get(id).first);
+            let from = self.next_live(from.max(subject.first).max(learnt));
+            return Some((Target::Crowd(text), stream.block_from(from, subject.last)));
+        }
+        if let Some(gather) = self.draft.gathers.iter().find(|gather| !self.is_gathered(gather)) {
+            return Some((Target::Gather, stream.block_from(gather.next.max(self.draft.first), gather.upto)));
+        }
+        // Owed messages still count on their subjects, so their accounts are applied first.
+        if let Some(id) = vague.filter(|_| stream.owed.is_empty()) {
+            let subject = stream.subjects.get(id);
+            return Some((Target::Last(id), stream.block_back(subject.first.max(stream.first), subject.last)));
+        }
+        let oldest = Some(self.draft.first).filter(|first| *first <= self.draft.last && self.details(*first).is_none());
+        if let Some(seq) = oldest.or(unknown_age) {
+            // The head has no gaps, and is not worth filling with many messages that are about to go.
+            let from = stream.head.upto().max(stream.first - 1) + 1;
+            let is_near = stream.live_in(from..=seq - 1) <= self.live_in(from..=seq - 1) + stream.grain.head as u64;
+            return Some((Target::Head, stream.block_from(from, stream.last).filter(|_| is_near)));
+        }
+        vague.map(|id| (Target::Last(id), None))
+    }
+
+    fn use_reading(&mut self, now: &Clock, reading: &Reading, target: &Target, recorder: &mut impl Recorder) {
+        let stream = self.stream;
+        for range in &reading.missing {
+            self.evict_range(range.clone(), Cause::Damage);
+            self.draft.missed_upto = self.draft.queue.end();
+        }
+        let messages = self.draft.messages;
+        for known in &reading.found {
+            let (seq, details, subject) = (known.seq, Details::of(stream, known), stream.subjects.text(known.subject));
+            if self.draft.owed.contains(seq) {
+                self.account(seq, details, Cause::Other);
+                continue;
+            }
+            if !self.is_live(seq) {
+                continue;
+            }
+            match target {
+                Target::Overdue if self.draft.overdue.contains(seq) => self.retire(now, seq, Some(details), recorder),
+                Target::Crowd(crowded) if **crowded == *subject && self.is_too_many(subject, seq) => {
+                    self.evict(seq, Some(details), Cause::Other);
+                }
+                _ => self.draft.gathers.iter_mut().for_each(|gather| gather.look_at(seq, subject)),
+            }
+        }
+        if let Target::Crowd(subject) = target {
+            self.enforce_subject(subject);
+            if let Some(from) = self.draft.crowded.get_mut(subject) {
+                *from = reading.block.upto + 1;
+            }
+        }
+        let first = self.draft.first;
+        self.draft.gathers.iter_mut().for_each(|gather| gather.advance(&reading.block, first));
+        let urgency = if self.draft.messages < messages { Urgency::Now } else { Urgency::RideAlong };
+        self.record(&[], urgency, recorder);
+    }
+
+    /// Whether the oldest message of a subject has to go. Lost ones may still count: the last one is never too many.
+    fn is_too_many(&mut self, subject: &[u8], seq: u64) -> bool {
+        self.follow_subjects();
+        let max = self.draft.config.max_per_subject.unwrap_or(u64::MAX);
+        self.subject(subject).is_some_and(|view| view.subject.count > max && seq < view.subject.last)
+    }
+}

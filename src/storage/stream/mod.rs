@@ -1,0 +1,331 @@
+//! One stream: sequences, limits, retention, duplicates, and the indexes over its messages.
+//!
+//! State machines without files. Every change takes one way:
+//!
+//! 1. **Decide.** A [`Draft`] looks at the state as it will be, checks all limits, and either refuses with no effect or
+//!    makes an [`Entry`]: messages with everything they cause. Only this step has a clock.
+//! 2. **Record.** A [`Recorder`] appends the entry to the log, where it counts whole or not at all.
+//! 3. **Commit.** The log has flushed it. A stream in memory commits at once.
+//! 4. **Apply.** [`Draft::commit`] gives its changes to the [`Stream`], as replay does after a restart (`apply.rs`).
+//!
+//! The [`Stream`] is the committed state. Readers, consumers, cleaning and checkpoints see only that, so none of them
+//! meets half a change, and nothing is ever undone.
+//!
+//! **Order of calls.** Publishing: [`Decider::admit`] as often as there are messages, and once per turn
+//! [`Draft::settle`]. When a batch is flushed: [`Draft::commit`], then [`Stream::placed`] for each of its runs of
+//! messages in order (runs of a transaction when all of it is flushed). Opening: [`Stream::new`], or
+//! [`Stream::restore`] from a snapshot; then batch by batch [`Stream::replay_changes`] for each such record, and
+//! [`Stream::replay`] for each run of messages; [`Stream::replayed`]; a new draft, and settle.
+//!
+//! **Accounting may follow a removal.** Sizes and subjects of single messages are not in memory, except for the oldest
+//! few and those of small subjects. A message that goes without its details is *owed*: its bytes and its subject are
+//! taken off by a later entry, when [`Draft::supply`] has brought what a read finds. So replay never reads what has
+//! gone. The number of messages and the first and last number are always exact, the rest when nothing is owed. The log
+//! keeps a message as long as it [is needed](Stream::is_needed).
+//!
+//! Cost: a message that is one of many on few subjects costs nothing but its share of an index entry (`index.rs`: 24
+//! bytes per 64 KiB of log); a subject 65 to 80 bytes and its text (`subjects.rs`); a removed message between others 2
+//! bytes at most (`seqs.rs`); a remembered id 22 to 24 bytes (`dedup.rs`); the oldest messages of a limited stream 32
+//! bytes each, for 1,024 of them and those that its greatest age has passed over (`head.rs`).
+
+mod apply;
+mod change;
+mod config;
+mod dedup;
+mod draft;
+pub(crate) mod index;
+mod learning;
+mod lookup;
+mod placing;
+mod replay;
+mod snapshot;
+mod types;
+
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+pub use config::{
+    Accounting, Config, ConfigError, Counted, DUPLICATE_IDS_MAX, Discard, Durability, Marker, Parts, Retention,
+};
+pub use draft::{Changes, Decider, Draft};
+pub(crate) use index::places::entry_covers;
+pub(crate) use lookup::Extent;
+pub(crate) use replay::Sizes;
+pub use types::{
+    Admitted, BatchRefused, Block, Checks, Entry, Full, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge,
+    Purged, RecordBytes, Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State,
+    SubjectSeq,
+};
+
+use self::index::expiry::Expiry;
+use self::index::head::{Head, Known};
+use self::index::places::Index;
+use self::index::seqs::Seqs;
+use self::index::space::Space;
+use self::index::subjects::{Kept, SubjectId, Subjects};
+use dedup::Dedup;
+use placing::Piece;
+
+use crate::base::clock::{Clock, Tick, Time};
+use crate::storage::log::format::varint::ReadError;
+use crate::storage::log::{Incarnation, Pending, Position, SegmentNo, Urgency};
+
+/// The committed state of a stream. See the module.
+pub struct Stream {
+    config: Arc<Config>,
+    incarnation: Incarnation,
+
+    /// The first living message; `last` + 1 if there is none.
+    first: u64,
+    last: u64,
+    /// Living messages.
+    messages: u64,
+    /// Bytes of the living messages and of those that are owed.
+    bytes: u64,
+    /// Time of the first message, if it is known.
+    first_time: Option<Time>,
+    last_time: Option<Time>,
+    /// Id of the last message.
+    last_id: Option<u128>,
+
+    /// Numbers between `first` and `last` that do not live.
+    deleted: Seqs,
+    /// Messages that do not live but are still counted in `bytes`, in their subjects and in `space`.
+    owed: Seqs,
+    /// Messages whose details nobody could supply.
+    lost: u64,
+    /// Numbers whose messages went by damage and not by a removal, until the whole stream is purged.
+    damaged: Seqs,
+    /// Living messages that the greatest age does not touch.
+    exempt: Seqs,
+    /// Living messages that leave no marker.
+    unmarked: Seqs,
+    /// Details of the oldest living messages.
+    head: Head,
+    subjects: Subjects,
+    /// `None` as long as no message had an id.
+    dedup: Option<Box<Dedup>>,
+    expiry: Expiry,
+
+    index: Index,
+    space: Space,
+    /// Further pieces of messages that lie in several batches, by number.
+    pieces: BTreeMap<u64, Vec<Piece>>,
+    /// The last message that the log has placed.
+    placed: u64,
+    /// The bits in the masks of the messages behind `bits_from`, as far as they are not placed.
+    bits: VecDeque<u8>,
+    bits_from: u64,
+
+    grain: &'static Grain,
+    /// In replay: changes that came before the messages which they follow.
+    early: Option<Box<replay::Early>>,
+}
+
+/// How much is known in memory. Always [`GRAIN`], but for tests, which reach the limits of these with few messages.
+#[derive(Clone, Copy, Debug)]
+struct Grain {
+    /// Details of oldest messages where limits take them away: 32 bytes each, filled by the read of a block or more.
+    head: usize,
+    /// The same elsewhere: enough to know the time of the first message.
+    head_small: usize,
+    /// Up to that limit of messages per subject, all of them are known one by one.
+    kept_per_subject: u64,
+    /// Bytes of log that an entry of the index covers.
+    entry_log_bytes: u32,
+}
+
+const GRAIN: Grain =
+    Grain { head: 1024, head_small: 16, kept_per_subject: 64, entry_log_bytes: index::places::ENTRY_LOG_BYTES };
+
+/// Why the bytes of a snapshot or of removed ranges make no sense.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flaw(pub(crate) &'static str);
+
+impl fmt::Display for Flaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
+    }
+}
+
+impl std::error::Error for Flaw {}
+
+impl From<ReadError> for Flaw {
+    fn from(error: ReadError) -> Self {
+        Self(match error {
+            ReadError::Short => "ends early",
+            ReadError::TooLarge => "number too large",
+            ReadError::Long => "goes on after its end",
+        })
+    }
+}
+
+impl Stream {
+    /// An empty stream. `config` is expected to be valid.
+    #[must_use]
+    pub fn new(config: Config, incarnation: Incarnation) -> Self {
+        let first = config.first_seq.max(1);
+        let mut head = Head::default();
+        head.clear(first - 1);
+        Self {
+            config: config.shared(),
+            incarnation,
+            first,
+            last: first - 1,
+            messages: 0,
+            bytes: 0,
+            first_time: None,
+            last_time: None,
+            last_id: None,
+            deleted: Seqs::default(),
+            owed: Seqs::default(),
+            lost: 0,
+            damaged: Seqs::default(),
+            exempt: Seqs::default(),
+            unmarked: Seqs::default(),
+            head,
+            subjects: Subjects::new(),
+            dedup: None,
+            expiry: Expiry::default(),
+            index: Index::default(),
+            space: Space::default(),
+            pieces: BTreeMap::new(),
+            placed: first - 1,
+            bits: VecDeque::new(),
+            bits_from: 0,
+            grain: &GRAIN,
+            early: None,
+        }
+    }
+
+    /// The configuration.
+    #[must_use]
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Which life of which stream this is.
+    #[must_use]
+    pub fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    /// The number of the first message; the next number to be given if there is none.
+    #[must_use]
+    pub fn first_seq(&self) -> u64 {
+        self.first
+    }
+
+    /// The greatest number given so far.
+    #[must_use]
+    pub fn last_seq(&self) -> u64 {
+        self.last
+    }
+
+    /// When the last number was given.
+    #[must_use]
+    pub(crate) fn last_time(&self) -> Option<Time> {
+        self.last_time
+    }
+
+    /// Messages.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.messages
+    }
+
+    /// Bytes of the messages, as its accounting counts. Those that were removed count until that is
+    /// [settled](Draft::settle).
+    #[must_use]
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Numbers between the first and the last message whose messages are gone.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = u64> + '_ {
+        let (first, last) = (self.first, self.last);
+        self.deleted.ranges().flatten().filter(move |seq| (first..=last).contains(seq))
+    }
+
+    /// The numbers; `None` while some of them are not exact.
+    #[must_use]
+    pub(crate) fn state(&self) -> Option<State> {
+        self.is_settled().then(|| self.rough_state())
+    }
+
+    /// The numbers, with owed messages still counted in bytes and subjects, and perhaps without the first time.
+    fn rough_state(&self) -> State {
+        State {
+            messages: self.messages,
+            bytes: self.bytes,
+            first_seq: if self.last == 0 { self.config.first_seq } else { self.first },
+            first_time: self.first_time,
+            last_seq: self.last,
+            last_time: self.last_time,
+            subjects: self.subjects.len(),
+            deleted: self.last + 1 - self.first - self.messages,
+        }
+    }
+
+    /// Whether all numbers are exact.
+    #[must_use]
+    pub(crate) fn is_settled(&self) -> bool {
+        self.owed.is_empty() && (self.messages == 0 || self.first_time.is_some())
+    }
+
+    /// Whether there is a message with that number.
+    #[must_use]
+    pub fn is_live(&self, seq: u64) -> bool {
+        seq >= self.first && seq <= self.last && !self.deleted.contains(seq)
+    }
+
+    /// Whether the message must stay in the log: it lives, or is still to be accounted for. Cleaning copies what this
+    /// says of, and readers for [`Draft::supply`] take it.
+    #[must_use]
+    pub(crate) fn is_needed(&self, seq: u64) -> bool {
+        self.is_live(seq) || self.owed.contains(seq)
+    }
+
+    /// Messages that a read could not find for [`Draft::supply`], since the stream was opened: they can no longer be
+    /// looked up, and still count in bytes and subjects.
+    #[must_use]
+    pub fn lost(&self) -> u64 {
+        self.lost
+    }
+
+    /// What the stream occupies: bytes by segment.
+    pub(crate) fn occupied(&self) -> impl Iterator<Item = (SegmentNo, u64)> + '_ {
+        self.space.iter()
+    }
+
+    /// Living messages of a range.
+    fn live_in(&self, range: RangeInclusive<u64>) -> u64 {
+        let (from, upto) = ((*range.start()).max(self.first), (*range.end()).min(self.last));
+        if from > upto { 0 } else { upto - from + 1 - self.deleted.count(from..=upto) }
+    }
+
+    /// Messages of a range that must stay in the log.
+    fn needed_in(&self, range: RangeInclusive<u64>) -> u64 {
+        self.live_in(range.clone()) + self.owed.count(range)
+    }
+
+    fn head_max(&self) -> usize {
+        if self.config.evicts_oldest() { self.grain.head } else { self.grain.head_small }
+    }
+
+    /// The log keeps nothing of the stream from below this.
+    fn needed_from(&self) -> u64 {
+        self.owed.min().map_or(self.first, |owed| owed.min(self.first))
+    }
+}
+
+impl fmt::Debug for Stream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Stream {} ({} to {})", self.incarnation.get(), self.first, self.last)
+    }
+}
