@@ -20,6 +20,37 @@
 //!   concern all of them. It tells the homes what to do, and those answer.
 //! - Requests are read as the reference reads them ([`api`]): JSON, the order of checks, numbers and texts of errors.
 //! - What an answer says is flushed before; see `home`.
+//!
+//! # One stored publish, from byte to acknowledgement
+//!
+//! `PUB orders.new <inbox> <bytes>` arrives at shard 0, as in [`crate::shard::routing`], and JetStream has a stream for
+//! `orders.>`. That is at home in one log, whose shard subscribes to its subjects.
+//!
+//! 1. The delivery (`shard/routing/deliver.rs`) finds the service's subscription and appends the message to the shard's
+//!    intake. If the stream is at home on another shard, the message goes there like any other, and is found there.
+//! 2. At the end of the turn `run_service` (`shard/service/hosted.rs`) hands it to the service
+//!    (`server/persistence/service.rs`), and that to JetStream (`jetstream/service.rs`).
+//! 3. `Home::publish` (`jetstream/home/publish/mod.rs`) reads the headers and calls
+//!    [`crate::storage::store::Store::publish`]. The stream admits the message (limits, duplicates, the next sequence
+//!    number) and appends a record to the log's open batch. The result is a [`Pending`](crate::storage::log::Pending):
+//!    a position that is not on disk yet. The answer waits under it.
+//! 4. The store's turn ends with one [`Request::Commit`](crate::storage::log::Request) for all that was appended.
+//!    `io/disk/files.rs` passes it on, and the shard goes on with other turns. **This is where a publish is flushed:**
+//!    a write and an `fdatasync` linked to it in `io/poller/operations.rs`, or the same two calls in
+//!    `io/poller/file_threads.rs` where epoll is used.
+//! 5. When the flush has ended, the next turn tells the log (`begin_service_turn` in `shard/service/hosted.rs`,
+//!    `Log::completed`). Only there a [`Durable`](crate::storage::log::Durable) is made, and only a `Durable` releases
+//!    acknowledgements: those of the positions it covers.
+//! 6. `Home::turn` (`jetstream/home/mod.rs`) publishes the answers that it covers to the inboxes of their clients, and
+//!    they leave with the turn's writes to sockets (`flush_dirty`, `shard/turn.rs`).
+//!
+//! A publish of NATS Streaming takes the same way. Its subject is the protocol's own (`_STAN.pub.<cluster>.<channel>`),
+//! which each shard's instance takes from its own connections; a relay brings it to the shard of the channel
+//! (`streaming/service.rs`, `streaming/home/publish.rs`).
+//!
+//! If the write or the flush fails, no `Durable` is made and nothing is acknowledged. The log writes the same records
+//! into a fresh segment until that succeeds. Publishes are accepted meanwhile as long as there is room, and `/healthz`
+//! says what is wrong.
 
 mod account_purge;
 pub(crate) mod accounts;

@@ -1,6 +1,22 @@
 //! A running broker: shards on their threads ([`start`]), and the handle by which the control thread steers them.
 //!
 //! [`persistence`] makes the service in each shard that joins the stores, JetStream and NATS Streaming.
+//!
+//! # Beside the shards
+//!
+//! The *control thread* is the main thread of the process ([`control::run`]). It starts everything, then waits for
+//! signals, which a thread of their own turns into values ([`control::signals`]). A start waits a little for the ports
+//! and the store of a predecessor that is ending, unless a signal ends the server meanwhile
+//! ([`crate::host::patience`]). The control thread talks to shards by [orders](crate::io::driver::Order) through a
+//! channel, each followed by a ring of the doorbell; a shard obeys between two turns. Drain and lame duck mode are
+//! sequences of such orders ([`Server::drain`]).
+//!
+//! *Monitoring* has one more thread, with an HTTP server. It asks for a [`crate::shard::snapshot`] by order, gets plain
+//! values back, and makes JSON of them where no message waits for it. *Log lines* are queued for a thread that writes
+//! them; when that queue is full lines are dropped and counted, and nobody waits ([`crate::host::logging`]).
+//!
+//! The *system account* has a thread too ([`crate::monitor::system`]). Shards hand it the requests to `$SYS.REQ`, and
+//! events if anybody listens; it makes the same documents as monitoring, and a shard publishes them.
 
 pub(crate) mod control;
 pub(crate) mod persistence;

@@ -1,12 +1,56 @@
 //! One core's share of the broker: its connections, its part of every account, its links to the other shards.
 //!
-//! A shard lives in turns ([`Shard::turn`]): take what sockets and rings have delivered, parse, decide, append to
-//! outbound buffers and to the batches for other shards; then end the turn in a fixed order. It owns all of its
-//! state, blocks on nothing and meets sockets, clock and doorbells only through [`io::Io`], so the simulator runs
-//! the same code as the driver.
+//! A [`Shard`] has a thread pinned to its core and everything it works with: its connections, its subscription index,
+//! its buffers, its counters. Shards share no mutable state but the rings between them and a few counters that are
+//! touched when a connection comes or goes ([`ServerState`]). What one shard has for another travels through a
+//! [`crate::base::ring`]. There are no locks on the path of a message, and code in a shard may use plain,
+//! unsynchronised data.
 //!
-//! Two rules make many shards look like one server (`turn`): *rings before sockets* at the end of a turn, and
-//! *receive, look, parse* at the beginning.
+//! The kernel spreads connections over the shards' listening sockets by hash. A shard that has accepted a connection
+//! while it clearly has more of them than another shard hands it over at once, before its first byte
+//! ([`ServerState::place`], [`crate::io::driver::Order::Adopt`]). From then on a connection stays where it is.
+//!
+//! A shard does no I/O by itself. It meets sockets, clock and doorbells through the trait [`io::Io`], whose calls never
+//! block; [`crate::io`] implements it, and whatever else implements it can drive the same code.
+//!
+//! # A turn
+//!
+//! Work happens in turns ([`Shard::turn`]), each in the same order:
+//!
+//! 1. Timers that are due: pings, login and write deadlines, ends of stalls.
+//! 2. What other shards have sent: first their interest, then their messages, oldest batch first.
+//! 3. Each connection that has something to read: receive, look at the rings again (next section), then parse and
+//!    execute. A read is bounded, and so is the number of reads in a turn, so that a turn stays short.
+//! 4. If a service lives in the shard: it gets what has come for it, and what it wants is done ([`service`]).
+//! 5. The end of the turn: changed interest to all shards, message batches to all shards, doorbells to those that
+//!    sleep, and only then writes to sockets, one for each connection that has output.
+//!
+//! Executing a command only appends: to outbound buffers of connections here, to the open batch for another shard. So a
+//! turn that has read a hundred messages makes one write per subscriber and one ring item per shard. Batching is the
+//! shape of the loop; no delay is added for it.
+//!
+//! Between turns the driver ([`crate::io::driver::run`]) waits on an io_uring of the shard, or on epoll where that is
+//! forbidden.
+//!
+//! # Many shards, one server
+//!
+//! Clients must not be able to tell how many shards there are. Suppose that a client subscribes and sees the PONG
+//! after its SUB; it tells a second client by whatever means; that one, on another shard, publishes. The message must
+//! arrive. In the same way a message published after another one was *seen* must not overtake it on its way to a third
+//! shard. Two rules give this, without any barrier between shards:
+//!
+//! - **Rings before sockets.** No byte leaves a socket before the interest and the messages that came before it are
+//!   visible in the rings. This is the order of step 5. Where output is large enough to be written in the middle of a
+//!   turn, interest and batches are published first there too.
+//! - **Receive, look, parse.** After receiving from a socket and before parsing, the shard notes how far its message
+//!   rings are filled, applies all interest that has arrived, handles the messages up to what it noted, and only then
+//!   parses. Whatever the sender of those bytes can have known was in the rings before, by the first rule.
+//!
+//! With three shards one thing more is needed: each batch carries the time of its commit on a clock that all shards
+//! share, and a receiver merges its rings by it, up to the time at which it looked.
+//!
+//! One exception to the order of messages is left, and documented: a queue message that is passed on because its member
+//! has just gone or may not have it (`shard/routing`) may come later than its successors.
 
 #[cfg(test)]
 mod audit;

@@ -37,6 +37,35 @@
 //! one hop as ever. Mappings and imports are found by subject ([`crate::base::subject::PatternMap`]), so that a publish
 //! costs the same however many there are. A request to an imported service carries a reply subject that names this
 //! shard, which remembers where the answer belongs.
+//!
+//! # One publish, from byte to byte
+//!
+//! `PUB orders.new 5\r\nhello\r\n` arrives at shard 0. One subscriber is there too, one is on shard 1.
+//!
+//! 1. The socket becomes readable, and the poller names its connection (`io/poller/mod.rs`, `io/net/sockets.rs`). The
+//!    driver calls [`crate::shard::Shard::turn`].
+//! 2. `serve` and `read` (`shard/connection/input.rs`) receive into the shard's one read buffer, after what was left
+//!    over from the last time ([`crate::shard::io::Io::recv`]), then `look` at the rings, then call `run`.
+//! 3. `run` goes through the buffer. [`crate::wire::parser::parse_canonical_pub`] recognises this commonest form and
+//!    borrows subject and tail (` 5\r\nhello\r\n`) from the buffer; all else goes through
+//!    [`crate::wire::parser::parse`] and `execute` (`shard/connection/commands.rs`). An incomplete command at the end
+//!    stays for the next read, and is then parsed from its first byte; a large one is collected in a block of its own,
+//!    which subscribers will share.
+//! 4. `publish` (`shard/routing/deliver.rs`) takes the [`crate::wire::message::Message`], asks `Account::destinations`
+//!    (`shard/routing/account.rs`) where `orders.new` goes, and calls `deliver` for the subscription here. That
+//!    appends to the connection's outbound buffer: `MSG orders.new 1` (verb, subject, sid), and after it the tail as
+//!    it came.
+//! 5. For shard 1 `publish_to_groups_and_siblings` appends one item to the open batch (`shard/links/batch.rs`), and
+//!    notes that this connection feeds shard 1.
+//! 6. The turn ends (`finish`): `settle` publishes interest, then the batch
+//!    ([`crate::base::ring::Producer::push_with_bytes`]); shard 1 is rung if it sleeps; `flush_dirty` writes the
+//!    subscriber's buffer to its socket ([`crate::shard::io::Io::send`]). What the socket does not take waits until it
+//!    is writable again.
+//! 7. Shard 1 takes a turn, or is in the middle of one and looks before it parses. `look` finds the batch, and
+//!    `receive_message` (`shard/routing/receive.rs`) does what step 4 did, with its own destinations and its own
+//!    subscribers. Its turn ends with the write to the second subscriber.
+//!
+//! Buffers, chunks and batches are reused, so that a steady flow of small messages allocates nothing per message.
 
 pub(crate) mod account;
 pub(crate) mod crossing;
