@@ -30,18 +30,19 @@
 //!    intake. If the stream is at home on another shard, the message goes there like any other, and is found there.
 //! 2. At the end of the turn `run_service` (`shard/service/hosted.rs`) hands it to the service
 //!    (`server/persistence/service.rs`), and that to JetStream (`jetstream/service.rs`).
-//! 3. `Home::publish` (`jetstream/home/publish/mod.rs`) reads the headers and calls
-//!    [`crate::storage::store::Store::publish`]. The stream admits the message (limits, duplicates, the next sequence
-//!    number) and appends a record to the log's open batch. The result is a [`Pending`](crate::storage::log::Pending):
-//!    a position that is not on disk yet. The answer waits under it.
+//! 3. `Home::publish` (`jetstream/home/publish/mod.rs`) reads the headers, and `Home::append` checks the quotas and
+//!    calls [`Store::append`](crate::storage::store::Store::append). The stream's
+//!    [`Draft`](crate::storage::stream::Draft) decides (limits, duplicates, the next sequence number), and the message
+//!    is appended to the log's open batch, in one entry with what it removes. The result is a
+//!    [`Pending`](crate::storage::log::Pending): a position that is not on disk yet. The answer waits under it.
 //! 4. The store's turn ends with one [`Request::Commit`](crate::storage::log::Request) for all that was appended.
 //!    `io/disk/files.rs` passes it on, and the shard goes on with other turns. **This is where a publish is flushed:**
 //!    a write and an `fdatasync` linked to it in `io/poller/operations.rs`, or the same two calls in
 //!    `io/poller/file_threads.rs` where epoll is used.
 //! 5. When the flush has ended, the next turn tells the log (`begin_service_turn` in `shard/service/hosted.rs`,
-//!    `Log::completed`). Only there a [`Durable`](crate::storage::log::Durable) is made, and only a `Durable` releases
-//!    acknowledgements: those of the positions it covers.
-//! 6. `Home::turn` (`jetstream/home/mod.rs`) publishes the answers that it covers to the inboxes of their clients, and
+//!    `Log::completed`). Only there a [`Durable`](crate::storage::log::Durable) is made, and only a `Durable` commits
+//!    entries. The store applies those that it covers to their streams: from now on readers and consumers see them.
+//! 6. `Home::turn` (`jetstream/home/mod.rs`) publishes the answers of those entries to the inboxes of their clients, and
 //!    they leave with the turn's writes to sockets (`flush_dirty`, `shard/turn.rs`).
 //!
 //! A publish of NATS Streaming takes the same way. Its subject is the protocol's own (`_STAN.pub.<cluster>.<channel>`),
