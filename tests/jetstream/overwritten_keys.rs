@@ -82,13 +82,15 @@ fn gets_and_new_watchers_find_every_key(shards: usize) {
 fn a_watcher_hears_of_a_key_that_changes_faster_than_the_disk_flushes(shards: usize) {
     let mut worker = bucket(shards, 1);
     let (mut watcher, _) = watch(&mut worker, "k.0");
-    let (mut writer, mut values) = (worker.server.client(), 0);
+    let (mut writer, mut values) = (worker.server.requester(), 0);
+    writer.subscribe("written", "1");
+    // Each acknowledgement brings the next value, so some are always under way, and a slow server is not overrun.
+    writer.send("PUB k.0 written 1\r\nv\r\n".repeat(50));
     let begun = Instant::now();
-    // The writer waits for the server to read, and never for a flush.
     while values < 20 {
         assert!(begun.elapsed() < PATIENCE, "only {values} values have come while the key is written");
-        writer.send("PUB k.0 1\r\nv\r\n".repeat(10));
-        writer.expect_nothing();
+        writer.next_msg();
+        writer.send("PUB k.0 written 1\r\nv\r\n");
         values += watcher.messages_to_fence().len();
     }
 }
