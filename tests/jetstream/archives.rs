@@ -153,16 +153,19 @@ fn restores_share_a_bound_for_memory() {
     let mut head = b"NATSARC1".to_vec();
     [1, 0, 1, 128 << 20, 128 << 20].into_iter().for_each(|number| encode_varint(number, &mut head));
     let zeros = vec![0; 1 << 20];
-    let data = [frame(1, &head, &head), frame(0, &zeros, &minlz::s2::encode(&zeros)).repeat(130)].concat();
+    let mut chunks = vec![frame(1, &head, &head)];
+    chunks.resize(14, frame(0, &zeros, &minlz::s2::encode(&zeros)).repeat(10));
     let mut subjects = Vec::new();
     for nth in 0..5 {
         let begun = api.expect(&format!("STREAM.RESTORE.A{nth}"), &json!({"config": {}}));
         subjects.push(begun["deliver_subject"].as_str().expect("a subject").to_owned());
-        for (place, subject) in subjects.iter().enumerate() {
-            // The earlier ones get a frame without data, so that they do not time out.
-            let chunk = if place == nth { &data[..] } else { b"\xff\x06\0\0S2sTwO" };
-            api.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
-            api.0.next_msg();
+        for data in &chunks {
+            for (place, subject) in subjects.iter().enumerate() {
+                // The earlier ones get a frame without data, so that they do not time out.
+                let chunk = if place == nth { &data[..] } else { b"\xff\x06\0\0S2sTwO" };
+                api.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+                api.0.next_msg();
+            }
         }
     }
     let answer = api.ask(&subjects[4], "").to_string();
