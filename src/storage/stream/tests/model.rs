@@ -57,7 +57,7 @@ impl Model {
         State {
             messages: self.messages.len() as u64,
             bytes: self.bytes(),
-            first_seq: if self.last == 0 { 0 } else { self.first() },
+            first_seq: if self.last == 0 { self.config.first_seq } else { self.first() },
             first_time: self.messages.values().next().map(|stored| stored.time),
             last_seq: self.last,
             last_time: self.last_time,
