@@ -8,7 +8,7 @@ use crate::support::js_api::error_of;
 use crate::support::{Server, shard_suite};
 use crate::worker::Worker;
 
-shard_suite!(one_shard = 1, two_shards = 2 => { streams_are_told_of_when_committed, consumers_are_told_of_when_committed });
+shard_suite!(one_shard = 1, two_shards = 2 => { streams_are_told_of_when_committed, consumers_are_told_of_when_committed, a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages });
 
 fn limit_files(server: &Server, bytes: u64) {
     let limit = libc::rlimit { rlim_cur: bytes, rlim_max: libc::RLIM_INFINITY };
@@ -76,4 +76,17 @@ fn consumers_are_told_of_when_committed(shards: usize) {
         ["CONSUMER.NAMES.S", "CONSUMER.LIST.S", "CONSUMER.INFO.S.c", "STREAM.INFO.S"].map(|call| (call, Value::Null));
     assert_all_wait(worker, create(1), &[&reads[..], &[create(2)]].concat(), &[10148]);
     assert_all_wait(worker, ("CONSUMER.DELETE.S.c", Value::Null), &reads, &[10014]);
+}
+
+fn a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages(shards: usize) {
+    let Worker { api, server, .. } = &mut start(shards);
+    api.create_stream("A", &json!({"allow_batched": true}));
+    api.ask_with("A", &["Nats-Msg-Id: 1"], "");
+    api.0.subscribe("fast.b.10.fail.2.2.$FI", "end");
+    limit_files(server, 0);
+    api.send_with("A", "fast.b.10.fail.1.0.$FI", &["Nats-Msg-Id: 2"], "");
+    api.send_with("A", "fast.b.10.fail.2.2.$FI", &["Nats-Msg-Id: 1"], "");
+    api.0.expect_silence(Duration::from_millis(200));
+    limit_files(server, libc::RLIM_INFINITY);
+    assert!(api.0.next_msg().text().contains(r#""count":2"#));
 }

@@ -116,8 +116,8 @@ impl Home {
         };
         let Some(part) = part.filter(|_| refused.is_none()) else {
             // What is sent behind the end of a batch is answered behind that, which may wait for its messages.
-            let latest = context.store.pending_of(of, context.draft(of).last_seq());
-            self.refuse_publish(context, of, publish, latest, &refused.unwrap_or(errors::BAD_FAST_BATCH));
+            let after = latest(context, of);
+            self.refuse_publish(context, of, publish, after, &refused.unwrap_or(errors::BAD_FAST_BATCH));
             return Ok(());
         };
         let is_new = known.is_none();
@@ -134,16 +134,14 @@ impl Home {
         }
         if has_gap {
             let behind = part.number + u64::from(is_ping);
-            said.push((Pending::NONE, format!(r#"{{"type":"gap","last_seq":{expected},"seq":{behind}}}"#)));
+            said.push((latest(context, of), format!(r#"{{"type":"gap","last_seq":{expected},"seq":{behind}}}"#)));
         }
         let mut is_over = begins_again || has_gap && part.is_strict;
-        let mut after = Pending::NONE;
         if is_over {
             // What came before counts.
         } else if is_ping {
             batch.last = batch.last.max(part.number);
-            let latest = context.store.pending_of(of, context.draft(of).last_seq());
-            said.push((latest, format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow)));
+            said.push((latest(context, of), format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow)));
         } else if is_known {
             is_over = part.operation == Operation::Commit;
         } else if part.operation == Operation::End {
@@ -156,10 +154,13 @@ impl Home {
             let single = Publish { reply: b"", headers: &block, ..*publish };
             match self.store_one(context, of, &single) {
                 Ok((admitted, _)) => {
-                    (batch.last, batch.stored, after) = (part.number, admitted.seq, admitted.after);
+                    (batch.last, batch.stored) = (part.number, admitted.seq);
                     is_over = part.operation == Operation::Commit;
                     if !is_over && part.number.is_multiple_of(batch.flow) {
-                        said.push((after, format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow)));
+                        said.push((
+                            latest(context, of),
+                            format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow),
+                        ));
                     }
                 }
                 Err(Objection::Later) => return Err(Undecided),
@@ -171,7 +172,7 @@ impl Home {
                     return Ok(());
                 }
                 Err(Objection::Refused(error, waits)) => {
-                    said.push((waits, refusal(part.number, &error)));
+                    said.push((waits.max(latest(context, of)), refusal(part.number, &error)));
                     is_over = part.is_strict || part.operation == Operation::Commit;
                     if !is_over {
                         batch.last = part.number;
@@ -181,7 +182,7 @@ impl Home {
         }
         self.tell(context, of, publish, &said);
         if is_over {
-            self.end_fast(context, of, publish, part.id, &batch, after);
+            self.end_fast(context, of, publish, part.id, &batch);
         } else if let Some(entry) = self.streams.get_mut(&of) {
             batch.active_at = context.now.tick();
             self.leader.timers.insert((batch.active_at + PATIENCE_NS, Timer::Batches(of)));
@@ -205,16 +206,20 @@ impl Home {
         publish: &Publish<'_>,
         id: &[u8],
         batch: &FastBatch,
-        after: Pending,
     ) {
         let entry = self.streams.get_mut(&of).expect("the message has found its stream");
         entry.intake.fast_batches.remove(id);
-        let latest = context.store.pending_of(of, batch.stored);
         let head = String::from_utf8_lossy(&entry.ack_head);
         let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
         let answer = format!("{head}{},\"batch\":{id},\"count\":{}}}", batch.stored, batch.last);
-        self.leader.answers.push(context, of, after.max(latest), publish.account, publish.reply, answer.as_bytes());
+        let after = latest(context, of);
+        self.leader.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
     }
+}
+
+/// What an answer about a batch waits for. It speaks of all earlier messages, also where the last one was a duplicate.
+fn latest(context: &Context<'_>, of: Incarnation) -> Pending {
+    context.store.pending_of(of, context.draft(of).last_seq())
 }
 
 fn refusal(number: u64, error: &ApiError) -> String {
