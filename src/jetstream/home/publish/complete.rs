@@ -129,7 +129,7 @@ impl StreamEntry {
         }
         let altered = self.alter(context, of, publish, &said, counted)?;
         if let Some(counter) = altered.as_ref().and_then(|altered| altered.counter.clone()) {
-            counted.remember(publish.subject, 0, counter, 0);
+            counted.note_in_batch(publish.subject, counter);
         }
         Ok(altered)
     }

@@ -43,6 +43,8 @@ struct Payload {
 #[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct Counters {
     known: HashMap<Box<[u8]>, Counter, RandomState>,
+    /// How many could not be forgotten the last time.
+    kept: usize,
 }
 
 fn number(text: &[u8]) -> Option<Decimal> {
@@ -125,10 +127,16 @@ impl Counters {
     /// Remembers a value that message `seq` says. `committed` is the last message that can be read: values behind it
     /// must not be forgotten.
     pub(in crate::jetstream::home) fn remember(&mut self, subject: &[u8], seq: u64, counter: Counter, committed: u64) {
-        if self.known.len() >= KNOWN_MAX {
+        if self.known.len() >= KNOWN_MAX.max(2 * self.kept) {
             self.known.retain(|_, known| known.seq > committed);
+            self.kept = self.known.len();
         }
         self.known.insert(subject.into(), Counter { seq, ..counter });
+    }
+
+    /// Remembers a value for the later messages of its batch.
+    pub(super) fn note_in_batch(&mut self, subject: &[u8], counter: Counter) {
+        self.known.insert(subject.into(), counter);
     }
 
     /// The value that an earlier message of the same batch brings about.
@@ -150,6 +158,13 @@ mod tests {
         let (headers, payload) = counter.written(b"NATS/1.0\r\nNats-Incr: 1\r\n\r\n");
         assert_eq!(payload, br#"{"val":"123456789012345678901234567888"}"#);
         assert_eq!(headers, b"NATS/1.0\r\nNats-Incr: 1\r\n\r\n");
+    }
+
+    #[test]
+    fn a_large_batch_forgets_no_value() {
+        let mut counted = Counters::default();
+        (0..=KNOWN_MAX).for_each(|subject| counted.note_in_batch(&subject.to_le_bytes(), Counter::default()));
+        assert!(counted.of_batch(&0_usize.to_le_bytes()).is_some());
     }
 
     #[test]
