@@ -55,8 +55,13 @@ impl Notes {
     /// Removes the notes of a stream, but for those whose names `keeps` accepts.
     pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keeps: impl Fn(&[u8]) -> bool) {
         let Some(set) = self.set else { return };
-        let names = self.of_stream(&context.store, of).map(|(name, _)| name).filter(|name| !keeps(name));
-        for key in names.map(|name| key_of(of, name)).collect::<Vec<_>>() {
+        let names = self.of_stream(&context.store, of).map(|(name, _)| name);
+        let (kept, gone): (Vec<_>, Vec<_>) = names.partition(|name| keeps(name));
+        if kept.is_empty() && !gone.is_empty() {
+            context.store.force(context.now, Operation::DeleteNotes { set, prefix: &key_of(of, b"") });
+            return;
+        }
+        for key in gone.into_iter().map(|name| key_of(of, name)).collect::<Vec<_>>() {
             put(context, set, &key, None);
         }
     }

@@ -83,6 +83,11 @@ pub(super) enum Operation<'a> {
         key: &'a [u8],
         value: Option<&'a [u8]>,
     },
+    /// Removes the notes whose keys begin so. Nobody waits for that.
+    DeleteNotes {
+        set: Incarnation,
+        prefix: &'a [u8],
+    },
 }
 
 /// What an operation has done.
@@ -175,6 +180,9 @@ impl<'a> StoreView<'a> {
             Operation::CreateSet => (Pending::NONE, Outcome::Created(store.create_set())),
             Operation::Note { set, key, value: Some(value) } => {
                 (store.put(now, set, key, value, Urgency::RideAlong).expect(EXISTS), Outcome::Nothing)
+            }
+            Operation::DeleteNotes { set, prefix } => {
+                (store.unset_under(now, set, prefix).expect(EXISTS), Outcome::Nothing)
             }
             Operation::Note { set, key, value: None } => {
                 (store.unset(now, set, key, Urgency::RideAlong).expect(EXISTS), Outcome::Nothing)

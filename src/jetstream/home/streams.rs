@@ -471,6 +471,7 @@ impl Home {
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
             Ok(Applied { after, result: Outcome::Purged(purged) }) => {
                 self.note_growth(of);
+                self.sweep_schedules(context, of);
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
             Err(Denied::Later) => self.leader.tasks.push(Task::Purge(asker, of, wish)),

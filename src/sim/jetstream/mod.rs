@@ -21,6 +21,7 @@ mod audit;
 mod cold_reads;
 mod crashes;
 mod model;
+mod notes;
 mod promises;
 mod records;
 mod run;

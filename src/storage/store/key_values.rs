@@ -11,6 +11,8 @@ const PUT: u8 = 1;
 const DELETE: u8 = 2;
 /// Several records of the other forms, each with its length.
 const SEVERAL: u8 = 3;
+/// Removes all values whose keys begin with the rest of the record.
+const DELETE_UNDER: u8 = 4;
 
 /// Changes of a set that belong to an entry of a stream: see [`Store::append`].
 #[derive(Debug)]
@@ -88,6 +90,14 @@ impl Store {
         urgency: Urgency,
     ) -> Result<Pending, NotFound> {
         self.change_set(now, of, &record_of(key, None), urgency)
+    }
+
+    /// Removes all values whose keys begin with `prefix`. The record is short, so a full disk has room for it.
+    ///
+    /// # Errors
+    /// There is no such set.
+    pub(crate) fn unset_under(&mut self, now: &Clock, of: Incarnation, prefix: &[u8]) -> Result<Pending, NotFound> {
+        self.change_set(now, of, &[&[DELETE_UNDER], prefix].concat(), Urgency::RideAlong)
     }
 
     fn change_set(
@@ -173,6 +183,12 @@ fn apply(set: &mut BTreeMap<Vec<u8>, Vec<u8>>, record: &[u8]) -> Option<()> {
     match form {
         PUT => drop(set.insert(reader.bytes().ok()?.to_vec(), reader.rest().to_vec())),
         DELETE => drop(set.remove(rest)),
+        DELETE_UNDER => {
+            let keys = set.range(rest.to_vec()..).map(|(key, _)| key).take_while(|key| key.starts_with(rest));
+            for key in keys.cloned().collect::<Vec<_>>() {
+                set.remove(&key);
+            }
+        }
         SEVERAL => {
             while !reader.rest().is_empty() {
                 apply(set, reader.bytes().ok().filter(|record| record.first() != Some(&SEVERAL))?)?;
@@ -181,4 +197,19 @@ fn apply(set: &mut BTreeMap<Vec<u8>, Vec<u8>>, record: &[u8]) -> Option<()> {
         _ => return None,
     }
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_record_removes_all_under_a_prefix() {
+        let mut set = BTreeMap::new();
+        for key in ["a", "b", "b1", "b2", "c"] {
+            apply(&mut set, &record_of(key.as_bytes(), Some(b""))).unwrap();
+        }
+        apply(&mut set, &[DELETE_UNDER, b'b']).unwrap();
+        assert_eq!(set.into_keys().collect::<Vec<_>>(), [b"a", b"c"]);
+    }
 }

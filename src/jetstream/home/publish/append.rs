@@ -106,6 +106,7 @@ impl Home {
         if !planned.is_empty() {
             planned.into_iter().for_each(|(subject, due)| entry.schedules.set(subject, due));
             entry.schedules.await_next(context.now, &mut self.leader.timers, of);
+            self.sweep_schedules(context, of);
         }
         let first = admitted.seq + 1 - all.len() as u64;
         for ((before, message), seq) in predecessors.into_iter().zip(all).zip(first..) {

@@ -2,7 +2,7 @@
 //!
 //! A schedule is the last message of its subject. When it is due next is also among the stream's notes, so that nothing
 //! has to be looked for at a start. The note is part of the entry that stores, fires or ends the schedule. If a limit
-//! or a request removes the message, the note goes when its time has come.
+//! or a request removes the message, the note goes when its time has come, or when such notes outweigh the stream.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -31,12 +31,19 @@ const SLICE: usize = 1024;
 /// Time until the next try when something has to be read or written first, and when there is no room.
 const RETRY_NS: i64 = 1_000_000;
 const ROOM_RETRY_NS: i64 = 250_000_000;
+/// What a schedule weighs beside its subject: less than any message does.
+const NOTE_BYTES: u64 = 16;
+/// Schedules without a message that are not worth looking for.
+const STALE_BYTES: u64 = 64 << 10;
 
 /// The schedules of a stream, and when each is due.
 #[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct Schedules {
     by_subject: HashMap<Arc<[u8]>, Time, RandomState>,
     by_time: BTreeSet<(Time, Arc<[u8]>)>,
+    /// The weight of all, and of those for which the last sweep could not tell whether they have a message.
+    bytes: u64,
+    doubtful_bytes: u64,
     /// The stream's only [`Timer::Schedules`].
     timer: Option<Tick>,
 }
@@ -88,9 +95,11 @@ impl Schedules {
     /// Sets when the schedule of a subject is due, or that it has none.
     pub(super) fn set(&mut self, subject: &[u8], due: Option<Time>) {
         if let Some((subject, before)) = self.by_subject.remove_entry(subject) {
+            self.bytes -= weight(&subject);
             self.by_time.remove(&(before, subject));
         }
         if let Some(due) = due {
+            self.bytes += weight(subject);
             let subject = Arc::<[u8]>::from(subject);
             self.by_time.insert((due, Arc::clone(&subject)));
             self.by_subject.insert(subject, due);
@@ -114,6 +123,10 @@ impl Schedules {
         }
         timers.extend(at.map(|at| (at, Timer::Schedules(of))));
     }
+}
+
+fn weight(subject: &[u8]) -> u64 {
+    subject.len() as u64 + NOTE_BYTES
 }
 
 impl StreamEntry {
@@ -181,6 +194,28 @@ impl Home {
         match retry_ns {
             Some(ns) => schedules.set_timer(&mut self.leader.timers, of, Some(context.now.tick() + ns)),
             None => schedules.await_next(context.now, &mut self.leader.timers, of),
+        }
+    }
+
+    /// Forgets the schedules whose messages are gone, once they are at least half of all. No quota counts them.
+    pub(in crate::jetstream::home) fn sweep_schedules(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let schedules = &mut self.streams.get_mut(&of).expect("the caller has found the stream").schedules;
+        if schedules.bytes <= 2 * (context.draft(of).bytes() + schedules.doubtful_bytes) + STALE_BYTES {
+            return;
+        }
+        let mut stale = Vec::new();
+        schedules.doubtful_bytes = 0;
+        for (_, subject) in &schedules.by_time {
+            match context.store.last_on(of, subject) {
+                Some(0) => stale.push(Arc::clone(subject)),
+                Some(_) => {}
+                None => schedules.doubtful_bytes += weight(subject),
+            }
+        }
+        // Removing them one by one takes room.
+        if stale.len() == schedules.by_time.len() || !context.store.log().is_full() {
+            stale.iter().for_each(|subject| schedules.set(subject, None));
+            self.schedule_notes.retain(context, of, |subject| schedules.has(subject));
         }
     }
 
