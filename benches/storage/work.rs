@@ -61,7 +61,7 @@ impl Face {
             if self.subjects > 1 {
                 use std::fmt::Write;
                 subject.clear();
-                let last = engine.store().stream(of).expect("was created").last_seq();
+                let last = engine.store().draft(of).expect("was created").last_seq();
                 write!(subject, "orders.{:07}.created", last % self.subjects).expect("a string takes everything");
             }
             let message = Inbound { subject: subject.as_bytes(), payload, ..Default::default() };

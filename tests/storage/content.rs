@@ -92,7 +92,7 @@ pub(crate) fn publish(
     of: Incarnation,
     name: usize,
 ) -> Result<(u64, leat::storage::log::Pending), RefusalReason> {
-    let seq = engine.store().stream(of).ok_or(RefusalReason::NotFound)?.last_seq() + 1;
+    let seq = engine.store().draft(of).ok_or(RefusalReason::NotFound)?.last_seq() + 1;
     let (subject, payload) = message(name, seq);
     let message = Inbound { subject: subject.as_bytes(), payload: &payload, ..Default::default() };
     let admitted = engine.store_mut().publish(&Clock::start(), of, &message).map_err(|refused| refused.why)?;
