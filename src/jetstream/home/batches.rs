@@ -200,6 +200,8 @@ impl Batch {
                         *cursor = upto;
                     }
                     self.found.sort_unstable();
+                    // A stored subject with a wildcard in it may have found the message of another.
+                    self.found.dedup();
                     self.more = self.found.len().saturating_sub(self.most) as u64;
                     self.found.truncate(self.most);
                     Sought::Nothing
