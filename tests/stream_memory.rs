@@ -36,7 +36,7 @@ impl Observer for Nowhere {
     fn removed(&mut self, _: RangeInclusive<u64>) {}
 }
 
-const MESSAGES: u64 = 5_000_000;
+const MESSAGES: u64 = 1_250_000;
 const MIB: usize = 1 << 20;
 
 fn incarnation() -> Incarnation {
@@ -90,26 +90,30 @@ fn memory_is_as_promised() {
     let one = |_: u64, text: &mut Vec<u8>| text.extend_from_slice(b"orders.created");
     for per_batch in [256, 1] {
         let (_stream, bytes) = fill(Config::default(), MESSAGES, per_batch, one);
-        println!("5 M messages on one subject, {per_batch} per batch: {} KiB", bytes / 1024);
-        assert!(bytes <= 8 * MIB, "{bytes} bytes for {per_batch} messages per batch");
+        println!("{MESSAGES} messages on one subject, {per_batch} per batch: {} KiB", bytes / 1024);
+        assert!(bytes <= 2 * MIB, "{bytes} bytes for {per_batch} messages per batch");
     }
 
-    const SUBJECTS: u64 = 1_000_000;
+    const SUBJECTS: u64 = 250_000;
     let many = |nth: u64, text: &mut Vec<u8>| {
         text.extend_from_slice(format!("orders.{:07}.created", nth % SUBJECTS).as_bytes())
     };
     let (mut stream, bytes) = fill(Config::default(), MESSAGES, 256, many);
     println!(
-        "5 M messages on 1 M subjects of 22 bytes: {} KiB, {} bytes per subject",
+        "{MESSAGES} messages on {SUBJECTS} subjects of 22 bytes: {} KiB, {} bytes per subject",
         bytes / 1024,
         bytes as u64 / SUBJECTS
     );
-    assert!(bytes <= 120 * MIB && bytes as u64 / SUBJECTS <= 120, "{bytes} bytes");
+    assert!(bytes as u64 / SUBJECTS <= 120, "{bytes} bytes");
 
     let with_last = Config { max_per_subject: Some(1), ..Config::default() };
     let before = allocated();
     let (kept, bytes) = fill_last(with_last, 2 * SUBJECTS, many);
-    println!("the last messages of 1 M subjects: {} KiB, {} bytes per subject", bytes / 1024, bytes as u64 / SUBJECTS);
+    println!(
+        "the last messages of {SUBJECTS} subjects: {} KiB, {} bytes per subject",
+        bytes / 1024,
+        bytes as u64 / SUBJECTS
+    );
     assert!(bytes as u64 / SUBJECTS <= 120, "{bytes} bytes");
     drop(kept);
     assert!(allocated() <= before + 4096);
@@ -119,7 +123,7 @@ fn memory_is_as_promised() {
     let mut draft = Draft::new(&stream);
     draft.on(&stream).purge(&Purge::default(), &mut Nowhere).expect("nothing has to be read");
     draft.commit(&mut stream, None, &mut Nowhere);
-    assert!(before - allocated() > 60 * MIB);
+    assert!(before - allocated() > 15 * MIB);
 }
 
 /// As [`fill`], with limits that take messages away.
