@@ -1,4 +1,4 @@
-//! Replay: what the log holds after a snapshot, batch by batch, as changes to [apply](super::apply).
+//! Replay: what the log holds after a snapshot, batch by batch, as changes to [apply].
 //!
 //! The record of an entry tells at which number its changes were decided, and they are applied there: so the stream goes
 //! through the states it had. What the snapshot knows already is left out. What an observer hears of dead bytes
