@@ -127,6 +127,15 @@ impl Batch {
                 },
                 Sought::From(from, subject) => {
                     for _ in 0..SLICE {
+                        if self.found.len() == self.most && self.held.is_none() {
+                            // Finding and counting may take turns. If all that was found went meanwhile, the client
+                            // would be told that the stream has no more.
+                            let stream = store.stream(self.of)?;
+                            self.found.retain(|seq| stream.is_live(*seq));
+                            if self.found.len() == self.most {
+                                self.held = store.hold(self.of, Some(&self.found)).zip(Some(self.most as u64));
+                            }
+                        }
                         if subject.is_empty() && self.found.len() == self.most {
                             self.more = store.stream(self.of)?.readable_from(*from);
                             *from = u64::MAX;
@@ -249,12 +258,14 @@ impl Home {
         let Some(entry) = self.streams.get(&batch.of) else { return };
         let stream = entry.config.name.clone();
         let (account, reply) = (batch.asker.account, batch.asker.reply.clone());
-        if batch.held.is_none() {
+        if !matches!(batch.sought, Sought::Nothing) {
             match batch.search(context) {
                 None => return self.leader.tasks.push(Task::Batch(batch)),
                 Some(Err(line)) => return status(context.out, account, &reply, &line, ""),
                 Some(Ok(())) => {}
             }
+        }
+        if batch.held.is_none() {
             let mut found = std::mem::take(&mut batch.found);
             found.retain(|seq| context.store.stream(batch.of).is_some_and(|stream| stream.is_live(*seq)));
             if found.is_empty() && batch.error.is_none() {
