@@ -122,8 +122,8 @@ impl Home {
             // Its time is over already.
             return say(context.out, "408 Request Timeout");
         }
-        // Only a request that does not wait could miss a message.
-        let is_early = request.no_wait && !context.store.has_acknowledged(key.stream, &mut asked.barrier);
+        // It must neither miss what was stored nor get what was removed before an early acknowledgement.
+        let is_early = !context.store.has_acknowledged(key.stream, &mut asked.barrier);
         if is_early || !context.store.is_counted(key) {
             return self.leader.tasks.push(Task::Pull(Box::new(asked)));
         }
