@@ -112,11 +112,7 @@ fn a_new_server_asks_for_the_counts() {
     let mut answers = listener(&there, "$SYS._INBOX_.*");
     let here = Site::start(Leat(2), "new", &super::cluster_block(Some(&there)));
     event(&mut answers, |it| it["conns"] == 2);
-    let mut sys = here.user("sys");
-    for site in [&there, &here] {
-        ask(&mut sys, &site.subject("IDZ"), "");
-    }
-    assert!(enter(&here).is_none());
+    wait_until("the answer has come and counts", PATIENCE, || enter(&here).is_none());
 }
 
 /// The other server is played by a client of the system account.
