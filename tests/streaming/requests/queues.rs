@@ -122,7 +122,9 @@ fn a_message_may_change_its_member(shards: usize) {
         await_pending_sum(&server, &[&at_a, &at_b], 0);
         a.publish_numbers(&channel, [5]);
         wait_until("the next message is handed to one of them", PATIENCE, || {
-            let next = a.next_within(&at_a, Duration::from_millis(5)).or_else(|| b.next_within(&at_b, Duration::ZERO));
+            let next = a
+                .next_within(&at_a, Duration::from_millis(5))
+                .or_else(|| b.next_within(&at_b, Duration::from_millis(5)));
             next.is_some_and(|message| message.sequence == 5)
         });
     }
