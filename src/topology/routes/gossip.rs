@@ -136,7 +136,10 @@ impl Routes {
 
     fn hear_of_server(self: &Rc<Self>, info: &Info) {
         let id = &info.server_id;
-        let is_wanted = self.lacking(id).is_none_or(|slots| slots.contains(&Slot::Account(info.route_account.clone())));
+        // A nats-server that has heard of one account's route dials that alone, and may be a member without a pool.
+        let slot =
+            if info.route_account.is_empty() { Slot::Pool(0) } else { Slot::Account(info.route_account.clone()) };
+        let is_wanted = self.lacking(id).is_none_or(|slots| slots.contains(&slot));
         if !is_wanted || *id == self.node.settings().info.server_id {
             return;
         }
