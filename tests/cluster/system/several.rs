@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::{HUB_BLOCK, Site, ask, document, event, gateway_block, leaf_block, listener, login, mesh, request};
 use crate::nodes::Kind::{Leat, Reference};
+use crate::sites::reach;
 use crate::support::{Client, PATIENCE, wait_for, wait_until};
 
 const FULL: &str = "-ERR 'maximum account active connections exceeded'\r\n";
@@ -112,7 +113,11 @@ fn a_new_server_asks_for_the_counts() {
     let mut answers = listener(&there, "$SYS._INBOX_.*");
     let here = Site::start(Leat(2), "new", &super::cluster_block(Some(&there)));
     event(&mut answers, |it| it["conns"] == 2);
-    wait_until("the answer has come and counts", PATIENCE, || enter(&here).is_none());
+    // Behind the answer: on the route, and then in the queue of the system account.
+    let mut sys = here.user("sys");
+    reach(&mut there.user("sys"), &mut sys);
+    ask(&mut sys, &here.subject("IDZ"), "");
+    assert!(enter(&here).is_none());
 }
 
 /// The other server is played by a client of the system account.
