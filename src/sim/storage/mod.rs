@@ -6,7 +6,8 @@
 //! `busy` does much on one stream, `crowds` has many consumers on one, and `damage` works with faults of which nobody is
 //! told. Every opening is done twice, and must find the same. After a crash all segments are cleaned, and another crash
 //! follows. Some lives end with an election instead, which drops what is not committed from the running streams and holds
-//! the rest against a second copy. `losses` has single cases of torn batches, shortened files and lost configurations.
+//! the rest against a second copy. `losses` has single cases of torn batches, shortened files and lost configurations,
+//! `space` of full disks.
 //!
 //! What they check after each crash:
 //!
@@ -27,6 +28,7 @@ pub(super) mod disk;
 mod log;
 mod losses;
 mod retention;
+mod space;
 mod store;
 mod stream;
 mod world;

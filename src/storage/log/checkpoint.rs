@@ -170,14 +170,20 @@ pub(super) struct Checkpoints {
     bytes: u64,
     /// Bytes written to the log since the last one began.
     since: u64,
+    /// Bytes that the snapshots of the next one are expected to have.
+    size: u64,
+    /// Bytes written to the log since `size` was exact.
+    growth: u64,
+    /// The last chunk of one that was abandoned: the next one must not take it for its own.
+    abandoned: Pending,
 }
 
 impl Checkpoints {
     /// What recovery has found: the latest, the one before it, and the bytes of the latest's snapshots; and how many
     /// bytes were written to the log since.
     pub(super) fn recovered(found: Option<(Checkpoint, Option<Checkpoint>, u64)>, since: u64) -> Self {
-        let Some((last, previous, bytes)) = found else { return Self { since, ..Self::default() } };
-        Self { last: Some(last), previous, writing: None, bytes, since }
+        let Some((last, previous, bytes)) = found else { return Self { since, growth: since, ..Self::default() } };
+        Self { last: Some(last), previous, bytes, since, size: bytes, growth: since, ..Self::default() }
     }
 
     /// What batch heads name.
@@ -208,6 +214,40 @@ impl Checkpoints {
 
     pub(super) fn is_writing(&self) -> bool {
         self.writing.is_some()
+    }
+
+    /// Whether snapshots of any checkpoint may still be appended or flushed.
+    pub(super) fn is_busy(&self, proof: &Durable) -> bool {
+        self.is_writing() || !proof.covers(self.abandoned)
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.size
+    }
+
+    pub(super) fn growth(&self) -> u64 {
+        self.growth
+    }
+
+    pub(super) fn set_size(&mut self, bytes: u64) {
+        (self.size, self.growth) = (bytes, 0);
+    }
+
+    /// Bytes of snapshots that the one under way, or else the next one, has not flushed.
+    pub(super) fn bytes_left(&self) -> u64 {
+        self.size.saturating_sub(self.writing.as_ref().map_or(0, |writing| writing.bytes))
+    }
+
+    /// Bytes by which snapshots grow until each new checkpoint replaces an old one: three lie in the log then, and the
+    /// last one is there already.
+    pub(super) fn bytes_to_come(&self) -> u64 {
+        2 * self.size + self.size.saturating_sub(self.bytes)
+    }
+
+    /// The one under way ends without having written `left` bytes; its last chunk is flushed with `last`.
+    pub(super) fn abandon(&mut self, left: u64, last: Pending) {
+        let writing = self.writing.take().expect("a checkpoint is under way");
+        (self.size, self.abandoned) = (self.size.max(writing.bytes + left), last);
     }
 
     /// `floor` is where the log is flushed to, and `next` the batch that will follow.
@@ -260,7 +300,7 @@ impl Checkpoints {
             let end = writing.at.expect("the chunks of an end are flushed in order");
             let floor = writing.content.floor.expect("a checkpoint begins with its floor");
             assert!(floor <= end, "a checkpoint at {end:?} has its floor behind it, at {floor:?}");
-            self.bytes = writing.bytes;
+            (self.bytes, self.size, self.growth) = (writing.bytes, writing.bytes, 0);
             self.previous = self.last.replace(Checkpoint { end, floor });
             self.writing = None;
         }
@@ -269,6 +309,7 @@ impl Checkpoints {
     /// Takes note of what has been flushed: so many bytes, and these runs of streams.
     pub(super) fn flushed(&mut self, bytes: u64, runs: &[PlacedRun]) {
         self.since += bytes;
+        self.growth += bytes;
         let Some(writing) = &mut self.writing else { return };
         for run in runs.iter().filter(|run| run.kind == Kind::Snapshot) {
             writing.bytes += u64::from(run.content_bytes) + ENTRY_BYTES as u64;

@@ -54,10 +54,10 @@ impl Log {
         self.checkpoints.due(total / 8) || pressed && self.checkpoints.may_begin()
     }
 
-    /// Whether a checkpoint has begun and is not complete.
+    /// Whether a checkpoint has begun and is not complete, or was abandoned and is not flushed.
     #[must_use]
     pub fn is_checkpointing(&self) -> bool {
-        self.checkpoints.is_writing()
+        self.checkpoints.is_busy(&self.proof())
     }
 
     /// Begins a checkpoint, to which every stream and every other incarnation with control records adds its snapshot.
@@ -168,7 +168,10 @@ impl Log {
     /// these nothing that was moved gives space back.
     #[must_use]
     pub(crate) fn movable(&self) -> u64 {
-        let reserve = if self.retired.is_empty() { self.segments.usable() / 2 } else { 0 };
+        // Large checkpoints fill segments of their own, so that some of those are always retired.
+        let had_messages =
+            |retired: &Retired| self.segments.in_use.get(&retired.segment).is_some_and(|it| it.records > 0);
+        let reserve = if self.retired.iter().any(had_messages) { 0 } else { self.segments.usable() / 2 };
         let room = if self.is_full() { 0 } else { self.room() as u64 };
         reserve.max(room).saturating_sub(self.unflushed() as u64)
     }

@@ -10,6 +10,11 @@ use super::request::RequestId;
 /// and metadata.
 pub(crate) const RESERVED_SEGMENTS: usize = 2;
 
+/// More spare files than these go back to the file system, unless checkpoints want them.
+const SPARES_MAX: usize = RESERVED_SEGMENTS + 2;
+/// A disk has plenty of space for checkpoints while this many times what they need is free.
+const PLENTY: u64 = 4;
+
 /// Each segment is twice as large as the one before it, up to this size.
 const QUICK_BYTES: u32 = 16 << 20;
 /// Larger segments are used only where the log is at least this many times as large.
@@ -95,6 +100,8 @@ pub(super) struct Segments {
     pub(super) out_of_space: bool,
     /// A message was refused, and no file has become ready since.
     pub(super) wanted: bool,
+    /// Bytes beside the reserved segments that messages leave to checkpoints.
+    pub(super) for_checkpoints: u64,
 }
 
 impl Segments {
@@ -114,6 +121,7 @@ impl Segments {
             limit,
             out_of_space: false,
             wanted: false,
+            for_checkpoints: 0,
         }
     }
 
@@ -202,13 +210,46 @@ impl Segments {
         self.wanted || self.spare.len() <= RESERVED_SEGMENTS
     }
 
-    /// Bytes that surely find room in files that are ready: where the next batch does not fit, a segment ends.
-    pub(super) fn usable(&self) -> u64 {
-        self.spare.iter().map(|spare| u64::from(spare.bytes).saturating_sub(BATCH_BYTES as u64)).sum()
+    /// Whether files are wanted for checkpoints, if `without` bytes of spare ones were removed. While the disk has plenty
+    /// of space it is enough to count what they need; on the rest, other logs would take it.
+    pub(super) fn checkpoints_want_files(&self, without: u64) -> bool {
+        self.unclaimed() < PLENTY * self.for_checkpoints
+            && self.ready() - without < self.reserve() + self.for_checkpoints
     }
 
-    /// Bytes that messages may still take in files but the one that is being written: the reserve is not theirs.
+    /// Bytes that surely find room in the usual spare files: where the next batch does not fit, a segment ends.
+    pub(super) fn usable(&self) -> u64 {
+        let usual = self.spare.iter().take(SPARES_MAX);
+        usual.map(|spare| u64::from(spare.bytes).saturating_sub(BATCH_BYTES as u64)).sum()
+    }
+
+    /// Bytes that messages may still take in files but the one that is being written.
     pub(super) fn room(&self) -> u64 {
+        self.space().saturating_sub(self.reserve() + self.for_checkpoints)
+    }
+
+    /// Bytes that the reserve and the room for checkpoints lack.
+    pub(super) fn deficit(&self) -> u64 {
+        (self.reserve() + self.for_checkpoints).saturating_sub(self.space())
+    }
+
+    /// Bytes of spare files, and of those that can still be made.
+    pub(super) fn space(&self) -> u64 {
+        self.ready().saturating_add(self.unclaimed())
+    }
+
+    /// Bytes of the [reserved segments](RESERVED_SEGMENTS).
+    pub(super) fn reserve(&self) -> u64 {
+        let largest = self.spare.iter().map(|spare| spare.bytes).max().unwrap_or(self.sizes.min);
+        RESERVED_SEGMENTS as u64 * u64::from(largest)
+    }
+
+    fn ready(&self) -> u64 {
+        self.spare.iter().map(|spare| u64::from(spare.bytes)).sum()
+    }
+
+    /// Bytes of the files that can still be made.
+    fn unclaimed(&self) -> u64 {
         let preparing = self.preparing.map_or(0, |(_, spare)| u64::from(spare.bytes));
         let more = match (self.out_of_space, self.limit) {
             (true, _) => 0,
@@ -217,10 +258,7 @@ impl Segments {
         };
         let more = more.min(self.free.unwrap_or(u64::MAX));
         // Less than the smallest file is no room.
-        let more = more - more % u64::from(self.sizes.min.max(1));
-        let ready = self.spare.iter().map(|spare| u64::from(spare.bytes)).sum::<u64>();
-        let largest = self.spare.iter().map(|spare| spare.bytes).max().unwrap_or(self.sizes.min);
-        ready.saturating_add(more).saturating_sub(RESERVED_SEGMENTS as u64 * u64::from(largest))
+        more - more % u64::from(self.sizes.min.max(1))
     }
 
     /// The file to be made ready next, and whether it exists already. `None` if the log's own limit does not allow
@@ -317,7 +355,8 @@ impl Segments {
     }
 
     /// A spare file more than the log is going to need soon; its space goes back to the file system.
-    pub(super) fn take_surplus(&mut self, keep: usize) -> Option<Spare> {
-        if self.spare.len() > keep { self.spare.pop_back() } else { None }
+    pub(super) fn take_surplus(&mut self) -> Option<Spare> {
+        let last = self.spare.back().filter(|_| self.spare.len() > SPARES_MAX)?;
+        if self.checkpoints_want_files(last.bytes.into()) { None } else { self.spare.pop_back() }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Access, Store, StreamSlot, encode_meta};
+use super::{Access, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
 use crate::storage::log::{Incarnation, Kind, Pending, Urgency, snapshot_chunks};
@@ -10,6 +10,11 @@ use crate::storage::log::{Incarnation, Kind, Pending, Urgency, snapshot_chunks};
 /// Bytes of snapshots that one turn appends. More come when the disk has begun to take them: what is published meanwhile
 /// waits behind them.
 const SNAPSHOT_SLICE: usize = 256 << 10;
+
+/// Least time between two measurements of a checkpoint that does not fit.
+const MEASUREMENT_PAUSE_NS: i64 = 1_000_000_000;
+/// The same for each of its bytes, so that measuring takes a small share of the core.
+const MEASUREMENT_PAUSE_NS_PER_BYTE: i64 = 50;
 
 /// What a snapshot is of.
 pub(super) const OF_STREAM: u8 = 1;
@@ -49,15 +54,30 @@ impl Store {
             if !wanted || between || self.log.is_checkpointing() || self.log.fault().is_some() {
                 return;
             }
-            self.log.begin_checkpoint();
-            let streams = self.streams.iter().filter(|(_, slot)| !slot.stream.config().is_memory()).map(|(of, _)| *of);
-            let left = streams.chain(self.key_values.sets()).collect();
             let is_last = self.stopping == Stopping::Checkpoint;
+            if !self.has_space_for_checkpoint(now) {
+                // The next start reads more of the log.
+                self.stopping = if is_last { Stopping::Done } else { self.stopping };
+                return;
+            }
+            self.log.begin_checkpoint();
+            let left = self.checkpointed().collect();
             self.checkpoint =
                 Some(Snapshots { left, chunks: VecDeque::new(), of: None, after: Pending::NONE, is_last });
         }
         if !self.checkpoint_goes_on() {
             return;
+        }
+        if let Some(snapshots) = self.checkpoint.as_ref().filter(|snapshots| !snapshots.after.is_none()) {
+            let chunks = snapshots.chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
+            let left = self.log.snapshot_bytes_left().max(chunks);
+            if !self.has_space_for_snapshots(left) {
+                self.log.abandon_checkpoint(left);
+                self.checkpoint = None;
+                // A stop goes on with the next turn.
+                self.timers.insert((now.tick(), Wake::Cleaner));
+                return;
+            }
         }
         let is_patient = self.stopping == Stopping::No;
         let mut bytes = 0;
@@ -79,11 +99,7 @@ impl Store {
                 continue;
             }
             let Some(of) = snapshots.left.pop_front() else { break };
-            snapshot.clear();
-            if self.key_values.contains(of) {
-                snapshot.push(OF_SET);
-                self.key_values.snapshot(of, &mut snapshot);
-            } else if self.snapshot_stream(of, &mut snapshot).is_none() {
+            if self.snapshot(of, &mut snapshot).is_none() {
                 // It has ended meanwhile.
                 continue;
             }
@@ -105,6 +121,54 @@ impl Store {
         let Some(snapshots) = &self.checkpoint else { return false };
         let is_taken = snapshots.after.is_none() || self.proof.is_some_and(|proof| proof.covers(snapshots.after));
         is_taken || self.stopping != Stopping::No
+    }
+
+    /// The streams and sets that a checkpoint holds.
+    fn checkpointed(&self) -> impl Iterator<Item = Incarnation> {
+        let streams = self.streams.iter().filter(|(_, slot)| !slot.stream.config().is_memory()).map(|(of, _)| *of);
+        streams.chain(self.key_values.sets())
+    }
+
+    /// Tells the log how large a checkpoint would be, if space is short and it may have grown.
+    pub(super) fn watch_checkpoint_size(&mut self) {
+        if self.checkpoint.is_none() && self.log.checkpoint_may_have_outgrown() {
+            self.measure_checkpoint();
+        }
+    }
+
+    fn measure_checkpoint(&mut self) -> u64 {
+        let (all, mut snapshot) = (self.checkpointed().collect::<Vec<_>>(), Vec::new());
+        let bytes = all.into_iter().filter_map(|of| self.snapshot(of, &mut snapshot)).sum::<usize>() as u64;
+        self.log.set_checkpoint_size(bytes);
+        bytes
+    }
+
+    /// Whether the next checkpoint fits. If not, deletes may have made it smaller: that is looked at from time to time.
+    fn has_space_for_checkpoint(&mut self, now: &Clock) -> bool {
+        let fits = |store: &Self| store.has_space_for_snapshots(store.log.snapshot_bytes_left());
+        if !fits(self) && self.log.checkpoint_may_have_shrunk() && now.tick() >= self.next_measurement {
+            let bytes = self.measure_checkpoint();
+            self.next_measurement = now.tick() + MEASUREMENT_PAUSE_NS.max(bytes as i64 * MEASUREMENT_PAUSE_NS_PER_BYTE);
+            self.timers.insert((self.next_measurement, Wake::Cleaner));
+        }
+        fits(self)
+    }
+
+    fn has_space_for_snapshots(&self, bytes: u64) -> bool {
+        // A stop appends them all at once, in batches of which only one may fit into a small segment.
+        self.log.has_space_for_snapshots(if self.stopping == Stopping::No { bytes } else { 2 * bytes })
+    }
+
+    /// Puts the snapshot of a stream or a set into `out`, and returns its size. `None` if there is no such thing.
+    fn snapshot(&mut self, of: Incarnation, out: &mut Vec<u8>) -> Option<usize> {
+        out.clear();
+        if self.key_values.contains(of) {
+            out.push(OF_SET);
+            self.key_values.snapshot(of, out);
+        } else {
+            self.snapshot_stream(of, out)?;
+        }
+        Some(out.len())
     }
 
     /// A stream with its consumers: configuration, the stream's own, and each consumer's.

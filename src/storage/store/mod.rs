@@ -250,6 +250,8 @@ pub struct Store {
     shrunk: Vec<Incarnation>,
     /// The checkpoint that is being written.
     checkpoint: Option<Snapshots>,
+    /// Earliest time at which a checkpoint that does not fit is measured again.
+    next_measurement: Tick,
     stopping: Stopping,
     cleaner: Cleaner,
     proof: Option<Durable>,
@@ -301,6 +303,7 @@ impl Store {
             removed: Removed::default(),
             shrunk: Vec::new(),
             checkpoint: None,
+            next_measurement: Tick::MIN,
             stopping: Stopping::No,
             cleaner: Cleaner::new(options.cleaning_bytes_per_second),
             proof: None,

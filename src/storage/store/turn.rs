@@ -64,6 +64,7 @@ impl Store {
         }
         debug_assert!(self.access != Access::None || self.log.is_at_rest(), "nothing is appended without files");
         if self.access == Access::ReadWrite {
+            self.watch_checkpoint_size();
             self.go_on_with_checkpoint(now);
             self.clean(now);
             self.log.end_turn(now, &mut self.requests);

@@ -4,7 +4,6 @@ use super::{Event, Log, RETRY_NS};
 use crate::base::clock::Clock;
 use crate::storage::log::format::note::Note;
 use crate::storage::log::request::{DiskFault, Request};
-use crate::storage::log::segments::RESERVED_SEGMENTS;
 
 /// For commits of this size it does not pay to fill files with zeros ahead: that writes everything twice, and what it
 /// saves is not worth it any more.
@@ -36,7 +35,7 @@ impl Log {
             return;
         }
         self.prepare_at = None;
-        if self.segments.more_wanted() || self.segments.has_to_erase() {
+        if self.segments.more_wanted() || self.segments.has_to_erase() || self.segments.checkpoints_want_files(0) {
             let id = self.request_id();
             if let Some((spare, is_old)) = self.segments.next_to_prepare(id) {
                 let fill = is_old || self.commit_bytes < BULK_BYTES;
@@ -44,7 +43,7 @@ impl Log {
             } else {
                 self.prepare_at = Some(now.tick() + RETRY_NS);
             }
-        } else if let Some(spare) = self.segments.take_surplus(RESERVED_SEGMENTS + 2) {
+        } else if let Some(spare) = self.segments.take_surplus() {
             let id = self.request_id();
             self.removing.push((id, spare.slot));
             requests.push(Request::Remove { id, slot: spare.slot });

@@ -23,11 +23,12 @@
 //! in the segment that is being written, in files that are ready, and in the space known to be free; else they are
 //! refused ([`Refused::Full`]). The [reserved segments](super::segments::RESERVED_SEGMENTS) are for everything else.
 //! When a file can be made ready again, because space has come back or a segment was recycled, messages are taken
-//! again.
+//! again. Checkpoints may be larger than the reserve: `space.rs` tells how they find room.
 
 mod append;
 mod commit;
 mod files;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -347,17 +348,6 @@ impl Log {
         let closed = self.closed.iter().rev().find_map(|closed| closed.pending);
         let flying = || self.commit.as_ref()?.batches.iter().rev().find_map(|(_, pending)| *pending);
         closed.or_else(flying).unwrap_or(Pending::NONE)
-    }
-
-    /// What is not flushed, on its way or not, has the rest of the segment that is being written, and half of other
-    /// files: where the next batch does not fit, a segment ends.
-    fn measure_room(&mut self) {
-        let fresh = self.commit.as_ref().filter(|commit| commit.fresh).map(|commit| commit.after.segment);
-        let (no, end) = fresh.map_or((self.tail.segment, self.tail.end), |no| (no, BLOCK_BYTES as u32));
-        let segment = (!self.between_segments).then(|| self.segments.in_use.get(&no)).flatten();
-        let rest = segment.map_or(0, |segment| segment.bytes.saturating_sub(end));
-        let room = u64::from(rest).saturating_add(self.segments.room() / 2);
-        self.room = usize::try_from(room).unwrap_or(usize::MAX);
     }
 
     /// When [`Log::end_turn`] is to be called at the latest, whatever else happens.

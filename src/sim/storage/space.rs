@@ -1,0 +1,105 @@
+//! Full disks under checkpoints that are larger than the reserved segments.
+
+use super::disk::Faults;
+use super::world::{Shape, World};
+use crate::base::clock::Clock;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::stream::{Config, Inbound, Purge, RefusalReason};
+
+const CAPACITY: u64 = 48 << 20;
+const STEP_NS: i64 = 100_000_000;
+
+/// A stream in which each message has a long subject of its own, so that a checkpoint is as large as all messages.
+struct Filler {
+    world: World,
+    of: Incarnation,
+}
+
+impl Filler {
+    fn new(capacity: u64) -> Self {
+        let mut world = World::new(1, Faults::default(), Shape::Bare);
+        world.disk.capacity = capacity;
+        let of = world.store.create_stream(&Clock::at(world.now), Config::default(), b"").0;
+        Self { world, of }
+    }
+
+    fn settle(&mut self) {
+        self.world.step();
+        self.world.settle();
+    }
+
+    /// Whether the next message is taken.
+    fn publish(&mut self) -> bool {
+        let World { store, now, .. } = &mut self.world;
+        let subject = format!("{:03000}", store.draft(self.of).expect("is there").last_seq());
+        let message = Inbound { subject: subject.as_bytes(), ..Default::default() };
+        let outcome = store.publish(&Clock::at(*now), self.of, &message);
+        outcome.inspect_err(|refused| assert_eq!(refused.why, RefusalReason::Full)).is_ok()
+    }
+
+    /// Publishes until nothing is taken any more, also after a while.
+    fn fill(&mut self) {
+        while self.soon(Self::publish) {
+            (0..50).take_while(|_| self.publish()).for_each(drop);
+        }
+    }
+
+    /// Whether something is true within a few seconds.
+    fn soon(&mut self, mut is_true: impl FnMut(&mut Self) -> bool) -> bool {
+        (0..30).any(|_| {
+            self.world.now += STEP_NS;
+            self.settle();
+            is_true(self)
+        })
+    }
+
+    fn assert_flushed(&mut self, pending: Pending) {
+        assert!(self.soon(|it| it.world.face.is_proven(pending)), "not flushed: {:?}", self.world.store.log());
+    }
+
+    fn assert_recovers_by_deletion(&mut self) {
+        let World { store, now, face, .. } = &mut self.world;
+        let deleted = store.delete_stream(&Clock::at(*now), self.of, face).expect("is there");
+        self.of = store.create_stream(&Clock::at(*now), Config::default(), b"").0;
+        self.assert_flushed(deleted);
+        self.fill();
+        assert!(self.messages() > 1000, "{} messages: {:?}", self.messages(), self.world.store.log());
+    }
+
+    fn messages(&self) -> u64 {
+        self.world.store.stream(self.of).expect("is there").messages()
+    }
+}
+
+#[test]
+fn a_purge_of_some_messages_gives_space_back() {
+    let mut filler = Filler::new(CAPACITY);
+    filler.fill();
+    for _ in 0..3 {
+        let purge = Purge { keep: 1000, ..Purge::default() };
+        assert!(filler.soon(|it| matches!(it.world.store.purge(&Clock::at(it.world.now), it.of, &purge), Ok(Some(_)))));
+        filler.fill();
+        assert!(filler.messages() > 2000, "{} messages: {:?}", filler.messages(), filler.world.store.log());
+    }
+    filler.assert_recovers_by_deletion();
+}
+
+/// Somebody else fills the disk in the middle of a checkpoint.
+#[test]
+fn a_checkpoint_leaves_the_reserve_to_deletes() {
+    let mut filler = Filler::new(1 << 40);
+    while filler.messages() < 4000 || !filler.world.store.log().is_checkpointing() {
+        assert!((0..50).all(|_| filler.publish()));
+        (0..3).for_each(|_| filler.world.step());
+    }
+    let disk = &mut filler.world.disk;
+    disk.capacity -= disk.free();
+    filler.fill();
+    let messages = filler.messages();
+    for clean in [true, false] {
+        filler.world.restart(clean);
+        filler.settle();
+        assert_eq!(filler.messages(), messages);
+    }
+    filler.assert_recovers_by_deletion();
+}

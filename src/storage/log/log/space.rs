@@ -1,0 +1,75 @@
+//! How the space that is left is shared between messages and checkpoints.
+//!
+//! A segment is used again only after two more checkpoints, so a log that cannot write those never gets space back.
+//! Messages therefore leave room for them. Should that room be lost all the same, to another user of the disk, no
+//! checkpoint is written that would use up the reserve: deletes are still recorded, and make the next one smaller.
+
+use super::Log;
+use crate::storage::log::ids::BLOCK_BYTES;
+
+/// A checkpoint's size is measured again only when the log has grown by this share of it.
+const GROWTH_SHARE: u64 = 8;
+
+/// Bytes of files that snapshots take at most: where their next batch does not fit, a small segment ends early.
+fn footprint(snapshot_bytes: u64) -> u64 {
+    snapshot_bytes + snapshot_bytes / 2
+}
+
+impl Log {
+    /// What is not flushed, on its way or not, has the rest of the segment that is being written, and half of other
+    /// files: where the next batch does not fit, a segment ends. A segment that was taken from the reserve is not for
+    /// messages.
+    pub(super) fn measure_room(&mut self) {
+        self.segments.for_checkpoints = footprint(self.checkpoints.bytes_to_come());
+        let room =
+            self.rest_of_segment().saturating_sub(self.segments.deficit()).saturating_add(self.segments.room() / 2);
+        self.room = usize::try_from(room).unwrap_or(usize::MAX);
+    }
+
+    fn rest_of_segment(&self) -> u64 {
+        let fresh = self.commit.as_ref().filter(|commit| commit.fresh).map(|commit| commit.after.segment);
+        let (no, end) = fresh.map_or((self.tail.segment, self.tail.end), |no| (no, BLOCK_BYTES as u32));
+        let segment = (!self.between_segments).then(|| self.segments.in_use.get(&no)).flatten();
+        segment.map_or(0, |segment| segment.bytes.saturating_sub(end).into())
+    }
+
+    /// Bytes of snapshots that the checkpoint under way, or else the next one, is expected to write from now on.
+    #[must_use]
+    pub(crate) fn snapshot_bytes_left(&self) -> u64 {
+        self.checkpoints.bytes_left()
+    }
+
+    /// Whether so many bytes of snapshots leave the reserve alone, or at least half of what is left of it.
+    #[must_use]
+    pub(crate) fn has_space_for_snapshots(&self, bytes: u64) -> bool {
+        let space = self.rest_of_segment().saturating_add(self.segments.space());
+        footprint(bytes) <= space - self.segments.reserve().min(space / 2)
+    }
+
+    /// Whether what was written since the size of a checkpoint was last known may have outgrown the room for messages. No
+    /// record adds more than its own size to a snapshot.
+    #[must_use]
+    pub(crate) fn checkpoint_may_have_outgrown(&self) -> bool {
+        let growth = self.checkpoints.growth();
+        growth > self.checkpoints.size() / GROWTH_SHARE && footprint(3 * growth) > self.segments.room()
+    }
+
+    /// Whether anything was written since the size of a checkpoint was last known.
+    #[must_use]
+    pub(crate) fn checkpoint_may_have_shrunk(&self) -> bool {
+        self.checkpoints.growth() > 0
+    }
+
+    /// The snapshots of a checkpoint would have so many bytes now.
+    pub(crate) fn set_checkpoint_size(&mut self, bytes: u64) {
+        self.checkpoints.set_size(bytes);
+        self.measure_room();
+    }
+
+    /// Gives up the checkpoint under way, which has `left` bytes of snapshots to write and no space for them. What it has
+    /// written is passed over, as after a crash.
+    pub(crate) fn abandon_checkpoint(&mut self, left: u64) {
+        self.checkpoints.abandon(left, self.pending());
+        self.measure_room();
+    }
+}
