@@ -121,7 +121,7 @@ fn memory_is_as_promised() {
     // What goes gives its memory back.
     let before = allocated();
     let mut draft = Draft::new(&stream);
-    draft.on(&stream).purge(&Purge::default(), &mut Nowhere).expect("nothing has to be read");
+    draft.on(&stream).purge(&Purge::default(), &mut Nowhere).expect("there is room").expect("nothing has to be read");
     draft.commit(&mut stream, None, &mut Nowhere);
     assert!(before - allocated() > 15 * MIB);
 }

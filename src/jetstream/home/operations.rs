@@ -156,7 +156,7 @@ impl<'a> StoreView<'a> {
             Operation::Remove { of, seq } => (store.remove(now, of, seq)?, Outcome::Nothing),
             Operation::Erase { of, seq } => (store.erase(now, of, seq)?.ok_or(Denied::Later)?, Outcome::Nothing),
             Operation::Purge { of, purge } => {
-                let Purged { count, after } = store.purge(now, of, &purge).expect(EXISTS).ok_or(Denied::Later)?;
+                let Purged { count, after } = store.purge(now, of, &purge)?.ok_or(Denied::Later)?;
                 (after, Outcome::Purged(count))
             }
             Operation::CreateConsumer { of, config, origin, meta } => {

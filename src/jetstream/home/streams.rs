@@ -23,7 +23,7 @@ use crate::jetstream::records::StreamRecord;
 use crate::shard::service::Subscription;
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::Barrier;
-use crate::storage::stream::{Purge, State};
+use crate::storage::stream::{Purge, RefusalReason, State};
 
 /// Subjects that one answer tells the numbers of.
 const SUBJECTS_PER_PAGE: usize = 100_000;
@@ -475,6 +475,9 @@ impl Home {
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
             Err(Denied::Later) => self.leader.tasks.push(Task::Purge(asker, of, wish)),
+            Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
+                self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
+            }
             other => unreachable!("a purge has ended with {other:?}"),
         }
     }

@@ -1,4 +1,4 @@
-//! Full disks under checkpoints that are larger than the reserved segments.
+//! Full disks under checkpoints and removals that are larger than the reserved segments.
 
 use super::disk::Faults;
 use super::world::{Shape, World};
@@ -9,18 +9,20 @@ use crate::storage::stream::{Config, Inbound, Purge, RefusalReason};
 const CAPACITY: u64 = 48 << 20;
 const STEP_NS: i64 = 100_000_000;
 
-/// A stream in which each message has a long subject of its own, so that a checkpoint is as large as all messages.
+/// A stream of empty messages with long subjects, so that the records of their removal are as large as they are.
 struct Filler {
     world: World,
     of: Incarnation,
+    /// Subjects that are used in turn. If each message has its own, a checkpoint is as large as all messages too.
+    subjects: u64,
 }
 
 impl Filler {
-    fn new(capacity: u64) -> Self {
+    fn new(capacity: u64, subjects: u64) -> Self {
         let mut world = World::new(1, Faults::default(), Shape::Bare);
         world.disk.capacity = capacity;
         let of = world.store.create_stream(&Clock::at(world.now), Config::default(), b"").0;
-        Self { world, of }
+        Self { world, of, subjects }
     }
 
     fn settle(&mut self) {
@@ -31,7 +33,7 @@ impl Filler {
     /// Whether the next message is taken.
     fn publish(&mut self) -> bool {
         let World { store, now, .. } = &mut self.world;
-        let subject = format!("{:03000}", store.draft(self.of).expect("is there").last_seq());
+        let subject = format!("{:03000}", store.draft(self.of).expect("is there").last_seq() % self.subjects);
         let message = Inbound { subject: subject.as_bytes(), ..Default::default() };
         let outcome = store.publish(&Clock::at(*now), self.of, &message);
         outcome.inspect_err(|refused| assert_eq!(refused.why, RefusalReason::Full)).is_ok()
@@ -73,7 +75,7 @@ impl Filler {
 
 #[test]
 fn a_purge_of_some_messages_gives_space_back() {
-    let mut filler = Filler::new(CAPACITY);
+    let mut filler = Filler::new(CAPACITY, u64::MAX);
     filler.fill();
     for _ in 0..3 {
         let purge = Purge { keep: 1000, ..Purge::default() };
@@ -84,10 +86,33 @@ fn a_purge_of_some_messages_gives_space_back() {
     filler.assert_recovers_by_deletion();
 }
 
+#[test]
+fn removals_go_through_the_reserve_in_steps() {
+    let limits = [
+        Config { max_messages: Some(10), ..Config::default() },
+        Config { max_bytes: Some(30_000), ..Config::default() },
+        Config { max_age: Some(STEP_NS), ..Config::default() },
+        Config { max_per_subject: Some(1), ..Config::default() },
+    ];
+    for limit in limits.into_iter().map(Some).chain([None]) {
+        let mut filler = Filler::new(CAPACITY / 3, 10);
+        filler.fill();
+        assert!(filler.messages() > 3000, "{} messages", filler.messages());
+        let (store, now) = (&mut filler.world.store, Clock::at(filler.world.now));
+        match limit.clone() {
+            Some(config) => assert!(store.update_stream(&now, filler.of, config, b"").is_ok()),
+            None => assert!(store.purge(&now, filler.of, &Purge { keep: 10, ..Purge::default() }).is_ok()),
+        }
+        let is_done = |it: &mut Filler| it.world.store.state(it.of).is_ok_and(|state| state.is_some());
+        assert!(filler.soon(is_done) && filler.messages() <= 10, "{limit:?}: {:?}", filler.world.store.log());
+        assert!(filler.soon(Filler::publish), "{limit:?}: {:?}", filler.world.store.log());
+    }
+}
+
 /// Somebody else fills the disk in the middle of a checkpoint.
 #[test]
 fn a_checkpoint_leaves_the_reserve_to_deletes() {
-    let mut filler = Filler::new(1 << 40);
+    let mut filler = Filler::new(1 << 40, u64::MAX);
     while filler.messages() < 4000 || !filler.world.store.log().is_checkpointing() {
         assert!((0..50).all(|_| filler.publish()));
         (0..3).for_each(|_| filler.world.step());

@@ -7,7 +7,7 @@ use super::{Access, NO_STREAM, NotFound, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::storage::log::{Control, Durable, Incarnation, Kind, Pending, Urgency};
 use crate::storage::stream::{
-    self, Admitted, BatchRefused, Draft, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
+    self, Admitted, BatchRefused, Draft, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
 };
 
 impl Store {
@@ -160,13 +160,13 @@ impl Store {
     /// Removes messages. `Ok(None)` if something has to be read first: ask again after the next turn.
     ///
     /// # Errors
-    /// There is no such stream.
-    pub fn purge(&mut self, now: &Clock, of: Incarnation, purge: &Purge<'_>) -> Result<Option<Purged>, NotFound> {
-        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NotFound)?;
+    /// There is no such stream, or the disk is too full for the record of all that a filter has chosen.
+    pub fn purge(&mut self, now: &Clock, of: Incarnation, purge: &Purge<'_>) -> Result<Option<Purged>, Refused> {
+        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
         let purged = draft.on(stream).purge(purge, &mut recorder);
         self.decided(of, &[]);
         self.expedite(of);
-        Ok(purged)
+        purged.map_err(|Full| Refused { why: RefusalReason::Full, after: Pending::NONE })
     }
 
     /// The number of the last message of a subject, committed or not; 0 if there is none. `None` if something has to be

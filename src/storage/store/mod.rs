@@ -238,6 +238,8 @@ pub struct Store {
     searches: VecDeque<MessageSearch>,
     /// Reads that have failed, oldest first, until they may be tried again.
     failed_reads: VecDeque<reads::FailedRead>,
+    /// Streams that wait until the log has room for their removals.
+    paused: BTreeSet<Incarnation>,
     /// Who waits for a flush, in order.
     unproven: VecDeque<(Pending, Wake)>,
     /// Runs of transactions that are not complete.
@@ -295,6 +297,7 @@ impl Store {
             waiters: BTreeMap::new(),
             searches: VecDeque::new(),
             failed_reads: VecDeque::new(),
+            paused: BTreeSet::new(),
             unproven: VecDeque::new(),
             parts: HashMap::new(),
             requests: Vec::new(),

@@ -41,6 +41,13 @@ impl Recorder for StreamRecorder<'_> {
         }
     }
 
+    fn has_room_for_removals(&self, bytes: usize) -> bool {
+        match &self.destination {
+            Destination::Log(log) => log.has_room_for_removals(bytes),
+            Destination::Memory(_) | Destination::Nowhere => true,
+        }
+    }
+
     #[inline]
     fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
         let Entry { first_live, messages, changes, urgency } = *entry;

@@ -45,6 +45,9 @@ impl Store {
             self.wake(wake);
         }
         self.retry_failed_reads(now);
+        if !self.paused.is_empty() && self.log.admit_removals() {
+            std::mem::take(&mut self.paused).into_iter().for_each(|of| self.wake(Wake::Stream(of)));
+        }
         // Woken during this loop: handled next turn.
         for _ in 0..self.dirty.len() {
             let Some(wake) = self.dirty.pop_front() else { break };

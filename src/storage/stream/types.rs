@@ -208,12 +208,18 @@ pub type RecordBytes = SmallVec<[u32; 2]>;
 
 /// Where a stream's entries go.
 pub trait Recorder {
-    /// Whether the next entry may hold these messages. Entries without messages are always taken, from the reserve that
-    /// a log keeps for them.
+    /// Whether the next entry may hold these messages. Entries without messages are taken from the reserve that a log
+    /// keeps for them.
     ///
     /// # Errors
     /// There is no room.
     fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full>;
+
+    /// Whether the next entry may hold about so many bytes of removals.
+    fn has_room_for_removals(&self, bytes: usize) -> bool {
+        let _ = bytes;
+        true
+    }
 
     /// Appends an entry, and pushes to `record_bytes` once per message. Returns what commits it.
     fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending;

@@ -3,12 +3,19 @@
 //! A segment is used again only after two more checkpoints, so a log that cannot write those never gets space back.
 //! Messages therefore leave room for them. Should that room be lost all the same, to another user of the disk, no
 //! checkpoint is written that would use up the reserve: deletes are still recorded, and make the next one smaller.
+//!
+//! Removals take space too, long before they give any back: the record of a removed message may be half as large as the
+//! message. They go through the reserve in steps, and pause while checkpoints free the segments that they have filled.
 
 use super::Log;
 use crate::storage::log::ids::BLOCK_BYTES;
+use crate::storage::log::segments::RESERVED_SEGMENTS;
 
 /// A checkpoint's size is measured again only when the log has grown by this share of it.
 const GROWTH_SHARE: u64 = 8;
+
+/// Removals of so many bytes always find room, and no more wait for a flush while the reserve is in use.
+const SMALL_REMOVAL_BYTES: usize = 64 << 10;
 
 /// Bytes of files that snapshots take at most: where their next batch does not fit, a small segment ends early.
 fn footprint(snapshot_bytes: u64) -> u64 {
@@ -42,8 +49,37 @@ impl Log {
     /// Whether so many bytes of snapshots leave the reserve alone, or at least half of what is left of it.
     #[must_use]
     pub(crate) fn has_space_for_snapshots(&self, bytes: u64) -> bool {
-        let space = self.rest_of_segment().saturating_add(self.segments.space());
+        let space = self.space();
         footprint(bytes) <= space - self.segments.reserve().min(space / 2)
+    }
+
+    fn space(&self) -> u64 {
+        self.rest_of_segment().saturating_add(self.segments.space())
+    }
+
+    /// Bytes that removals may take. The rest is most of one segment, in which checkpoints free the one before.
+    fn removal_room(&self) -> u64 {
+        let (reserve, checkpoint) = (self.segments.reserve(), footprint(self.checkpoints.size()));
+        let kept = reserve / RESERVED_SEGMENTS as u64 * 3 / 4 + checkpoint + checkpoint.min(reserve);
+        self.space().saturating_sub(kept + self.unflushed() as u64)
+    }
+
+    /// Whether one entry may hold so many bytes of removals.
+    #[must_use]
+    pub(crate) fn has_room_for_removals(&self, bytes: usize) -> bool {
+        bytes <= SMALL_REMOVAL_BYTES || footprint(bytes as u64) <= self.removal_room()
+    }
+
+    /// Whether streams may go on removing what limits demand. If not, the log sees to it that they may again.
+    pub(crate) fn admit_removals(&mut self) -> bool {
+        if self.unflushed() < self.room {
+            return true;
+        }
+        let has_room = self.removal_room() > 0;
+        // As after a message that was refused, checkpoints are hurried.
+        self.segments.wanted |= !has_room;
+        self.expedite(self.pending());
+        has_room && self.unflushed() <= SMALL_REMOVAL_BYTES
     }
 
     /// Whether what was written since the size of a checkpoint was last known may have outgrown the room for messages. No

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 use self::cache::{DecodedRun, Looked, MessageSearch, READ_BYTES};
 use super::recording::StreamRecorder;
-use super::{FileOf, Notice, ReadError, Store, StreamSlot, Wake};
+use super::{Access, FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Incarnation, Position, RequestId, SegmentNo};
 use crate::storage::stream::{Block, Draft, Inbound, Settled, Stream};
@@ -354,11 +354,17 @@ impl Store {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.dirty = false;
         }
+        if self.pause_for_room(of) {
+            return;
+        }
         let was_delayed = self.slot(of).is_some_and(|slot| slot.doubtful.delays_state());
         self.review(now, of);
         self.has_found |= was_delayed && self.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
         // Each round has read one block; what is not in memory ends it.
         for _ in 0..SETTLE_ROUNDS {
+            if self.pause_for_room(of) {
+                return;
+            }
             let Some(settled) =
                 self.decide_unasked(now, of, |stream, draft, recorder| draft.settle(stream, now, recorder))
             else {
@@ -389,6 +395,17 @@ impl Store {
             }
         }
         self.wake(Wake::Stream(of));
+    }
+
+    /// Whether a stream has to wait before it settles, because the log has no room for what it might remove.
+    fn pause_for_room(&mut self, of: Incarnation) -> bool {
+        let pauses = self.access == Access::ReadWrite
+            && !self.log.admit_removals()
+            && self.slot(of).is_some_and(|slot| !slot.stream.config().is_memory());
+        if pauses {
+            self.paused.insert(of);
+        }
+        pauses
     }
 
     /// Lets a stream make decisions of its own, which may store markers.

@@ -102,6 +102,7 @@ impl Decider<'_> {
         recorder: &mut impl Recorder,
     ) -> Result<Admitted, RefusalReason> {
         let replaced = self.replaced_by(messages)?;
+        self.reserve_for(&replaced, recorder).map_err(|Full| RefusalReason::Full)?;
         let wanted = || (first.seq..).zip(messages).filter(|(_, message)| !message.unwanted);
         let records: SmallVec<[Message<'_>; 1]> =
             wanted().map(|(seq, message)| message.record(seq, first.time)).collect();

@@ -60,7 +60,7 @@ impl Decider<'_> {
             };
             if !is_exempt {
                 self.draft.config.aged_at(now, details.time).filter(|due| *due <= now.tick())?;
-                *budget -= 1;
+                self.spend(budget, Some(details));
                 self.retire(now, seq, Some(details), recorder);
             }
             self.draft.aged_upto = seq;

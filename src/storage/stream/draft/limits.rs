@@ -91,14 +91,15 @@ impl Decider<'_> {
             return;
         }
         while *budget > 0 && self.draft.has_too_many() {
-            *budget -= 1;
-            self.evict(self.draft.first, None, Cause::Other);
+            let details = self.details(self.draft.first);
+            self.spend(budget, details);
+            self.evict(self.draft.first, details, Cause::Other);
         }
         while *budget > 0
             && self.draft.has_too_many_bytes()
             && let Some(details) = self.details(self.draft.first)
         {
-            *budget -= 1;
+            self.spend(budget, Some(details));
             self.evict(self.draft.first, Some(details), Cause::Other);
         }
     }

@@ -10,6 +10,8 @@ use crate::storage::stream::change::Cause;
 
 /// Purges that one stream looks up messages for at the same time; others wait.
 const GATHERS_MAX: usize = 16;
+/// Usual bytes of a recorded change, without its subject.
+const CHANGE_BYTES: usize = 4;
 
 /// Messages of some subjects, gathered by reading.
 #[derive(Debug)]
@@ -52,19 +54,23 @@ type Victim = (u64, Option<Known>);
 impl Decider<'_> {
     /// Removes messages. All go at once, and the count is exact. `None` if something has to be read first: settle, then
     /// ask again with the same request.
-    pub fn purge(&mut self, purge: &Purge<'_>, recorder: &mut impl Recorder) -> Option<Purged> {
+    ///
+    /// # Errors
+    /// The log has no room for the list of what a filter has chosen.
+    pub fn purge(&mut self, purge: &Purge<'_>, recorder: &mut impl Recorder) -> Result<Option<Purged>, Full> {
         let upto = purge.below.map_or(self.draft.last, |below| below.saturating_sub(1).min(self.draft.last));
         let before = self.draft.messages;
         match purge.filter.filter(|filter| *filter != b">") {
             None => self.purge_upto(upto, purge.keep),
             Some(filter) => {
-                let mut victims = self.victims(filter, Purpose::Purge, upto)?;
+                let Some(mut victims) = self.victims(filter, Purpose::Purge, upto) else { return Ok(None) };
                 victims.retain(|(seq, _)| self.is_live(*seq));
                 victims.truncate((victims.len() as u64).saturating_sub(purge.keep) as usize);
+                self.reserve_for(&victims, recorder)?;
                 self.evict_all(victims);
             }
         }
-        Some(Purged { count: before - self.draft.messages, after: self.record(&[], Urgency::Now, recorder) })
+        Ok(Some(Purged { count: before - self.draft.messages, after: self.record(&[], Urgency::Now, recorder) }))
     }
 
     /// Removes everything up to a number but the newest `keep`.
@@ -119,6 +125,22 @@ impl Decider<'_> {
             .iter()
             .flat_map(|filter| self.victims(filter, Purpose::Rollup, upto).expect("it is found"))
             .collect())
+    }
+
+    /// Whether the log has room for the record that removes these messages.
+    #[inline]
+    pub(super) fn reserve_for(&self, victims: &[Victim], recorder: &impl Recorder) -> Result<(), Full> {
+        let mut before = (0, None);
+        let bytes = victims.iter().map(|(seq, known)| {
+            let subject = known.map(|known| known.subject);
+            let (seq_before, subject_before) = std::mem::replace(&mut before, (*seq, subject));
+            match subject {
+                None if *seq == seq_before + 1 => 0,
+                Some(id) if subject != subject_before => CHANGE_BYTES + self.stream.subjects.text(id).len(),
+                _ => CHANGE_BYTES,
+            }
+        });
+        if victims.is_empty() || recorder.has_room_for_removals(bytes.sum()) { Ok(()) } else { Err(Full) }
     }
 
     #[inline]

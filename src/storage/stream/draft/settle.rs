@@ -8,6 +8,8 @@ use crate::storage::stream::learning::Reading;
 
 /// Messages that one call removes at most, so that it does not last.
 const SLICE: usize = 4096;
+/// A message counts once more for each so many bytes of its subject, so that the record of a slice is small too.
+const SLICE_SUBJECT_BYTES: usize = 64;
 
 /// A block that is to be read, and why.
 #[derive(Debug)]
@@ -97,6 +99,13 @@ impl Draft {
 }
 
 impl Decider<'_> {
+    /// Takes a message that goes off what is left of a slice.
+    #[inline]
+    pub(super) fn spend(&self, budget: &mut usize, details: Option<Details<'_>>) {
+        let subject = details.map_or(0, |details| self.draft.queue.subject(details.subject).len());
+        *budget = budget.saturating_sub(1 + subject / SLICE_SUBJECT_BYTES);
+    }
+
     fn settle(&mut self, now: &Clock, vague: Option<SubjectId>, recorder: &mut impl Recorder) -> Settled {
         let (mut budget, mut more_expire, mut unknown_age) = (SLICE, false, None);
         // What a subject had too many of goes first: what has expired since was still one of them.

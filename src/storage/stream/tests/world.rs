@@ -481,7 +481,7 @@ impl World {
         self.settle();
         let purge = Purge { filter, below, keep };
         let count = loop {
-            match self.decide(|decider, log| decider.purge(&purge, log)) {
+            match self.decide(|decider, log| decider.purge(&purge, log).unwrap()) {
                 Some(purged) => break purged.count,
                 None => self.settle(),
             }
@@ -491,7 +491,7 @@ impl World {
 
     pub(super) fn purge_unchecked(&mut self, below: u64) {
         let purge = Purge { below: Some(below), ..Purge::default() };
-        self.decide(|decider, log| decider.purge(&purge, log)).unwrap();
+        self.decide(|decider, log| decider.purge(&purge, log).unwrap()).unwrap();
         self.catch_up();
     }
 
