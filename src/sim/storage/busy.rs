@@ -205,6 +205,30 @@ fn work_goes_on_between_the_slices_of_a_snapshot() {
     assert_eq!((after.messages, after.last_seq, after.bytes), (before.messages, before.last_seq, before.bytes));
 }
 
+/// Schedules and markers are stored while a rollup waits for its search, which must not begin again for each.
+#[test]
+fn a_rollup_gets_its_turn_among_other_messages() {
+    for durability in [stream::Durability::Flushed, stream::Durability::Memory] {
+        let mut world = World::new(11, Faults::default(), Shape::Bare);
+        let of = stream(&mut world, stream::Config { durability, ..Default::default() });
+        for number in 0..5000 {
+            publish(&mut world, of, ["a", "b"][number % 2], &[1; 1000]);
+        }
+        let rollup = Inbound { subject: b"a", rollup: stream::Rollup::Subject, ..Default::default() };
+        let mut others = 2500;
+        while world.store.publish(&Clock::at(world.now), of, &rollup).is_err() {
+            assert!(others < 3500, "{durability:?}: the rollup is still waiting");
+            for subject in ["a", "b"] {
+                publish(&mut world, of, subject, b"");
+            }
+            others += 1;
+            world.step();
+        }
+        world.settle();
+        assert_eq!(world.store.stream(of).map(stream::Stream::messages), Some(others + 1), "{durability:?}");
+    }
+}
+
 /// A copy gets the numbers and times of its original, with its gaps, and goes on from there.
 #[test]
 fn copies_keep_numbers_and_times() {

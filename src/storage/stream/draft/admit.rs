@@ -147,6 +147,7 @@ impl Decider<'_> {
             return draft.queue.push(&Change::Skip { seq, time, id: message.id });
         }
         let stored = draft.config.stored(&message.record(seq, time));
+        draft.gathers.iter_mut().for_each(|gather| gather.follow(seq, message.subject));
         draft.messages += 1;
         draft.bytes += u64::from(stored.size);
         draft.queue.push(&Change::Store(stored).map(|subject| Subject::Given(subject)));

@@ -85,6 +85,7 @@ pub struct Draft {
     /// What the block that was asked for is read for.
     search: Option<Box<BlockSearch>>,
     gathers: Vec<Gather>,
+    next_sweep: Tick,
 }
 
 /// A draft on its stream.
@@ -123,6 +124,7 @@ impl Draft {
             missed_upto: 0,
             search: None,
             gathers: Vec::new(),
+            next_sweep: Tick::MIN,
         };
         draft.on(stream).find_crowded();
         draft

@@ -10,6 +10,8 @@ use crate::storage::stream::change::Cause;
 
 /// Purges that one stream looks up messages for at the same time; others wait.
 const GATHERS_MAX: usize = 16;
+/// The search for a rollup ends when nobody has asked for it for this long, or for twice as long.
+const SWEEP_NS: i64 = 5_000_000_000;
 /// Usual bytes of a recorded change, without its subject.
 const CHANGE_BYTES: usize = 4;
 
@@ -22,6 +24,8 @@ pub(super) struct Gather {
     pub(super) next: u64,
     pub(super) upto: u64,
     found: Seqs,
+    /// It was asked for since the last sweep.
+    is_wanted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,14 @@ impl Gather {
     /// A message of a block that is read.
     pub(super) fn look_at(&mut self, seq: u64, subject: &[u8]) {
         if (self.next..=self.upto).contains(&seq) && selects(&self.filter, subject) {
+            self.found.insert(seq);
+        }
+    }
+
+    /// A message is stored. A rollup replaces those too that come while it waits.
+    #[inline]
+    pub(super) fn follow(&mut self, seq: u64, subject: &[u8]) {
+        if self.purpose == Purpose::Rollup && selects(&self.filter, subject) {
             self.found.insert(seq);
         }
     }
@@ -167,21 +179,31 @@ impl Decider<'_> {
 
     /// The place of a search that has looked at everything up to a number; begins it if need be.
     fn search_for(&mut self, filter: &[u8], purpose: Purpose, upto: u64) -> Option<usize> {
-        let is_this = |gather: &Gather| (gather.purpose, gather.upto, &*gather.filter) == (purpose, upto, filter);
+        let is_this = |gather: &Gather| {
+            (gather.purpose, &*gather.filter) == (purpose, filter)
+                && (purpose == Purpose::Rollup || gather.upto == upto)
+        };
         if let Some(place) = self.draft.gathers.iter().position(is_this) {
+            self.draft.gathers[place].is_wanted = true;
             return self.is_gathered(&self.draft.gathers[place]).then_some(place);
         }
-        if purpose == Purpose::Rollup {
-            // Publishes wait for each other: others than for this one are needed no longer.
-            self.draft.gathers.retain(|gather| gather.purpose != purpose || gather.upto == upto);
-        } else if self.draft.gathers.len() >= GATHERS_MAX {
+        if purpose == Purpose::Purge && self.draft.gathers.len() >= GATHERS_MAX {
             // Whoever has wanted the first one that has ended may have given up.
             let ended = self.draft.gathers.iter().position(|gather| self.is_gathered(gather));
             self.draft.gathers.remove(ended?);
         }
         let (next, found) = (self.draft.first, Seqs::default());
-        self.draft.gathers.push(Gather { filter: filter.into(), purpose, next, upto, found });
+        self.draft.gathers.push(Gather { filter: filter.into(), purpose, next, upto, found, is_wanted: true });
         None
+    }
+
+    /// Ends the searches for rollups that were given up: each costs every publish a look.
+    pub(super) fn sweep_gathers(&mut self, now: &Clock) {
+        let Draft { gathers, next_sweep, .. } = self.draft;
+        if !gathers.is_empty() && now.tick() >= *next_sweep {
+            gathers.retain_mut(|gather| gather.purpose == Purpose::Purge || std::mem::take(&mut gather.is_wanted));
+            *next_sweep = now.tick() + SWEEP_NS;
+        }
     }
 
     /// Messages whose subject `filter` matches, ascending, if each of them is known.

@@ -108,6 +108,7 @@ impl Decider<'_> {
 
     fn settle(&mut self, now: &Clock, vague: Option<SubjectId>, recorder: &mut impl Recorder) -> Settled {
         let (mut budget, mut more_expire, mut unknown_age) = (SLICE, false, None);
+        self.sweep_gathers(now);
         // What a subject had too many of goes first: what has expired since was still one of them.
         self.enforce_subjects(&mut budget);
         if self.draft.crowded.is_empty() {
