@@ -96,6 +96,18 @@ fn messages_are_as_old_as_they_are() {
     }
 }
 
+#[test]
+fn an_age_that_is_raised_during_an_outage_saves_the_messages() {
+    let mut world = with_options(|options| options.limits.of_all.max_age = Duration::from_secs(60));
+    world.store(0, "foo", "1");
+    world.skip(HOUR);
+    world.options.limits.of_all.max_age = Duration::from_secs(86_400);
+    world.kill(2);
+    world.settle();
+    let channel = world.channel("foo");
+    assert_eq!((channel.first_seq, channel.last_seq), (1, 1));
+}
+
 /// The times that subscribers see never go back, over a restart neither, and are those of the calendar when it is right
 /// again. Whoever asks for the messages of the last minute gets those.
 #[test]

@@ -153,8 +153,12 @@ impl Store {
                 opened.recount(key);
             }
             // Time has passed, and limits that need reads may not have been reached.
-            opened.settle(now, of);
-            opened.expedite(of);
+            if access == Access::ReadWrite {
+                // Not before the first turn: a face may have higher limits for the stream by now.
+                opened.wake_stream(of);
+            } else {
+                opened.settle(now, of);
+            }
         }
         Opened { store: opened, report }
     }
