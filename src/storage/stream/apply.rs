@@ -23,6 +23,7 @@ impl Stream {
                 let subject = self.subjects.find(subject).expect("a message that is accounted for has its subject");
                 self.remove_known(Known { seq, time: 0, subject, size, record }, cause, observer);
             }
+            Change::WriteOff { bytes } => self.bytes -= bytes,
             Change::Configure(config) => {
                 self.config = config;
                 if !self.config.lists_subjects(self.grain) {
@@ -215,8 +216,9 @@ impl Stream {
     /// Takes a message that does not live off all accounts.
     fn account(&mut self, known: &Known, observer: &mut impl Observer) {
         let size = u64::from(known.size);
-        assert!(size <= self.bytes, "message {} has {size} bytes, and the stream {}", known.seq, self.bytes);
-        self.bytes -= size;
+        // What was written off for lost messages is an estimate, and may have been too much.
+        debug_assert!(size <= self.bytes || self.lost > 0, "message {} has {size} of {} bytes", known.seq, self.bytes);
+        self.bytes = self.bytes.saturating_sub(size);
         self.release(known.seq, known.record, observer);
         self.subjects.removed(known.subject, known.seq);
     }

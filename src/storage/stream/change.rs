@@ -42,6 +42,8 @@ pub(crate) enum Change<T> {
     Remove { first: u64, last: u64, cause: Cause },
     /// A message goes if it has not yet, and is taken off the bytes and its subject. `record` is its size in the log.
     Account { seq: u64, size: u32, record: u32, subject: T, cause: Cause },
+    /// So many bytes are taken off for messages that damage has taken. Not recorded, like their removal.
+    WriteOff { bytes: u64 },
     /// The configuration is replaced.
     Configure(Arc<Config>),
 }
@@ -93,6 +95,7 @@ impl<T> Change<T> {
             Self::Account { seq, size, record, ref subject, cause } => {
                 Change::Account { seq, size, record, subject: convert(subject), cause }
             }
+            Self::WriteOff { bytes } => Change::WriteOff { bytes },
             Self::Configure(ref config) => Change::Configure(Arc::clone(config)),
         }
     }
@@ -108,7 +111,7 @@ pub(super) fn encode<'a>(mut at: u64, changes: impl Iterator<Item = Change<&'a [
                 at = stored.seq;
                 continue;
             }
-            Change::Configure(_) | Change::Remove { cause: Cause::Damage, .. } => continue,
+            Change::Configure(_) | Change::WriteOff { .. } | Change::Remove { cause: Cause::Damage, .. } => continue,
             Change::Skip { seq, id, .. } => (if id.is_some() { SKIP_WITH_ID } else { SKIP }, seq),
             Change::Remove { first, .. } => (REMOVE, first),
             Change::Account { seq, .. } => (ACCOUNT, seq),
@@ -139,7 +142,7 @@ pub(super) fn encode<'a>(mut at: u64, changes: impl Iterator<Item = Change<&'a [
                 put_bytes(out, if subject == subject_before { b"" } else { subject });
                 subject_before = subject;
             }
-            Change::Store(_) | Change::Configure(_) => unreachable!("they have no tag"),
+            Change::Store(_) | Change::WriteOff { .. } | Change::Configure(_) => unreachable!("they have no tag"),
         }
     }
 }

@@ -153,7 +153,7 @@ impl Stream {
                 }
                 true
             }
-            Change::Remove { .. } | Change::Store(_) | Change::Configure(_) => true,
+            Change::Remove { .. } | Change::Store(_) | Change::WriteOff { .. } | Change::Configure(_) => true,
         };
         if is_due {
             self.apply(change, observer);

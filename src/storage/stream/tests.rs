@@ -329,9 +329,11 @@ fn what_nobody_can_read_any_more_is_counted_as_lost() {
         world.publish("a");
     }
     world.flush_all();
+    let each = world.draft.bytes() / 50;
     world.unreadable = Some(10..=12);
     world.purge_unchecked(40);
     assert_eq!(world.stream.lost(), 3);
+    assert_eq!(world.draft.bytes(), each * world.draft.messages());
     assert!(world.stream.is_settled());
 }
 

@@ -150,7 +150,7 @@ impl Draft {
                 Change::Skip { seq, .. } => doomed.remove_range(stream.last + 1..=seq),
                 Change::Remove { first, last, .. } => doomed.remove_range(first..=last),
                 Change::Account { seq, .. } => drop(doomed.remove(seq)),
-                Change::Store(_) | Change::Configure(_) => {}
+                Change::Store(_) | Change::WriteOff { .. } | Change::Configure(_) => {}
             }
             stream.apply(change, observer);
         });

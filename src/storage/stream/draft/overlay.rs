@@ -51,7 +51,7 @@ impl Overlay {
                     self.touch(subjects, stored.subject, number).push(kept, lists);
                 }
                 Change::Account { seq, subject, .. } => self.touch(subjects, subject, number).remove(seq),
-                Change::Skip { .. } | Change::Remove { .. } | Change::Configure(_) => {}
+                Change::Skip { .. } | Change::Remove { .. } | Change::WriteOff { .. } | Change::Configure(_) => {}
             }
         }
         self.followed = queue.end();

@@ -87,8 +87,7 @@ impl<'a> Decider<'a> {
     #[inline]
     pub(super) fn account(&mut self, seq: u64, details: Details<'_>, cause: Cause) {
         let Details { subject, size, record, .. } = details;
-        assert!(u64::from(size) <= self.draft.bytes, "message {seq} has {size} of {} bytes", self.draft.bytes);
-        self.draft.bytes -= u64::from(size);
+        self.draft.bytes = self.draft.bytes.saturating_sub(size.into());
         self.draft.owed.remove(seq);
         self.draft.queue.push(&Change::Account { seq, size, record, subject, cause });
     }
@@ -120,6 +119,9 @@ impl<'a> Decider<'a> {
                 seq = self.next_live(seq + 1);
             }
         }
+        if cause == Cause::Damage {
+            self.write_off(range.clone());
+        }
         let (mut start, is_front) = (self.next_live(first), first <= self.draft.first);
         let draft_last = self.draft.last;
         while start <= last.min(draft_last) {
@@ -140,6 +142,19 @@ impl<'a> Decider<'a> {
             self.draft.owed.remove_range(range);
         }
         self.draft.queue.push(&Change::Remove { first, last, cause });
+    }
+
+    /// Takes lost messages off the bytes, as if they had the average size: limits would evict others in their place for
+    /// ever. Under a limit per subject they count until their subjects get new messages, which accounts for them exactly.
+    fn write_off(&mut self, range: RangeInclusive<u64>) {
+        let lost = self.live_in(range.clone()) + self.draft.owed.count(range);
+        if lost == 0 || self.draft.config.max_per_subject.is_some() {
+            return;
+        }
+        let counted = self.draft.messages + self.draft.owed.len();
+        let bytes = (u128::from(self.draft.bytes) * u128::from(lost) / u128::from(counted)) as u64;
+        self.draft.bytes -= bytes;
+        self.draft.queue.push(&Change::WriteOff { bytes });
     }
 
     /// No message below `from` will live.

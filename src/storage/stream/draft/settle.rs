@@ -80,7 +80,7 @@ impl Draft {
             if let Change::Account { seq, size, subject, .. } = change
                 && stream.owed.contains(seq)
             {
-                state.bytes -= u64::from(size);
+                state.bytes = state.bytes.saturating_sub(size.into());
                 let count = gone.entry(subject).or_default();
                 *count += 1;
                 let counted = stream.subjects.find(subject).map(|id| stream.subjects.get(id).count);
