@@ -196,6 +196,11 @@ impl Checkpoints {
         self.previous.map(|checkpoint| checkpoint.floor)
     }
 
+    /// What [`Checkpoints::floor`] will be when one more is complete.
+    pub(super) fn next_floor(&self) -> Option<Position> {
+        self.last.map(|checkpoint| checkpoint.floor)
+    }
+
     /// Whether it is time for the next one.
     pub(super) fn due(&self, segment_bytes: u64) -> bool {
         let interval = INTERVAL_BYTES.min(segment_bytes).max(self.bytes * INTERVAL_SIZES);

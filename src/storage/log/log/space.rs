@@ -46,11 +46,13 @@ impl Log {
         self.checkpoints.bytes_left()
     }
 
-    /// Whether so many bytes of snapshots leave the reserve alone, or at least half of what is left of it.
+    /// Whether so many bytes of snapshots leave the reserve alone, or at least half of what is left of it. A checkpoint
+    /// that frees as much as it takes needs to leave only a little.
     #[must_use]
     pub(crate) fn has_space_for_snapshots(&self, bytes: u64) -> bool {
-        let space = self.space();
-        footprint(bytes) <= space - self.segments.reserve().min(space / 2)
+        let (space, reserve) = (self.space(), self.segments.reserve());
+        let kept = if self.freed_by_checkpoint() >= bytes { reserve / RESERVED_SEGMENTS as u64 / 4 } else { reserve };
+        footprint(bytes) <= space - kept.min(space / 2)
     }
 
     fn space(&self) -> u64 {
@@ -59,8 +61,7 @@ impl Log {
 
     /// Bytes that removals may take. The rest is most of one segment, in which checkpoints free the one before.
     fn removal_room(&self) -> u64 {
-        let (reserve, checkpoint) = (self.segments.reserve(), footprint(self.checkpoints.size()));
-        let kept = reserve / RESERVED_SEGMENTS as u64 * 3 / 4 + checkpoint + checkpoint.min(reserve);
+        let kept = self.segments.reserve() / RESERVED_SEGMENTS as u64 * 3 / 4 + footprint(self.checkpoints.size());
         self.space().saturating_sub(kept + self.unflushed() as u64)
     }
 
