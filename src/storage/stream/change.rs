@@ -112,6 +112,8 @@ pub(super) fn encode<'a>(mut at: u64, changes: impl Iterator<Item = Change<&'a [
                 continue;
             }
             Change::Configure(_) | Change::WriteOff { .. } | Change::Remove { cause: Cause::Damage, .. } => continue,
+            // A subject whose messages are all lost has a last one without a number.
+            Change::Account { seq: 0, .. } => continue,
             Change::Skip { seq, id, .. } => (if id.is_some() { SKIP_WITH_ID } else { SKIP }, seq),
             Change::Remove { first, .. } => (REMOVE, first),
             Change::Account { seq, .. } => (ACCOUNT, seq),
@@ -285,6 +287,14 @@ mod tests {
             prop_assert_eq!(decode(&record), Ok(expected));
             let _ = decode(&noise);
         }
+    }
+
+    #[test]
+    fn a_lost_message_without_a_number_is_not_recorded() {
+        let account = |seq, cause| Change::Account { seq, size: 9, record: 9, subject: &b"a"[..], cause };
+        let mut record = Vec::new();
+        encode(5, [account(0, Cause::Damage), account(3, Cause::Other)].into_iter(), &mut record);
+        assert_eq!(decode(&record), Ok(vec![(5, account(3, Cause::Other))]));
     }
 
     #[test]
