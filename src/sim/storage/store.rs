@@ -685,3 +685,34 @@ fn crowded_subjects_do_not_suspend_the_other_limits() {
         assert!(world.store.draft(of).unwrap().bytes() < MAX + MAX / 4);
     }
 }
+
+/// Publishes crowd subjects faster than their oldest messages are read.
+#[test]
+fn crowded_subjects_do_not_suspend_state_and_expiry() {
+    const SUBJECTS: u64 = 100;
+    let mut world = World::new(9, Faults::default(), Shape::Bare);
+    world.options.cache_bytes = 100_000;
+    world.restart(true);
+    let config = stream::Config { max_per_subject: Some(70), allow_expiry: true, ..Default::default() };
+    let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+    let publish = |world: &mut World, number: u64, expires| {
+        let subject = (number % SUBJECTS).to_string();
+        let message = Inbound { subject: subject.as_bytes(), payload: &[0; 1000], expires, ..Default::default() };
+        world.store.publish(&Clock::at(world.now), of, &message).unwrap().seq
+    };
+    for number in 0..70 * SUBJECTS {
+        publish(&mut world, number, None);
+    }
+    world.settle();
+    let expires = Some(world.now + 500_000_000);
+    let (brief, mut barrier) = (publish(&mut world, 0, expires), Barrier::default());
+    let is_served = (0..300).any(|round| {
+        for number in round * 10..(round + 1) * 10 {
+            publish(&mut world, number, None);
+        }
+        world.now += 10_000_000;
+        (0..2).for_each(|_| world.step());
+        round >= 10 && world.store.state_after(of, &mut barrier).unwrap().is_some() && !world.store.will_live(of, brief)
+    });
+    assert!(is_served, "{}", world.describe());
+}

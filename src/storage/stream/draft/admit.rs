@@ -125,6 +125,9 @@ impl Decider<'_> {
         for record in &records {
             self.enforce_subject(record.subject);
         }
+        if self.draft.lag == Lag::Long {
+            self.draft.lag = Lag::Endless;
+        }
         self.enforce_size(&mut { limits::PUBLISH_SLICE });
         let after = self.record(&records, Urgency::Now, recorder);
         Ok(Admitted { seq: self.draft.last, time: first.time, duplicate: false, after })

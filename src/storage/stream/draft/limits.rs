@@ -7,6 +7,19 @@ use crate::storage::stream::change::Cause;
 /// Messages that a publish removes at most for the stream's limits: what is more waits for the settle of the turn.
 pub(super) const PUBLISH_SLICE: usize = 64;
 
+/// How long crowded subjects may hold up readers and expiry while publishes go on.
+const LAG_NS: i64 = 1_000_000_000;
+
+/// How long there have been crowded subjects without a break.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lag {
+    None,
+    Since(Tick),
+    Long,
+    /// Publishes still come, and may crowd subjects as fast as those are read for: nothing waits for the end of that.
+    Endless,
+}
+
 impl Decider<'_> {
     /// Removes the oldest messages of a subject that has too many, or notes that they must be looked for.
     #[inline]
@@ -106,6 +119,15 @@ impl Decider<'_> {
 }
 
 impl Draft {
+    pub(super) fn note_lag(&mut self, now: Tick) {
+        self.lag = match self.lag {
+            _ if self.crowded.is_empty() => Lag::None,
+            Lag::None => Lag::Since(now),
+            Lag::Since(since) if now >= since + LAG_NS => Lag::Long,
+            lag => lag,
+        };
+    }
+
     /// Whether publishes have to wait: the limits on size rest while subjects are read for, and are exceeded by an eighth.
     #[inline]
     pub(super) fn is_overrun(&self) -> bool {

@@ -29,6 +29,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
+use self::limits::Lag;
 use self::overlay::Overlay;
 use self::purge::Gather;
 pub use self::queue::Changes;
@@ -72,6 +73,7 @@ pub struct Draft {
 
     /// Subjects that may have too many messages, each with the number from which its oldest are to be looked for.
     crowded: BTreeMap<Box<[u8]>, u64>,
+    lag: Lag,
     /// Messages whose time is over, and whose subjects have to be read for the markers that they leave.
     overdue: Seqs,
     /// The age limit has seen the messages up to here: those that live are exempt.
@@ -117,6 +119,7 @@ impl Draft {
             expected: Pending::NONE,
             consumed: Pending::NONE,
             crowded: BTreeMap::new(),
+            lag: Lag::None,
             overdue: Seqs::default(),
             aged_upto: 0,
             is_behind: false,

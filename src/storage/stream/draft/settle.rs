@@ -90,11 +90,12 @@ impl Draft {
         (gone.values().sum::<u64>() == stream.owed.len()).then_some(state)
     }
 
-    /// Whether all is decided that the limits demand, and every removed message has its account.
+    /// Whether all is decided that the limits demand, as far as that can be waited for, and every removed message has its
+    /// account.
     #[must_use]
     pub(crate) fn is_settled(&self) -> bool {
         let keeps_limits = self.crowded.is_empty() && !self.has_too_many() && !self.has_too_many_bytes();
-        keeps_limits && !self.is_behind && self.owed.is_empty() && self.overdue.is_empty()
+        (keeps_limits || self.lag == Lag::Endless) && !self.is_behind && self.owed.is_empty() && self.overdue.is_empty()
     }
 }
 
@@ -111,7 +112,8 @@ impl Decider<'_> {
         self.sweep_gathers(now);
         // What a subject had too many of goes first: what has expired since was still one of them.
         self.enforce_subjects(&mut budget);
-        if self.draft.crowded.is_empty() {
+        self.draft.note_lag(now.tick());
+        if matches!(self.draft.lag, Lag::None | Lag::Endless) {
             more_expire = self.expire(now, &mut budget, recorder);
             self.record(&[], Urgency::Now, recorder);
             unknown_age = self.age(now, &mut budget, recorder);
@@ -151,13 +153,8 @@ impl Decider<'_> {
                 return Some((target, stream.block_from(from, upto)));
             }
         }
-        if let Some((text, from)) = self.draft.crowded.first_key_value().map(|(text, from)| (text.clone(), *from)) {
-            self.follow_subjects();
-            let subject = self.subject(&text).expect("a crowded subject has messages").subject;
-            // The overlay has not heard what reads have taught the stream since.
-            let learnt = stream.subjects.find(&text).map_or(0, |id| stream.subjects.get(id).first);
-            let from = self.next_live(from.max(subject.first).max(learnt));
-            return Some((Target::Crowd(text), stream.block_from(from, subject.last)));
+        if self.draft.lag != Lag::Endless && !self.draft.crowded.is_empty() {
+            return self.wanted_for_crowd();
         }
         if let Some(gather) = self.draft.gathers.iter().find(|gather| !self.is_gathered(gather)) {
             return Some((Target::Gather, stream.block_from(gather.next.max(self.draft.first), gather.upto)));
@@ -174,7 +171,18 @@ impl Decider<'_> {
             let is_near = stream.live_in(from..=seq - 1) <= self.live_in(from..=seq - 1) + stream.grain.head as u64;
             return Some((Target::Head, stream.block_from(from, stream.last).filter(|_| is_near)));
         }
-        vague.map(|id| (Target::Last(id), None))
+        self.wanted_for_crowd().or(vague.map(|id| (Target::Last(id), None)))
+    }
+
+    fn wanted_for_crowd(&mut self) -> Option<(Target, Option<Block>)> {
+        let stream = self.stream;
+        let (text, from) = self.draft.crowded.first_key_value().map(|(text, from)| (text.clone(), *from))?;
+        self.follow_subjects();
+        let subject = self.subject(&text).expect("a crowded subject has messages").subject;
+        // The overlay has not heard what reads have taught the stream since.
+        let learnt = stream.subjects.find(&text).map_or(0, |id| stream.subjects.get(id).first);
+        let from = self.next_live(from.max(subject.first).max(learnt));
+        Some((Target::Crowd(text), stream.block_from(from, subject.last)))
     }
 
     fn use_reading(&mut self, now: &Clock, reading: &Reading, target: &Target, recorder: &mut impl Recorder) {
