@@ -4,6 +4,7 @@ use serde_json::json;
 
 use crate::support::Server;
 use crate::support::js_api::JsApi;
+use crate::worker::{request, status};
 
 #[test]
 fn overlapping_and_countless_filters_find_each_subject_once() {
@@ -22,4 +23,16 @@ fn overlapping_and_countless_filters_find_each_subject_once() {
         let headers = std::iter::repeat_with(|| api.0.next_msg().headers.expect("direct answers have headers"));
         assert_eq!(headers.take_while(|headers| headers.starts_with(b"NATS/1.0\r\n")).count(), 701);
     }
+}
+
+/// Before `up_to_seq` the stored subject `s.*` is searched for like a filter, and finds the message of `s.a`.
+#[test]
+fn a_stored_wildcard_brings_no_message_twice() {
+    let server = Server::builder().args(&["-js", "-sd", "store"]).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"subjects": ["s.>"], "allow_direct": true}));
+    api.store("s.a", 1);
+    api.store("s.*", 1);
+    api.0.send(request("$JS.API.DIRECT.GET.S", r#"{"multi_last":["s.>"],"up_to_seq":1}"#));
+    assert_eq!(api.0.next_msgs(2).iter().map(status).collect::<Vec<_>>(), ["", "204 EOB"]);
 }
