@@ -3,6 +3,7 @@
 mod account_purge;
 mod answers;
 mod archives;
+mod async_streams;
 mod audit;
 mod backups;
 mod bad_input;

@@ -469,7 +469,9 @@ impl Home {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         }
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
-            Ok(Applied { after, result: Outcome::Purged(purged) }) => {
+            Ok(Applied { result: Outcome::Purged(purged), .. }) => {
+                // Also in an async stream: consumers deliver the messages until their removal is committed.
+                let after = context.draft(of).pending();
                 self.note_growth(of);
                 self.sweep_schedules(context, of);
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
