@@ -8,6 +8,7 @@ use crate::worker::{HOUR, MS, Worker, request, status};
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_shutdown_is_announced,
     no_wait_ends_at_max_ack_pending,
+    no_wait_ends_during_a_pause,
     the_largest_numbers_are_served,
     a_departed_client_keeps_no_consumer_active,
 });
@@ -37,6 +38,13 @@ fn no_wait_ends_at_max_ack_pending(shards: usize) {
     let pull = json!({"batch": 5, "no_wait": true, "expires": HOUR, "idle_heartbeat": 200 * MS});
     assert_eq!(worker.pull("C", &pull).text(), "x");
     assert_eq!(status(&worker.api.0.next_msg()), "404 No Messages");
+}
+
+fn no_wait_ends_during_a_pause(shards: usize) {
+    let mut worker = Worker::start(shards, "limits");
+    worker.consumer("C", &json!({"pause_until": "2200-01-01T00:00:00Z"}));
+    worker.api.store("s.a", 1);
+    assert_eq!(status(&worker.pull("C", &json!({"no_wait": true}))), "404 No Messages");
 }
 
 fn the_largest_numbers_are_served(shards: usize) {

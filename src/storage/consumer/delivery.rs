@@ -94,7 +94,11 @@ impl Consumer {
     /// What to deliver now.
     pub(crate) fn next(&mut self, now: Tick) -> Want {
         self.expire(now);
-        if self.paused_until.is_some() || self.bucket.as_mut().is_some_and(|bucket| !bucket.allows(now)) {
+        if self.paused_until.is_some() {
+            self.end_no_wait_requests();
+            return Want::Nothing;
+        }
+        if self.bucket.as_mut().is_some_and(|bucket| !bucket.allows(now)) {
             return Want::Nothing;
         }
         while let Some(&seq) = self.queue.front() {
@@ -111,8 +115,9 @@ impl Consumer {
         }
         if self.num_pending == 0 {
             self.pacing = None;
-            if let Some(requests) = self.requests.as_mut().filter(|_| self.ledger.queued() == 0) {
-                requests.dry(&mut self.events);
+            // As in nats-server, a full consumer keeps its requests until an acknowledgement comes.
+            if self.ledger.queued() == 0 && !self.is_full() {
+                self.end_no_wait_requests();
             }
             return Want::Nothing;
         }

@@ -192,15 +192,20 @@ impl Consumer {
         }
     }
 
-    /// Request `id` has got nothing for a heartbeat interval. If `max_ack_pending` or a pause is the cause, `no_wait`
-    /// requests end as they do at the end of the stream. Returns whether `id` still waits.
-    pub(crate) fn heartbeat_due(&mut self, id: RequestId) -> bool {
-        let is_blocked = self.is_full() || self.paused_until.is_some();
-        let Some(requests) = &mut self.requests else { return false };
-        if is_blocked {
+    /// There is nothing to deliver for now: ends the pull requests that do not wait.
+    pub(super) fn end_no_wait_requests(&mut self) {
+        if let Some(requests) = &mut self.requests {
             requests.dry(&mut self.events);
         }
-        requests.place(id).is_some()
+    }
+
+    /// Request `id` has got nothing for a heartbeat interval. If `max_ack_pending` is the cause, `no_wait` requests end
+    /// as they do at the end of the stream. Returns whether `id` still waits.
+    pub(crate) fn heartbeat_due(&mut self, id: RequestId) -> bool {
+        if self.is_full() {
+            self.end_no_wait_requests();
+        }
+        self.requests.as_ref().is_some_and(|requests| requests.place(id).is_some())
     }
 
     /// Changes the configuration. New waits apply to running deadlines, too. If filters have changed the caller counts
