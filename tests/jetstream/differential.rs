@@ -32,6 +32,7 @@ pub(crate) const FILES: &[&str] = &[
     "combinations",
     "flow_control_acks",
     "administration",
+    "changes",
 ];
 
 /// An account with limits, and one without JetStream.
@@ -57,7 +58,7 @@ const RECORD_MORE: Duration = Duration::from_millis(20);
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     streams, stream_rules, messages, publishing, consumers, consumer_rules, pulling, features, batches, groups,
-    combinations, flow_control_acks, administration
+    combinations, flow_control_acks, administration, changes
 });
 
 fn streams(shards: usize) {
@@ -110,6 +111,10 @@ fn flow_control_acks(shards: usize) {
 
 fn administration(shards: usize) {
     check("administration", shards);
+}
+
+fn changes(shards: usize) {
+    check("changes", shards);
 }
 
 #[test]
