@@ -193,14 +193,14 @@ impl Consumer {
     /// Its state in numbers.
     #[must_use]
     pub(crate) fn info(&self) -> Info {
-        let given_up = if self.config.used_up(1) { 0 } else { self.exhausted.len() };
+        let num_redelivered = if self.config.used_up(1) { 0 } else { self.repeated + self.exhausted.len() };
         Info {
             delivered: self.delivered,
             delivered_at: self.delivered_at,
             ack_floor: self.floor,
             acknowledged_at: self.acknowledged_at,
             num_ack_pending: self.ledger.len() as u64,
-            num_redelivered: self.repeated + given_up,
+            num_redelivered,
             num_pending: self.num_pending,
             num_waiting: self.requests.as_ref().map_or(0, |requests| requests.len() as u64),
             num_members: self.members.len() as u64,
