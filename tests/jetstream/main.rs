@@ -13,6 +13,7 @@ mod chosen_subjects;
 mod corner_cases;
 mod costly_requests;
 mod differential;
+mod earlier_filters;
 mod extremes;
 mod future_positions;
 mod listeners;

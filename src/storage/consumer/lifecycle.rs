@@ -218,6 +218,9 @@ impl Consumer {
         if self.config.rate != config.rate {
             self.bucket = config.rate.map(|rate| Box::new(Bucket::new(rate, now.tick())));
         }
+        if self.config.filters != config.filters {
+            self.filtered_from = self.next_seq;
+        }
         self.paused_until = config.pause_until.map(|until| now.appointment(until));
         self.note_activity(now.tick());
         self.apply_waits(&config);

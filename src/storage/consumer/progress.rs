@@ -58,6 +58,8 @@ impl Consumer {
         let delivered = bounded(progress.delivered).highest(floor);
         let mut consumer = Self::new(now, config, Origin::at(delivered.stream_seq + 1))?;
         (consumer.delivered, consumer.floor) = (delivered, floor);
+        // Nothing tells which filters it had before.
+        consumer.filtered_from = consumer.next_seq;
         consumer.next_consumer_seq = delivered.consumer_seq + 1;
         consumer.reserved = consumer.reserved.max(delivered.consumer_seq + RESERVED_BLOCK);
         for held in &progress.pending {

@@ -110,7 +110,7 @@ impl Consumer {
         self.each.clear();
         self.exhausted.clear();
         self.repeated = 0;
-        self.next_seq = seq;
+        (self.next_seq, self.filtered_from) = (seq, 0);
         self.next_consumer_seq = 1;
         self.delivered = Pair { consumer_seq: 0, stream_seq: seq - 1 };
         self.floor = self.delivered;

@@ -81,6 +81,8 @@ pub struct Consumer {
     pub(super) config: Arc<Config>,
     /// Everything below is delivered, except what is in `each`.
     pub(super) next_seq: u64,
+    /// Messages below this were chosen by earlier filters: the present ones may not match those that are still held.
+    pub(super) filtered_from: u64,
     /// Single messages that come first.
     pub(super) each: VecDeque<u64>,
     pub(super) delivered: Pair,
@@ -144,6 +146,7 @@ impl Consumer {
     pub(super) fn blank(config: Config) -> Self {
         Self {
             next_seq: 1,
+            filtered_from: 0,
             each: VecDeque::new(),
             delivered: Pair::default(),
             floor: Pair::default(),
@@ -241,6 +244,12 @@ impl Consumer {
     pub(crate) fn lowest_held(&self) -> Option<u64> {
         let unacknowledged = self.ledger.first().map(|entry| entry.seq);
         [unacknowledged, self.exhausted.min(), self.each.front().copied()].into_iter().flatten().min()
+    }
+
+    /// [`Consumer::lowest_held`], if earlier filters have chosen that message.
+    #[must_use]
+    pub(crate) fn lowest_of_earlier_filters(&self) -> Option<u64> {
+        (self.filtered_from > 0).then(|| self.lowest_held()).flatten().filter(|seq| *seq < self.filtered_from)
     }
 
     /// All messages that were delivered or passed over and are not [done with](Consumer::is_done_with).

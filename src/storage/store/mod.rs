@@ -209,7 +209,7 @@ struct ConsumerSlot {
     marks: VecDeque<(Pending, consumer::Mark)>,
     /// Matching messages are being counted.
     count: Option<delivery::Count>,
-    /// Without filters: the lowest message that it has not done with, as the audience knows it.
+    /// The lowest message that it has not done with, as [`Audience::holds`] was told.
     holds: Option<u64>,
     /// The audience knows that it waits for the next message.
     waits: bool,

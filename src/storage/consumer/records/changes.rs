@@ -19,7 +19,8 @@ pub(crate) const ACKNOWLEDGED: u64 = 1 << 11;
 pub(crate) const MEMBERS: u64 = 1 << 12;
 pub(crate) const OWNERS: u64 = 1 << 13;
 pub(crate) const DELAYS: u64 = 1 << 14;
-pub(crate) const ALL: u64 = (1 << 15) - 1;
+pub(crate) const FILTERED_FROM: u64 = 1 << 15;
+pub(crate) const ALL: u64 = (1 << 16) - 1;
 
 /// First deliveries with consecutive numbers in the stream and of the consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,6 +21,7 @@
 //! | 12 | members | of a group: list of place (difference), key; those before are not there any more |
 //! | 13 | owners | of a group: runs: difference of the stream's number (signed), length, place of the member |
 //! | 14 | delays | list of sequence number, time of the NAK and its delay in ns (both signed); a delay of 0 clears it |
+//! | 15 | filtered from | in a snapshot that holds messages of earlier filters: the sequence number at which the present ones began |
 //!
 //! A delta may be applied to a state that contains it: what it says is absolute, and what it both delivers and
 //! acknowledges leaves no trace.
@@ -28,8 +29,8 @@
 use std::fmt;
 
 use super::changes::{
-    ACKNOWLEDGED, ALL, CONFIG, CUT, DELAYS, DELIVERED, EACH, ENTRIES, EXHAUSTED, FLOOR, MEMBERS, OWNERS, Owned,
-    REPEATED, RESERVED, RESET, Run, WHOLE, push_owned,
+    ACKNOWLEDGED, ALL, CONFIG, CUT, DELAYS, DELIVERED, EACH, ENTRIES, EXHAUSTED, FILTERED_FROM, FLOOR, MEMBERS, OWNERS,
+    Owned, REPEATED, RESERVED, RESET, Run, WHOLE, push_owned,
 };
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::config::{Config, Counts, RestartDeadline, Sharing};
@@ -183,7 +184,8 @@ impl Consumer {
         let of_group = if self.config.sharing == Sharing::Group { MEMBERS | OWNERS } else { 0 };
         let parts = CONFIG | WHOLE | DELIVERED | FLOOR | RESERVED | ENTRIES | REPEATED | EXHAUSTED | each | of_group;
         let delays = if self.delays.is_empty() { 0 } else { DELAYS };
-        self.begin(parts | delays, out);
+        let filtered_from = self.lowest_of_earlier_filters().map_or(0, |_| FILTERED_FROM);
+        self.begin(parts | delays | filtered_from, out);
         if each != 0 {
             put_list(self.each.iter().copied(), self.each.len(), out);
         }
@@ -216,6 +218,9 @@ impl Consumer {
         }
         if delays != 0 {
             put_delays(self.delays.iter().map(|(seq, delay)| (*seq, *delay)), out);
+        }
+        if filtered_from != 0 {
+            put(out, self.filtered_from);
         }
         self.shrink();
     }
@@ -309,6 +314,9 @@ impl Consumer {
         let named = if parts & MEMBERS != 0 { Some(get_members(&mut reader)?) } else { None };
         let owned = if parts & OWNERS != 0 { get_owned(&mut reader)? } else { Vec::new() };
         let delays = if parts & DELAYS != 0 { get_delays(&mut reader)? } else { Vec::new() };
+        if parts & FILTERED_FROM != 0 {
+            self.filtered_from = reader.number()?;
+        }
         reader.end()?;
         self.replay_entries(&runs, &exhausted, &acknowledged)?;
         for (seq, count) in repeated {

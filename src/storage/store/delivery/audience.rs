@@ -17,7 +17,8 @@ pub(in crate::storage::store) struct Audience {
     unfiltered: u32,
     /// Those that want some subjects only.
     by_filter: Option<Box<Index<u32>>>,
-    /// Of those that want everything, who has not done with messages below its next one, by the lowest of them.
+    /// Who has not done with messages that `by_filter` does not lead from, by the lowest of them: consumers that want
+    /// everything, and those that hold messages of earlier filters.
     holding: BTreeSet<(u64, u32)>,
     /// Of those that want everything, who waits for the next message.
     waiting: Vec<u32>,
@@ -73,7 +74,7 @@ impl Audience {
         numbers
     }
 
-    /// The lowest message that a consumer without filters has not done with has changed.
+    /// The lowest message that a consumer has not done with, and that no filter of it may match, has changed.
     pub(in crate::storage::store) fn holds(&mut self, number: u32, before: Option<u64>, now: Option<u64>) {
         if before == now {
             return;
@@ -86,7 +87,7 @@ impl Audience {
         }
     }
 
-    /// Consumers without filters that may not have done with a message.
+    /// Consumers that may not have done with a message, beside those [selecting](Audience::selecting) it.
     pub(in crate::storage::store) fn holders(&self, seq: u64) -> Numbers {
         self.holding.range(..=(seq, u32::MAX)).map(|(_, number)| *number).collect()
     }

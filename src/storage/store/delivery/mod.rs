@@ -230,16 +230,18 @@ impl Store {
         }
     }
 
-    /// The stream's audience hears which message a consumer without filters has not done with.
+    /// The stream's audience hears which message a consumer has not done with, unless filters lead to that consumer.
     fn note_held(&mut self, key: ConsumerKey) {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
-        if entry.consumer.config().filters.is_empty() {
+        let lowest = if entry.consumer.config().filters.is_empty() {
             let keeps_all = slot.draft.config().retention == Retention::Limits;
             let next = (!keeps_all).then(|| entry.consumer.next_seq());
-            let lowest = entry.consumer.lowest_held().into_iter().chain(next).min();
-            slot.audience.holds(key.number, std::mem::replace(&mut entry.holds, lowest), lowest);
-        }
+            entry.consumer.lowest_held().into_iter().chain(next).min()
+        } else {
+            entry.consumer.lowest_of_earlier_filters()
+        };
+        slot.audience.holds(key.number, std::mem::replace(&mut entry.holds, lowest), lowest);
     }
 
     /// Without filters the stream knows how many messages are left for a consumer.
