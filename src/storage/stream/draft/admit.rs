@@ -232,9 +232,12 @@ impl Decider<'_> {
         if replaces && !owed.is_empty() && self.subject(message.subject).is_some_and(|view| !view.is_listed()) {
             return Err(RefusalReason::Unsettled);
         }
-        if replaces && config.discard_new_per_subject && message.rollup == Rollup::Nothing {
+        let is_barred = replaces && config.discard_new_per_subject && message.rollup == Rollup::Nothing;
+        // In a batch nats-server names the limits of the whole stream first.
+        if is_barred && ahead.is_none() {
             return Err(RefusalReason::MaxPerSubject);
         }
+        let replaces = replaces && !is_barred;
         let (count, more, replaced) = ahead.map_or((0, 0, (0, 0)), |ahead| (ahead.count, ahead.bytes, ahead.replaced));
         if config
             .max_messages
@@ -249,7 +252,7 @@ impl Decider<'_> {
                 return Err(if owed.is_empty() { RefusalReason::MaxBytes } else { RefusalReason::Unsettled });
             }
         }
-        Ok(())
+        if is_barred { Err(RefusalReason::MaxPerSubject) } else { Ok(()) }
     }
 
     fn is_subject_full(&mut self, subject: &[u8], ahead: Option<&Ahead<'_>>) -> bool {
