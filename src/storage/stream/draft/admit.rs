@@ -239,13 +239,14 @@ impl Decider<'_> {
         }
         let replaces = replaces && !is_barred;
         let (count, more, replaced) = ahead.map_or((0, 0, (0, 0)), |ahead| (ahead.count, ahead.bytes, ahead.replaced));
-        if config
-            .max_messages
-            .is_some_and(|max| messages + count + 1 > max.saturating_add(replaced.0 + u64::from(replaces)))
+        // A stream above a lowered limit still takes a message that does not let it grow.
+        let limit = |max: u64, present: u64| if ahead.is_none() { max.max(present) } else { max };
+        if let Some(max) = config.max_messages.map(|max| limit(max, *messages))
+            && messages + count + 1 > max.saturating_add(replaced.0 + u64::from(replaces))
         {
             return Err(RefusalReason::MaxMessages);
         }
-        if let Some(max) = config.max_bytes {
+        if let Some(max) = config.max_bytes.map(|max| limit(max, *bytes)) {
             let gone = replaced.1 + if replaces { self.oldest_size(message.subject) } else { 0 };
             if bytes + more + u64::from(size) > max.saturating_add(gone) {
                 // Owed messages might make this wrong: then it is no answer yet.

@@ -119,12 +119,12 @@ impl Model {
             }
             let replaces = is_crowded;
             let after = self.messages.len() as u64 + 1 - u64::from(replaces);
-            if self.config.max_messages.is_some_and(|max| after > max) {
+            if self.config.max_messages.is_some_and(|max| after > max.max(self.messages.len() as u64)) {
                 return Err(RefusalReason::MaxMessages);
             }
             let replaced = if replaces { self.size(on_subject[0], &self.messages[&on_subject[0]]) } else { 0 };
             let after = self.bytes() + self.size(self.last + 1, &stored) - replaced;
-            if self.config.max_bytes.is_some_and(|max| after > max) {
+            if self.config.max_bytes.is_some_and(|max| after > max.max(self.bytes())) {
                 return Err(RefusalReason::MaxBytes);
             }
         }
