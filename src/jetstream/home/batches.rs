@@ -48,6 +48,8 @@ pub(super) struct Batch {
     last: u64,
     /// Up to which number last messages were looked for.
     upto: Option<u64>,
+    /// Last messages were found that lie before the first number asked for.
+    has_skipped: bool,
     /// What has ended the search early. The client is told behind the messages that were found.
     error: Option<ReadError>,
 }
@@ -62,7 +64,7 @@ enum Sought {
     Subjects {
         filters: Vec<String>,
         from: u64,
-        upto: u64,
+        upto: Option<u64>,
         until: Option<Time>,
     },
     /// The last message of each subject from a number on, and up to another.
@@ -88,7 +90,7 @@ impl Batch {
         }
         let sought = match start_time.0 {
             _ if !multi_last.is_empty() => {
-                let upto = if *up_to_seq > 0 { *up_to_seq } else { u64::MAX };
+                let upto = Some(*up_to_seq).filter(|upto| *upto > 0);
                 Sought::Subjects { filters: multi_last.clone(), from: *seq, upto, until: up_to_time.0 }
             }
             Some(time) => Sought::Since(time, next_by_subj.clone().into_bytes()),
@@ -107,6 +109,7 @@ impl Batch {
             more: 0,
             last: 0,
             upto: None,
+            has_skipped: false,
             error: None,
         })
     }
@@ -175,12 +178,12 @@ impl Batch {
                     }
                     if let Some(until) = until {
                         match store.search_since(self.of, *until)? {
-                            Ok(first) => *upto = first - 1,
+                            Ok(first) => *upto = Some(first - 1),
                             Err(error) => return Some(Err(status_of(error))),
                         }
                     }
                     let stream = store.stream(self.of)?;
-                    let upto = (*upto).min(stream.last_seq());
+                    let upto = upto.unwrap_or(stream.last_seq());
                     let Some(subjects) = last_of_subjects(stream, filters) else {
                         store.wake_stream(self.of);
                         return None;
@@ -205,6 +208,7 @@ impl Batch {
                         if *last >= (*from).max(1) {
                             self.found.push(*last);
                         }
+                        self.has_skipped |= (1..*from).contains(last);
                         subjects.pop();
                         *cursor = upto;
                     }
@@ -268,7 +272,7 @@ impl Home {
         if batch.held.is_none() {
             let mut found = std::mem::take(&mut batch.found);
             found.retain(|seq| context.store.stream(batch.of).is_some_and(|stream| stream.is_live(*seq)));
-            if found.is_empty() && batch.error.is_none() {
+            if found.is_empty() && batch.error.is_none() && !batch.has_skipped {
                 let line = if batch.upto.is_some() { "404 No Results" } else { "404 Message Not Found" };
                 return status(context.out, account, &reply, line, "");
             }
