@@ -450,7 +450,7 @@ impl Home {
     }
 
     /// A purge makes the next number the first one, also where no number was given yet and the first shows as 0.
-    fn begin_at_one(&self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn begin_at_one(&self, context: &mut Context<'_>, of: Incarnation) {
         let config = crate::storage::stream::Config { first_seq: 1, ..context.draft(of).config().clone() };
         let meta = context.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
         context.store.force(context.now, Operation::UpdateStream { of, config, meta: &meta });

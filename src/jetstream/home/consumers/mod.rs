@@ -448,8 +448,19 @@ impl Home {
         let Some(key) = self.find_consumer(of, name.as_bytes()) else {
             return self.leader.answers.refuse(context, asker, &errors::CONSUMER_NOT_FOUND);
         };
-        let pending = self.remove_consumer(context, key);
+        let pending = self.end_consumer(context, key);
         self.leader.answers.answer(context, key.stream, pending, asker, &Done { success: true });
+    }
+
+    /// Ends a consumer of a stream that stays. For nats-server the end of an interest stream's last one is a purge.
+    fn end_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
+        let pending = self.remove_consumer(context, key);
+        let (entry, draft) = (&self.streams[&key.stream], context.draft(key.stream));
+        let is_purged = entry.config.retention == RetentionPolicy::Interest && entry.consumers.is_empty();
+        if is_purged && draft.last_seq() == 0 && draft.config().first_seq == 0 {
+            self.begin_at_one(context, key.stream);
+        }
+        pending
     }
 
     /// Takes note that a consumer is served no longer, whether or not the store still has it.
@@ -500,7 +511,7 @@ impl Home {
         if is_awaited {
             context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
         } else if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
-            self.remove_consumer(context, key);
+            self.end_consumer(context, key);
         }
     }
 
