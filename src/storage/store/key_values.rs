@@ -111,6 +111,11 @@ impl Store {
         Ok(self.log.control(now, Some(of), Kind::Face, record, urgency))
     }
 
+    /// The value of one key.
+    pub(crate) fn value(&self, of: Incarnation, key: &[u8]) -> Option<&[u8]> {
+        self.key_values.sets.get(&of)?.get(key).map(Vec::as_slice)
+    }
+
     /// The values of a set, in order of their keys.
     pub(crate) fn values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.key_values.sets.get(&of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
