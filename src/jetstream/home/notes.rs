@@ -19,7 +19,12 @@ pub(super) struct Notes {
 impl Notes {
     /// Finds the set that has the key `identity`.
     pub(super) fn open(store: &Store, identity: &'static [u8]) -> Self {
-        Self { identity, set: store.sets().find(|set| store.values(*set).any(|(key, _)| key == identity)) }
+        Self { identity, set: store.sets().find(|set| store.value(*set, identity).is_some()) }
+    }
+
+    /// One note of a stream.
+    pub(super) fn get<'a>(&self, store: &'a Store, of: Incarnation, name: &[u8]) -> Option<&'a [u8]> {
+        store.value(self.set?, &key_of(of, name))
     }
 
     /// The notes of a stream: names and values.

@@ -33,8 +33,7 @@ impl Positions {
     }
 
     pub(super) fn get(&self, store: &Store, of: Incarnation, source: &[u8]) -> Option<Position> {
-        let (_, value) = self.0.of_stream(store, of).find(|(name, _)| *name == source)?;
-        Position::decode(value).ok()
+        Position::decode(self.0.get(store, of, source)?).ok()
     }
 
     /// A position as part of the entry of a copy.

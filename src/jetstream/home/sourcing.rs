@@ -15,6 +15,8 @@
 //! configuration names a consumer that is there already, the answers of flow control say which messages were copied: each
 //! waits until the last of them is flushed.
 
+use std::collections::HashSet;
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -333,8 +335,8 @@ impl Home {
             self.leader.timers.insert((context.now.tick(), Timer::Sourcer(of, entry.intake.sourcers.len())));
             entry.intake.sourcers.push(sourcer);
         }
-        self.positions
-            .retain(context, of, |source| entry.intake.sourcers.iter().any(|sourcer| sourcer.inbox == source));
+        let names: HashSet<&[u8]> = entry.intake.sourcers.iter().map(|sourcer| &*sourcer.inbox).collect();
+        self.positions.retain(context, of, |source| names.contains(source));
     }
 
     /// Ceases to copy. Consumers that would keep messages for it go.
