@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::consumers::pull::status;
 use super::messages::{send, status_of};
-use super::{Asker, Context, Home, Task};
+use super::{Asker, Context, Home, StoreView, Task};
 use crate::base::clock::Time;
 use crate::base::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
 use crate::jetstream::api::requests::GetRequest;
@@ -38,10 +38,7 @@ pub(super) struct Batch {
     most: usize,
     max_bytes: u64,
     barrier: Barrier,
-    /// Numbers of the messages, while they are looked for.
-    found: Vec<u64>,
-    /// The messages that are still to be sent, and how many they are. They may be replaced meanwhile.
-    held: Option<(Hold, u64)>,
+    found: Found,
     /// Messages that would follow.
     more: u64,
     /// The number of the one that was sent last.
@@ -52,6 +49,15 @@ pub(super) struct Batch {
     has_skipped: bool,
     /// What has ended the search early. The client is told behind the messages that were found.
     error: Option<ReadError>,
+}
+
+/// The messages of a batch.
+#[derive(Debug, Default)]
+struct Found {
+    /// Their numbers, while they are looked for.
+    seqs: Vec<u64>,
+    /// Those that are still to be sent, and how many they are. They may be replaced meanwhile.
+    held: Option<(Hold, u64)>,
 }
 
 /// What is still to be found out.
@@ -75,6 +81,16 @@ enum Sought {
         cursor: u64,
     },
     Nothing,
+}
+
+impl Home {
+    /// Looks for messages and sends them, as far as nothing has to be read for that.
+    pub(super) fn batch(&mut self, context: &mut Context<'_>, mut batch: Box<Batch>) {
+        let Some(entry) = self.streams.get(&batch.of) else { return };
+        if batch.go_on(context, &entry.config.name).is_none() {
+            self.leader.tasks.push(Task::Batch(batch));
+        }
+    }
 }
 
 impl Batch {
@@ -104,14 +120,32 @@ impl Batch {
             most: usize::try_from(request.batch).ok().filter(|most| *most > 0).unwrap_or(usize::MAX),
             max_bytes: u64::try_from(request.max_bytes).ok().filter(|max| *max > 0).unwrap_or(u64::MAX).min(BYTES_MAX),
             barrier: Barrier::default(),
-            found: Vec::new(),
-            held: None,
+            found: Found::default(),
             more: 0,
             last: 0,
             upto: None,
             has_skipped: false,
             error: None,
         })
+    }
+
+    /// Goes on up to the status that ends the batch. `None` if that is not sent yet: ask again in a later turn.
+    fn go_on(&mut self, context: &mut Context<'_>, stream: &str) -> Option<()> {
+        let searched = if matches!(self.sought, Sought::Nothing) { Ok(()) } else { self.search(context)? };
+        let sent = match searched {
+            Ok(()) => self.send(context, stream)?,
+            Err(line) => Err(line),
+        };
+        let Asker { account, ref reply, .. } = self.asker;
+        match sent {
+            Ok(pending) => {
+                let upto = self.upto.map(|upto| format!("Nats-UpTo-Sequence: {upto}\r\n")).unwrap_or_default();
+                let more = format!("Nats-Num-Pending: {pending}\r\nNats-Last-Sequence: {}\r\n{upto}", self.last);
+                status(context.out, account, reply, "204 EOB", &more);
+            }
+            Err(line) => status(context.out, account, reply, &line, ""),
+        }
+        Some(())
     }
 
     /// Goes on looking. `None` if something has to be read first, or there is much to look at: ask again in a later
@@ -130,16 +164,12 @@ impl Batch {
                 },
                 Sought::From(from, subject) => {
                     for _ in 0..SLICE {
-                        if self.found.len() == self.most && self.held.is_none() {
+                        if self.found.seqs.len() == self.most {
                             // Finding and counting may take turns. If all that was found went meanwhile, the client
                             // would be told that the stream has no more.
-                            let stream = store.stream(self.of)?;
-                            self.found.retain(|seq| stream.is_live(*seq));
-                            if self.found.len() == self.most {
-                                self.held = store.hold(self.of, Some(&self.found)).zip(Some(self.most as u64));
-                            }
+                            self.found.hold(store, self.of, self.most);
                         }
-                        if subject.is_empty() && self.found.len() == self.most {
+                        if subject.is_empty() && self.found.seqs.len() == self.most {
                             self.more = store.stream(self.of)?.readable_from(*from);
                             *from = u64::MAX;
                         }
@@ -151,7 +181,7 @@ impl Batch {
                         match found {
                             Search::Later => return None,
                             // Behind the batch it only counts as pending.
-                            Search::Failed(ReadError::Damaged(seq)) if self.found.len() == self.most => {
+                            Search::Failed(ReadError::Damaged(seq)) if self.found.seqs.len() == self.most => {
                                 (self.more, *from) = (self.more + 1, seq + 1);
                             }
                             Search::Failed(error) => {
@@ -162,7 +192,7 @@ impl Batch {
                                 self.sought = Sought::Nothing;
                                 return Some(Ok(()));
                             }
-                            Search::Found(seq) if self.found.len() < self.most => self.found.push(seq),
+                            Search::Found(seq) if self.found.seqs.len() < self.most => self.found.seqs.push(seq),
                             Search::Found(_) => self.more += 1,
                         }
                         if let Search::Found(seq) = found {
@@ -206,21 +236,76 @@ impl Batch {
                             }
                         }
                         if *last >= (*from).max(1) {
-                            self.found.push(*last);
+                            self.found.seqs.push(*last);
                         }
                         self.has_skipped |= (1..*from).contains(last);
                         subjects.pop();
                         *cursor = upto;
                     }
-                    self.found.sort_unstable();
+                    self.found.seqs.sort_unstable();
                     // A stored subject with a wildcard in it may have found the message of another.
-                    self.found.dedup();
-                    self.more = self.found.len().saturating_sub(self.most) as u64;
-                    self.found.truncate(self.most);
+                    self.found.seqs.dedup();
+                    self.more = self.found.seqs.len().saturating_sub(self.most) as u64;
+                    self.found.seqs.truncate(self.most);
                     Sought::Nothing
                 }
             };
             self.sought = next;
+        }
+    }
+
+    /// Goes on sending what was found, and gives the number of messages that follow those. `None` and errors are as
+    /// for [`Batch::search`].
+    fn send(&mut self, context: &mut Context<'_>, stream: &str) -> Option<Result<u64, String>> {
+        self.found.hold(&mut context.store, self.of, 1);
+        self.found.seqs = Vec::new();
+        let Some((hold, left)) = &mut self.found.held else {
+            if self.has_skipped && self.error.is_none() {
+                return Some(Ok(self.more));
+            }
+            let nothing = if self.upto.is_some() { "404 No Results" } else { "404 Message Not Found" };
+            return Some(Err(self.error.map_or_else(|| nothing.to_owned(), status_of)));
+        };
+        for _ in 0..SLICE {
+            if *left == 0 || self.max_bytes == 0 {
+                break;
+            }
+            let place = format!("Nats-Num-Pending: {}\r\nNats-Last-Sequence: {}\r\n", self.more + *left - 1, self.last);
+            let place = (!self.without_headers).then_some(&*place);
+            let take = |message: &Message<'_>| {
+                let bytes = message.subject.len() + message.headers.len() + message.payload.len();
+                (self.last, self.max_bytes) = (message.seq, self.max_bytes.saturating_sub(bytes as u64));
+                send(context.out, self.asker.account, &self.asker.reply, stream, message, place);
+            };
+            match context.store.next_held(hold, take) {
+                Ok(Got::Message) => *left -= 1,
+                Ok(Got::Later) => return None,
+                Ok(Got::Unreadable(error)) => return Some(Err(status_of(error))),
+                Ok(Got::Nothing) | Err(_) => unreachable!("the stream is there, and {left} messages are held"),
+            }
+        }
+        if *left > 0 && self.max_bytes > 0 {
+            context.store.wake_stream(self.of);
+            return None;
+        }
+        Some(match self.error {
+            Some(error) if *left == 0 => Err(status_of(error)),
+            _ => Ok(self.more + *left),
+        })
+    }
+}
+
+impl Found {
+    /// Drops the messages that have gone since they were found, and holds the others if they are at least `least`.
+    /// Changes nothing once they are held.
+    fn hold(&mut self, store: &mut StoreView<'_>, of: Incarnation, least: usize) {
+        if self.held.is_some() {
+            return;
+        }
+        let stream = store.stream(of);
+        self.seqs.retain(|seq| stream.is_some_and(|stream| stream.is_live(*seq)));
+        if self.seqs.len() >= least {
+            self.held = store.hold(of, Some(&self.seqs)).zip(Some(self.seqs.len() as u64));
         }
     }
 }
@@ -254,61 +339,4 @@ fn last_of_subjects(stream: &Stream, filters: &[String]) -> Option<Vec<(Vec<u8>,
         stream.last_messages(filter, &mut note)?;
     }
     Some(found.into_iter().collect())
-}
-
-impl Home {
-    /// Looks for messages and sends them, as far as nothing has to be read for that.
-    pub(super) fn batch(&mut self, context: &mut Context<'_>, mut batch: Box<Batch>) {
-        let Some(entry) = self.streams.get(&batch.of) else { return };
-        let stream = entry.config.name.clone();
-        let (account, reply) = (batch.asker.account, batch.asker.reply.clone());
-        if !matches!(batch.sought, Sought::Nothing) {
-            match batch.search(context) {
-                None => return self.leader.tasks.push(Task::Batch(batch)),
-                Some(Err(line)) => return status(context.out, account, &reply, &line, ""),
-                Some(Ok(())) => {}
-            }
-        }
-        if batch.held.is_none() {
-            let mut found = std::mem::take(&mut batch.found);
-            found.retain(|seq| context.store.stream(batch.of).is_some_and(|stream| stream.is_live(*seq)));
-            if found.is_empty() && batch.error.is_none() && !batch.has_skipped {
-                let line = if batch.upto.is_some() { "404 No Results" } else { "404 Message Not Found" };
-                return status(context.out, account, &reply, line, "");
-            }
-            batch.held = context.store.hold(batch.of, Some(&found)).zip(Some(found.len() as u64));
-        }
-        let Batch { held, more, last, max_bytes, without_headers, .. } = &mut *batch;
-        let Some((hold, left)) = held else { return };
-        for _ in 0..SLICE {
-            if *left == 0 || *max_bytes == 0 {
-                break;
-            }
-            let place = format!("Nats-Num-Pending: {}\r\nNats-Last-Sequence: {last}\r\n", *more + *left - 1);
-            let out = &mut *context.out;
-            let take = |message: &Message<'_>| {
-                let bytes = message.subject.len() + message.headers.len() + message.payload.len();
-                (*last, *max_bytes) = (message.seq, max_bytes.saturating_sub(bytes as u64));
-                send(out, account, &reply, &stream, message, (!*without_headers).then_some(&place));
-            };
-            match context.store.next_held(hold, take) {
-                Ok(Got::Message) => *left -= 1,
-                Ok(Got::Later) => return self.leader.tasks.push(Task::Batch(batch)),
-                Ok(Got::Unreadable(error)) => return status(context.out, account, &reply, &status_of(error), ""),
-                Ok(Got::Nothing) | Err(_) => unreachable!("the stream is there, and {left} messages are held"),
-            }
-        }
-        let left = *left;
-        if left > 0 && batch.max_bytes > 0 {
-            context.store.wake_stream(batch.of);
-            return self.leader.tasks.push(Task::Batch(batch));
-        }
-        if let Some(error) = batch.error.filter(|_| left == 0) {
-            return status(context.out, account, &reply, &status_of(error), "");
-        }
-        let pending = batch.more + left;
-        let upto = batch.upto.map(|upto| format!("Nats-UpTo-Sequence: {upto}\r\n")).unwrap_or_default();
-        let more = format!("Nats-Num-Pending: {pending}\r\nNats-Last-Sequence: {}\r\n{upto}", batch.last);
-        status(context.out, account, &reply, "204 EOB", &more);
-    }
 }
