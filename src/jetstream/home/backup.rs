@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::consumers::pull::status;
 use super::messages::status_of;
-use super::{Asker, COPIES, Context, Home, Task, Timer, Timers};
+use super::{Asker, Context, Home, Task, Timer, Timers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
 use crate::base::subject::is_valid_literal;
@@ -181,7 +181,7 @@ impl Home {
         let number = context.random.u32(..);
         let acks = format!("$JS.SNAPSHOT.ACK.{stream}.{number}");
         let pattern = format!("{acks}.*.*").into_bytes();
-        let tag = self.tag | COPIES | of.get();
+        let tag = self.copies_tag(of);
         context.out.subscribe(&Subscription { account: asker.account, pattern, tag, of_own_shard: false });
         let chunk_bytes = request.chunk_bytes();
         let backup = Backup {

@@ -287,6 +287,11 @@ impl Home {
         config.no_ack || purpose == Purpose::Publication && (mail.shown.is_none() || is_literal())
     }
 
+    /// The tag of a stream's subscriptions for copies and snapshots.
+    fn copies_tag(&self, of: Incarnation) -> u64 {
+        self.tag | COPIES | of.get()
+    }
+
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.leader.turn += 1;
@@ -314,7 +319,9 @@ impl Home {
                 // Looked at in every turn.
                 Timer::Listener(_) => {}
                 Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),
-                Timer::Restore(of) => self.check_restore(context, of),
+                Timer::Restore(of) => {
+                    self.leader.restores.check(context, &mut self.leader.answers, &mut self.leader.timers, of)
+                }
                 Timer::Room(of) => self.go_on_restoring(context, of),
             }
         }

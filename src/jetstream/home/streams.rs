@@ -228,7 +228,8 @@ impl Home {
     }
 
     fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {
-        let Some(of) = self.find(asker.account, name.as_bytes()).or_else(|| self.find_unfinished(asker.account, name))
+        let Some(of) =
+            self.find(asker.account, name.as_bytes()).or_else(|| self.leader.restores.find(asker.account, name))
         else {
             return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
@@ -249,7 +250,7 @@ impl Home {
 
     /// Deletes a stream that is served, is being restored, or belongs to an account without JetStream.
     fn remove_stream(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
-        self.end_restore(context, of);
+        self.leader.restores.end(context, of);
         let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values().copied());
         for number in numbers.collect::<Vec<_>>() {
             self.remove_consumer(context, crate::storage::store::ConsumerKey { stream: of, number });

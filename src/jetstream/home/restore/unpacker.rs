@@ -1,0 +1,191 @@
+//! Takes the archive of a restore apart: messages are passed on as they come, all else is kept for the end.
+//!
+//! An archive is a client's input: its messages keep to the bounds of published ones and count against the account's
+//! storage as they come.
+
+use indexmap::IndexMap;
+use serde::Deserialize;
+
+use crate::auth::AccountNo;
+use crate::base::clock::Time;
+use crate::base::subject::is_blank;
+use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, Damage, STATE};
+use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::headers::PublishHeaders;
+use crate::jetstream::api::limits::SEQ_MAX;
+use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::Context;
+use crate::jetstream::home::publish::append::Rejection;
+use crate::jetstream::home::publish::hash;
+use crate::storage::stream::{Admitted, Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
+
+/// By how much a stored message may exceed `max_payload`: servers add headers.
+const ADDED_HEADER_BYTES: usize = 64 << 10;
+/// Bytes of consumers that one stream brings along, and what each counts at least.
+const CONSUMER_BYTES_MAX: usize = 256 << 20;
+const CONSUMER_BYTES_MIN: usize = 1 << 10;
+
+/// Stores a message in the stream that is being restored.
+pub(super) type Append<'a> = dyn FnMut(&mut Context<'_>, &Inbound<'_>) -> Result<Admitted, Rejection> + 'a;
+
+/// An archive as far as it has come.
+#[derive(Debug)]
+pub(super) struct Unpacker {
+    archive: ArchiveReader,
+    allows_ttl: bool,
+    /// When the restore began, for an archive that lacks a time.
+    begun: Time,
+    contents: Contents,
+    consumer_bytes: usize,
+}
+
+/// What an archive holds beside messages.
+#[derive(Debug)]
+pub(super) struct Contents {
+    /// The account that it is restored to.
+    pub(super) account: AccountNo,
+    /// When the stream was created.
+    pub(super) created: Time,
+    /// The last number that the stream had given, and when.
+    pub(super) last: Stamp,
+    /// What the entries of its consumers hold, by their names.
+    pub(super) consumers: IndexMap<String, Vec<u8>>,
+}
+
+#[derive(Deserialize)]
+struct KnownState {
+    last_seq: u64,
+    #[serde(default)]
+    last_ts: WireTime,
+    #[serde(default)]
+    created: WireTime,
+}
+
+/// Why a restore has stopped.
+pub(super) enum Halt {
+    /// Something has to be read or written first.
+    Later,
+    /// The disk has no room at present.
+    Full,
+    Failed(String),
+}
+
+impl From<&str> for Halt {
+    fn from(what: &str) -> Self {
+        Self::Failed(what.to_owned())
+    }
+}
+
+impl From<ApiError> for Halt {
+    fn from(error: ApiError) -> Self {
+        Self::Failed(error.description.into_owned())
+    }
+}
+
+impl Unpacker {
+    pub(super) fn new(account: AccountNo, config: &StreamConfig, begun: Time) -> Self {
+        let last = Stamp { seq: 0, time: begun };
+        let contents = Contents { account, created: begun, last, consumers: IndexMap::new() };
+        Self { archive: ArchiveReader::default(), allows_ttl: config.allow_msg_ttl, begun, contents, consumer_bytes: 0 }
+    }
+
+    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Damage> {
+        self.archive.push(chunk)
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.archive.held_bytes() + self.consumer_bytes
+    }
+
+    /// Takes the next entry and gives its size; `None` if no further one has come. An entry that halts stays the next.
+    pub(super) fn take_entry(
+        &mut self,
+        context: &mut Context<'_>,
+        append: &mut Append<'_>,
+    ) -> Result<Option<usize>, Halt> {
+        let Some(entry) = self.archive.peek()? else { return Ok(None) };
+        let bytes = entry.name.len() + entry.headers.len() + entry.payload.len();
+        if entry.seq > 0 {
+            take_message(context, &entry, self.allows_ttl, append)?;
+        } else if entry.name == STATE {
+            self.contents.take_state(entry.payload, self.begun)?;
+        } else if let Some(name) = entry.name.strip_prefix(CONSUMERS) {
+            self.consumer_bytes += entry.payload.len().max(CONSUMER_BYTES_MIN);
+            if self.consumer_bytes > CONSUMER_BYTES_MAX {
+                return Err("it has too many consumers".into());
+            }
+            self.contents.take_consumer(context, name, entry.payload)?;
+        }
+        self.archive.pass();
+        Ok(Some(bytes))
+    }
+
+    /// Hands over what was kept for the end; `None` if the archive is not complete.
+    pub(super) fn take_contents(&mut self) -> Option<Contents> {
+        let contents = &mut self.contents;
+        self.archive.is_complete().then(|| Contents { consumers: std::mem::take(&mut contents.consumers), ..*contents })
+    }
+}
+
+impl Contents {
+    fn take_state(&mut self, json: &[u8], begun: Time) -> Result<(), Halt> {
+        let state: KnownState = serde_json::from_slice(json).map_err(|_| "its state is damaged")?;
+        if state.last_seq > SEQ_MAX {
+            return Err("its last sequence number is too large".into());
+        }
+        self.created = state.created.0.unwrap_or(self.created);
+        self.last = Stamp { seq: state.last_seq, time: state.last_ts.0.filter(|time| *time >= 0).unwrap_or(begun) };
+        Ok(())
+    }
+
+    fn take_consumer(&mut self, context: &Context<'_>, name: &[u8], json: &[u8]) -> Result<(), Halt> {
+        let limits = context.server.accounts.get(self.account).and_then(|account| account.limits);
+        if limits.is_some_and(|limits| (1..=self.consumers.len() as i64).contains(&limits.max_consumers)) {
+            return Err(errors::MAX_CONSUMERS.into());
+        }
+        let name = String::from_utf8_lossy(name);
+        if !is_valid_name(&name) || name.len() > NAME_BYTES_MAX {
+            return Err("a consumer has no valid name".into());
+        }
+        if self.consumers.insert(name.to_string(), json.to_vec()).is_some() {
+            return Err(Halt::Failed(format!("consumer {name} comes twice")));
+        }
+        Ok(())
+    }
+}
+
+fn take_message(
+    context: &mut Context<'_>,
+    message: &ArchiveEntry<'_>,
+    allows_ttl: bool,
+    append: &mut Append<'_>,
+) -> Result<(), Halt> {
+    let ArchiveEntry { name: subject, time, seq, headers, payload } = *message;
+    let body_bytes = headers.len() + payload.len();
+    let flaws = [
+        // Wildcards are no flaw: clients may publish them.
+        (subject.iter().copied().any(is_blank), "has no valid subject"),
+        (subject.len() > SUBJECT_BYTES_MAX, "has a subject that is too long"),
+        (seq > SEQ_MAX, "has a sequence number that is too large"),
+        (time < 0, "has a time before 1970"),
+        (body_bytes > context.server.max_payload + ADDED_HEADER_BYTES, "exceeds max_payload"),
+    ];
+    if let Some((_, flaw)) = flaws.iter().find(|(is_there, _)| *is_there) {
+        return Err(Halt::Failed(format!("message {seq} {flaw}")));
+    }
+    let said = PublishHeaders::parse(headers);
+    let ttl = said.ttl().ok().flatten().filter(|_| allows_ttl);
+    let (expires, id) = (ttl.map(|ttl| ttl.after(time)), said.id.map(hash));
+    let numbering = Numbering::Restored(Stamp { seq, time });
+    let message = Inbound { subject, headers, payload, expires, id, numbering, ..Inbound::default() };
+    match append(context, &message) {
+        Ok(_) => Ok(()),
+        Err(Rejection::Later) => Err(Halt::Later),
+        Err(Rejection::Quota(error)) => Err(error.into()),
+        Err(Rejection::Refused { why: RefusalReason::Full, .. }) => Err(Halt::Full),
+        Err(Rejection::Refused { why: RefusalReason::LastSeq { .. }, .. }) => Err("messages are not in order".into()),
+        Err(Rejection::Refused { .. }) => Err("a message cannot be stored".into()),
+    }
+}
