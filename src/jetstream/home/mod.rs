@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use self::answers::Answers;
 pub(super) use self::answers::{post, refuse};
-use self::backup::Backups;
+use self::backup::{ACKS, Backups};
 pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
@@ -54,7 +54,7 @@ use self::publish::republish::Republisher;
 use self::publish::schedules::Schedules;
 use self::quota::Charge;
 use self::restore::Restores;
-use self::sourcing::Sourcer;
+use self::sourcing::Sourcers;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::requests::SnapshotRequest;
@@ -142,7 +142,7 @@ struct Intake {
     batches: Batches,
     fast_batches: FastBatches,
     /// Copies of other streams.
-    sourcers: Vec<Sourcer>,
+    sourcers: Sourcers,
     counters: Counters,
     /// The id of the last message, if it had one and came since the start.
     last_id: Option<Vec<u8>>,
@@ -285,6 +285,23 @@ impl Home {
         let is_literal = || config.subjects.iter().any(|subject| subject.as_bytes() == mail.subject);
         // A stream without acknowledgements records traffic, replies included.
         config.no_ack || purpose == Purpose::Publication && (mail.shown.is_none() || is_literal())
+    }
+
+    /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore or a sourcer.
+    pub(super) fn copied(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
+        let is_for_backup = mail.subject.starts_with(ACKS);
+        if !is_for_backup && !self.leader.restores.has(of) {
+            return self.hear_origin(context, of, mail);
+        }
+        // Only clients take part in snapshots: what this server sends can be directed to any subject.
+        if mail.source.purpose().is_some() {
+            return;
+        }
+        if is_for_backup {
+            self.leader.backups.chunk_taken(context, mail.subject);
+        } else {
+            self.chunk_came(context, of, mail);
+        }
     }
 
     /// The tag of a stream's subscriptions for copies and snapshots.

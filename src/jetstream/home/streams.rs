@@ -12,7 +12,6 @@ use crate::base::clock::Time;
 use crate::base::version;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
-use crate::jetstream::api::config::origins::StreamSourceInfo;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -334,7 +333,7 @@ impl Home {
             state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
         }
         let server = context.server;
-        let (mirror, sources) = self.origins_of(context, of, entry);
+        let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
         let info = StreamInfo {
             page: is_info.then_some(page),
             config: &shown(wish.config.as_ref().unwrap_or(&entry.config)),
@@ -349,17 +348,6 @@ impl Home {
         };
         self.leader.answers.answer(context, of, wish.after, asker, &info);
         Some(())
-    }
-
-    /// How far it is with the stream that it mirrors, and with its sources.
-    fn origins_of(
-        &self,
-        context: &Context<'_>,
-        of: Incarnation,
-        entry: &StreamEntry,
-    ) -> (Option<StreamSourceInfo>, Vec<StreamSourceInfo>) {
-        let mut all = self.sourced(context.now.tick(), of);
-        if entry.config.mirror.is_some() { (all.pop(), Vec::new()) } else { (None, all) }
     }
 
     /// Tells the catalog of a stream, as a part of a list.
@@ -378,7 +366,7 @@ impl Home {
             return self.leader.tasks.push(Task::Describe { gather, index, of, barrier });
         };
         let state = entry.state(state);
-        let (mirror, sources) = self.origins_of(context, of, entry);
+        let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
         let info = StreamInfo {
             page: None,
             config: &entry.config,
