@@ -19,7 +19,8 @@
 //! - Which streams there are is decided by the *catalog* on the shard of log 0: names, overlaps and reservations
 //!   concern all of them. It tells the homes what to do, and those answer.
 //! - Requests are read as the reference reads them ([`api`]): JSON, the order of checks, numbers and texts of errors.
-//! - What an answer says is flushed before; see `home`.
+//! - A [`home`] changes its store by operations only, and keeps what follows from the store apart from the work under
+//!   way: waiting answers, mirrors and sources, backups and restores. What an answer says is flushed before.
 //!
 //! # One stored publish, from byte to acknowledgement
 //!

@@ -405,7 +405,7 @@ impl JetStream {
             return home.flow_answered(context, consumer, subject, headers);
         }
         home.acknowledged(context, consumer, source, &ack, passed);
-        let is_usual = home.consumers.get(&consumer).is_some_and(|entry| entry.is_acknowledged_plainly());
+        let is_usual = home.is_acknowledged_plainly(consumer);
         let head = subject[..ack.head_bytes].into();
         self.last_ack = is_usual.then_some(AckPlace { account, head, home: place, consumer });
     }

@@ -10,6 +10,21 @@
 //!
 //! **What lasts.** [`Home`] and [`StreamEntry`] hold what follows from the store, so every replica would have it. Work
 //! under way is in their [`Leader`] and [`Intake`]. It begins empty, and clients repeat what is lost with it.
+//!
+//! **Parts.** These types keep their fields to themselves. Their methods take what they need: the [`Context`], the
+//! [`Answers`], the [`Timers`], a stream's configuration. [`Home`] finds the one that a request, a message or a timer is
+//! for, and appends the messages that they make.
+//!
+//! | Type | Held by | Has |
+//! |---|---|---|
+//! | [`Positions`], [`Notes`] | [`Home`] | how far sources are copied and when schedules are due, in the store |
+//! | [`Schedules`] | [`StreamEntry`] | the schedules of a stream, by time |
+//! | [`Charge`] | [`StreamEntry`] | what its account is charged for it |
+//! | [`Backlog`] | [`Intake`] | publishes that cannot be decided yet |
+//! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
+//! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
+//! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
+//! | [`Batch`](batches::Batch) | a [`Task`] | one request for several messages |
 
 mod answers;
 mod backup;
@@ -112,18 +127,18 @@ impl Asker {
 
 /// A stream.
 #[derive(Debug)]
-pub(super) struct StreamEntry {
+struct StreamEntry {
     /// `None` while the configuration does not have the account, or lets it have no streams.
-    pub(super) account: Option<AccountNo>,
-    pub(super) account_name: Arc<str>,
-    pub(super) config: Arc<StreamConfig>,
-    pub(super) created: Time,
+    account: Option<AccountNo>,
+    account_name: Arc<str>,
+    config: Arc<StreamConfig>,
+    created: Time,
     /// It is a channel of NATS Streaming.
     is_channel: bool,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
     /// Numbers of the consumers, by name.
-    pub(super) consumers: HashMap<Box<[u8]>, u32, RandomState>,
+    consumers: HashMap<Box<[u8]>, u32, RandomState>,
     /// How many of them make copies: they are not counted where people see it.
     copiers: usize,
     charge: Charge,
@@ -217,10 +232,10 @@ pub(crate) struct Home {
     log: LogId,
     /// What the tags of subscriptions to streams of this log begin with.
     tag: u64,
-    pub(super) streams: HashMap<Incarnation, Box<StreamEntry>, RandomState>,
+    streams: HashMap<Incarnation, Box<StreamEntry>, RandomState>,
     /// The streams that are served, by account and name.
     names: HashMap<AccountNo, HashMap<Box<[u8]>, Incarnation, RandomState>, RandomState>,
-    pub(super) consumers: HashMap<ConsumerKey, Box<ConsumerEntry>, RandomState>,
+    consumers: HashMap<ConsumerKey, Box<ConsumerEntry>, RandomState>,
     /// When schedules are due, for the next start.
     schedule_notes: Notes,
     positions: Positions,
@@ -276,6 +291,12 @@ impl Home {
     pub(super) fn find_consumer(&self, of: Incarnation, name: &[u8]) -> Option<ConsumerKey> {
         let number = *self.streams.get(&of)?.consumers.get(name)?;
         Some(ConsumerKey { stream: of, number })
+    }
+
+    /// Whether acknowledgements of a consumer that want no answer can go straight to the store.
+    #[inline]
+    pub(super) fn is_acknowledged_plainly(&self, key: ConsumerKey) -> bool {
+        self.consumers.get(&key).is_some_and(|entry| entry.is_acknowledged_plainly())
     }
 
     /// Whether a stream stores a message that this server has sent to one of its subjects. Whoever may read one stream
