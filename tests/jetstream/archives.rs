@@ -171,3 +171,17 @@ fn restores_share_a_bound_for_memory() {
     let answer = api.ask(&subjects[4], "").to_string();
     assert!(answer.contains("the restores under way need too much memory"), "{answer}");
 }
+
+/// The first message has expired long ago, and the others come in later chunks.
+#[test]
+fn markers_come_behind_all_messages_of_an_archive() {
+    let Worker { api, .. } = &mut Worker::start(1, "limits");
+    let mut entries = vec![entry_with_headers("a.brief", 1, 1, "NATS/1.0\r\nNats-TTL: 5s\r\n\r\n", "")];
+    entries.extend((2..=40).map(|seq| entry("a.lasting", seq, 1, &"x".repeat(10_000))));
+    let config = json!({"subjects": ["a.*"], "allow_msg_ttl": true, "subject_delete_marker_ttl": HOUR, "allow_rollup_hdrs": true});
+    assert_eq!(restore(api, &config, &entries)["error"], Value::Null);
+    wait_until("the marker is stored", PATIENCE, || {
+        api.request("STREAM.MSG.GET.A", &json!({"last_by_subj": "a.brief"}))["message"]["seq"] == 41
+    });
+    assert_eq!(api.messages("A"), 40);
+}

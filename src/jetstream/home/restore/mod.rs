@@ -21,6 +21,7 @@ use crate::jetstream::records::StreamRecord;
 use crate::shard::service::ServiceMessage;
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::Messages;
+use crate::storage::stream;
 
 impl Home {
     /// Makes room for a stream whose data will come.
@@ -28,9 +29,10 @@ impl Home {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord { account: &name, created, config: &config, is_restoring: true };
-        let applied = context
-            .store
-            .force(context.now, Operation::CreateStream { config: config.engine(None), meta: &record.encode() });
+        // The marker of an expired message would take the number of the next one in the archive.
+        let engine = stream::Config { marker: None, max_age: None, sealed: true, ..config.engine(None) };
+        let applied =
+            context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
         let (of, pending) = (applied.created(), applied.after);
         let (account, tag) = (asker.account, self.copies_tag(of));
         let restore = Restore::new(context, asker, of, &config, tag);
