@@ -536,10 +536,15 @@ impl Catalog {
             return Err(errors::NOT_EMPTY);
         }
         Self::refuse_channel(office, account, name, true)?;
-        let gone = self.accounts.get_mut(&*account.name).and_then(|streams| streams.remove(name));
-        gone.ok_or(errors::STREAM_NOT_FOUND)?;
-        office.command(Command::Delete { asker: asker.clone(), name: name.to_owned() });
-        Ok(())
+        self.remove(office, asker.clone(), name.to_owned()).ok_or(errors::STREAM_NOT_FOUND)
+    }
+
+    /// Has a stream deleted, also of an account that may no longer ask for that. `None` if there is no such stream.
+    pub(super) fn remove(&mut self, office: &mut Office<'_>, asker: Asker, name: String) -> Option<()> {
+        let account = office.server.accounts.get(asker.account)?;
+        self.accounts.get_mut(&*account.name)?.remove(&name)?;
+        office.command(Command::Delete { asker, name });
+        Some(())
     }
 
     /// The names of the streams that a request is for, and its offset.

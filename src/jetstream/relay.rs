@@ -1,6 +1,7 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
 use super::catalog::{ChannelNews, Command};
+use super::home::Asker;
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::shard::service::ReturnPath;
@@ -19,6 +20,7 @@ const PURGE_REQUEST: u8 = KINDS + 8;
 const PURGE: u8 = KINDS + 9;
 const PURGED: u8 = KINDS + 10;
 const COMMITTED: u8 = KINDS + 11;
+const ABANDONED: u8 = KINDS + 12;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,8 @@ pub(super) enum RelayMessage<'a> {
     Command(Option<Change>, Box<Command>),
     /// To the catalog: a home has committed a change.
     Committed(Change),
+    /// To the catalog: nothing comes of a restore, by whoever has asked for it, of the stream of that name.
+    Abandoned(Box<(Asker, String)>),
     /// To the catalog: a channel of NATS Streaming has come or gone.
     Channel(Box<ChannelNews>),
     /// To whoever audits a request: the answer.
@@ -80,6 +84,10 @@ impl<'a> RelayMessage<'a> {
             Self::Command(change, command) => {
                 out.push(COMMAND);
                 serde_json::to_writer(out, &(change, command)).expect("plain strings and numbers always serialise");
+            }
+            Self::Abandoned(restore) => {
+                out.push(ABANDONED);
+                serde_json::to_writer(out, restore).expect("plain strings and numbers always serialise");
             }
             Self::Channel(news) => {
                 out.push(CHANNEL);
@@ -122,6 +130,7 @@ impl<'a> RelayMessage<'a> {
                 Self::Command(change, command)
             }
             COMMITTED => Self::Committed(serde_json::from_slice(rest).ok()?),
+            ABANDONED => Self::Abandoned(serde_json::from_slice(rest).ok()?),
             CHANNEL => Self::Channel(serde_json::from_slice(rest).ok()?),
             ANSWERED => {
                 let (number, answer) = rest.split_first_chunk()?;

@@ -247,6 +247,12 @@ impl JetStream {
             }
             Some(RelayMessage::Command(change, command)) => self.command(now, logs, change, *command, out),
             Some(RelayMessage::Committed(change)) => self.uncommitted.committed(out, change),
+            Some(RelayMessage::Abandoned(restore)) => {
+                let office = office!(self, out);
+                if let Some(catalog) = &mut self.catalog {
+                    catalog.remove(office, restore.0, restore.1);
+                }
+            }
             Some(RelayMessage::Channel(news)) => {
                 let office = office!(self, out);
                 if let Some(catalog) = &mut self.catalog {

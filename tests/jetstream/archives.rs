@@ -185,3 +185,16 @@ fn markers_come_behind_all_messages_of_an_archive() {
     });
     assert_eq!(api.messages("A"), 40);
 }
+
+#[test]
+fn a_restore_ends_when_its_account_loses_jetstream() {
+    let config = Config::new(CONFIG);
+    let server = config.server().start();
+    let mut api = JsApi::new(server.requester());
+    let begun = api.expect("STREAM.RESTORE.A", &json!({"config": {}}));
+    config.reload(&server, &CONFIG.replace("jetstream { max_file: 500KB, max_consumers: 2 },", ""));
+    let answer = api.ask(begun["deliver_subject"].as_str().expect("a subject"), "data");
+    assert!(answer["error"]["description"].as_str().is_some_and(|text| text.ends_with("has no JetStream")), "{answer}");
+    config.reload(&server, CONFIG);
+    wait_until("the name is free", PATIENCE, || error_of(&api.create_stream("A", &json!({}))) == 0);
+}

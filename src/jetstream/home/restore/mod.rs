@@ -58,6 +58,9 @@ impl Home {
         if !self.leader.restores.has(of) {
             return;
         }
+        if context.server.accounts.with_streams(&self.streams[&of].account_name).is_none() {
+            return self.leader.restores.give_up(context, &mut self.leader.answers, of, "the account has no JetStream");
+        }
         // An append borrows the whole home, and looks at no restore.
         let mut restores = std::mem::take(&mut self.leader.restores);
         let progress = restores.store(context, of, &mut |context, message| {

@@ -15,7 +15,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::CATALOG;
 use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::{Asker, Context, Timer, Timers};
-use crate::jetstream::relay::{Passed, RelayMessage};
+use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::{ServiceMessage, Source, Subscription};
 use crate::storage::log::{Incarnation, Pending};
 
@@ -234,11 +234,9 @@ impl Restores {
         if std::mem::replace(&mut restore.is_abandoned, true) {
             return;
         }
-        let subject = format!("$JS.API.STREAM.DELETE.{}", restore.stream);
-        let request =
-            Passed { account, subject: subject.as_bytes(), reply: b"", path: b"", headers: b"", payload: b"" };
-        let source = Source::of_service(CATALOG);
-        context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Request(request).encode(bytes));
+        let asker = Asker { reply: Box::default(), ..restore.asker.clone() };
+        let abandoned = RelayMessage::Abandoned(Box::new((asker, restore.stream.clone())));
+        context.out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| abandoned.encode(bytes));
     }
 
     /// Ends the restore of a stream that is deleted, if there is one.
