@@ -1,6 +1,6 @@
-//! A purge ends at the last message that the stream had when it was asked for.
+//! What happens while a purge searches for its messages.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::worker::{Worker, request};
 
@@ -15,4 +15,18 @@ fn a_filtered_purge_beyond_the_end_spares_what_comes_after_it() {
     let answer = api.0.next_msg();
     assert!(answer.text().contains(r#""purged":3"#), "{}", answer.text());
     assert_eq!(api.expect("STREAM.MSG.GET.S", &json!({"next_by_subj": "s.a"}))["message"]["seq"], 5);
+}
+
+#[test]
+fn nothing_leaves_a_stream_after_it_was_sealed() {
+    let Worker { api, .. } = &mut Worker::start(1, "limits");
+    let payload = "x".repeat(1000);
+    api.0.send(format!("PUB s.a 1000\r\n{payload}\r\nPUB s.b 1000\r\n{payload}\r\n").repeat(5000));
+    api.store("s.b", 1);
+    let seal = json!({"name": "S", "subjects": ["s.*"], "sealed": true}).to_string();
+    api.0.send(request("$JS.API.STREAM.PURGE.S", r#"{"filter":"s.a"}"#) + &request("$JS.API.STREAM.UPDATE.S", &seal));
+    let answers = api.0.next_msgs(2);
+    let mut answers = answers.iter().map(|answer| answer.text().parse::<Value>().expect("JSON"));
+    let sealed = answers.find(|answer| answer["config"]["sealed"] == true).expect("the update is answered");
+    assert_eq!(api.messages("S"), sealed["state"]["messages"]);
 }

@@ -229,13 +229,6 @@ impl Home {
         let request: DeleteMessageRequest =
             document::read(body, &requests::DELETE_MESSAGE, is_strict).map_err(ApiError::json)?;
         let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-        let entry = self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?;
-        if entry.config.sealed {
-            return Err(errors::SEALED);
-        }
-        if entry.config.deny_delete {
-            return Err(ApiError::delete("message delete not permitted"));
-        }
         self.remove_message(context, asker, of, request.seq, !request.no_erase);
         Ok(())
     }
@@ -251,6 +244,11 @@ impl Home {
         let (Some(entry), Some(draft)) = (self.streams.get(&of), context.store.draft(of)) else {
             return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
+        if entry.config.sealed || entry.config.deny_delete {
+            let error =
+                if entry.config.sealed { errors::SEALED } else { ApiError::delete("message delete not permitted") };
+            return self.leader.answers.refuse(context, asker, &error);
+        }
         let kept = draft.first_seq()..=draft.last_seq();
         let operation = if erases { Operation::Erase { of, seq } } else { Operation::Remove { of, seq } };
         match context.store.apply(context.now, operation) {

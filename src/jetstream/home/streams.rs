@@ -421,12 +421,7 @@ impl Home {
         let Some(of) = self.find(asker.account, name.as_bytes()) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
-        let error = match &self.streams[&of].config {
-            config if config.sealed => Some(errors::SEALED),
-            config if config.deny_purge => Some(errors::PURGE_DENIED),
-            _ => None,
-        };
-        if let Some(error) = error {
+        if let Err(error) = self.check_purge(of) {
             return self.leader.answers.refuse(context, &asker, &error);
         }
         let last = context.draft(of).last_seq();
@@ -436,6 +431,14 @@ impl Home {
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
         let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep };
         self.purge(context, asker, of, Box::new(wish));
+    }
+
+    fn check_purge(&self, of: Incarnation) -> Result<(), ApiError> {
+        match &self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?.config {
+            config if config.sealed => Err(errors::SEALED),
+            config if config.deny_purge => Err(errors::PURGE_DENIED),
+            _ => Ok(()),
+        }
     }
 
     /// A purge makes the next number the first one, also where no number was given yet and the first shows as 0.
@@ -454,8 +457,9 @@ impl Home {
     pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, wish: Box<PurgeWish>) {
         let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
         let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
-        if !self.streams.contains_key(&of) {
-            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+        // The stream may have been sealed or deleted while the purge has waited for a read.
+        if let Err(error) = self.check_purge(of) {
+            return self.leader.answers.refuse(context, &asker, &error);
         }
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
             Ok(Applied { result: Outcome::Purged(purged), .. }) => {
