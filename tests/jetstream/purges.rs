@@ -1,7 +1,8 @@
-//! What happens while a purge searches for its messages.
+//! What happens while a purge or a rollup searches for its messages.
 
 use serde_json::{Value, json};
 
+use crate::support::js_api::JsApi;
 use crate::worker::{Worker, request};
 
 /// The messages of the filter have to be searched for, and another one is stored meanwhile.
@@ -20,13 +21,30 @@ fn a_filtered_purge_beyond_the_end_spares_what_comes_after_it() {
 #[test]
 fn nothing_leaves_a_stream_after_it_was_sealed() {
     let Worker { api, .. } = &mut Worker::start(1, "limits");
-    let payload = "x".repeat(1000);
-    api.0.send(format!("PUB s.a 1000\r\n{payload}\r\nPUB s.b 1000\r\n{payload}\r\n").repeat(5000));
-    api.store("s.b", 1);
+    fill(api);
     let seal = json!({"name": "S", "subjects": ["s.*"], "sealed": true}).to_string();
     api.0.send(request("$JS.API.STREAM.PURGE.S", r#"{"filter":"s.a"}"#) + &request("$JS.API.STREAM.UPDATE.S", &seal));
     let answers = api.0.next_msgs(2);
     let mut answers = answers.iter().map(|answer| answer.text().parse::<Value>().expect("JSON"));
     let sealed = answers.find(|answer| answer["config"]["sealed"] == true).expect("the update is answered");
     assert_eq!(api.messages("S"), sealed["state"]["messages"]);
+}
+
+/// The rollup has to search, and the publish waits behind it.
+#[test]
+fn what_waits_for_a_search_is_answered_when_its_stream_is_deleted() {
+    let Worker { api, .. } = &mut Worker::start(1, "limits");
+    api.expect("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["s.*"], "allow_rollup_hdrs": true}));
+    fill(api);
+    let rollup = "HPUB s.a _JS 30 30\r\nNATS/1.0\r\nNats-Rollup: sub\r\n\r\n\r\n".to_owned();
+    api.0.send(rollup + &request("s.b", "") + &request("$JS.API.STREAM.DELETE.S", ""));
+    let answers = api.0.next_msgs(3);
+    assert_eq!(answers.iter().filter(|answer| answer.text().contains(r#""stream":"S""#)).count(), 2);
+}
+
+/// Stores so many messages on `s.a` and `s.b` that a search takes several turns.
+fn fill(api: &mut JsApi) {
+    let payload = "x".repeat(1000);
+    api.0.send(format!("PUB s.a 1000\r\n{payload}\r\nPUB s.b 1000\r\n{payload}\r\n").repeat(5000));
+    api.store("s.b", 1);
 }

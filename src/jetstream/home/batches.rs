@@ -86,7 +86,9 @@ enum Sought {
 impl Home {
     /// Looks for messages and sends them, as far as nothing has to be read for that.
     pub(super) fn batch(&mut self, context: &mut Context<'_>, mut batch: Box<Batch>) {
-        let Some(entry) = self.streams.get(&batch.of) else { return };
+        let Some(entry) = self.streams.get(&batch.of) else {
+            return status(context.out, batch.asker.account, &batch.asker.reply, "404 Message Not Found", "");
+        };
         if batch.go_on(context, &entry.config.name).is_none() {
             self.leader.tasks.push(Task::Batch(batch));
         }

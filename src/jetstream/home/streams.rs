@@ -250,6 +250,7 @@ impl Home {
     /// Deletes a stream that is served, is being restored, or belongs to an account without JetStream.
     fn remove_stream(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
         self.leader.restores.end(context, of);
+        self.refuse_backlog(context, of);
         let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values().copied());
         for number in numbers.collect::<Vec<_>>() {
             self.remove_consumer(context, crate::storage::store::ConsumerKey { stream: of, number });

@@ -175,6 +175,15 @@ impl Home {
         }
     }
 
+    /// Refuses the publishes that wait on a stream which is being deleted.
+    pub(super) fn refuse_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
+            if !waiting.is_copy {
+                self.refuse_publish(context, of, &waiting.publish(), Pending::NONE, &errors::STREAM_NOT_FOUND);
+            }
+        }
+    }
+
     /// Stores a message, and answers when it is flushed.
     fn store_message(
         &mut self,
