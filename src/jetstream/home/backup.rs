@@ -4,7 +4,7 @@
 //! The client acknowledges each chunk but the last one. So much is under way that the window says, and no more is
 //! packed before.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::RandomState;
 use serde::Serialize;
@@ -25,6 +25,7 @@ use crate::jetstream::api::limits;
 use crate::jetstream::api::requests::{self, SnapshotRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Subscription, Surroundings};
+use crate::storage::consumer::progress::Progress;
 use crate::storage::log::{Incarnation, Message, Pending};
 use crate::storage::store::{Barrier, Got, Hold};
 
@@ -32,6 +33,7 @@ use crate::storage::store::{Barrier, Got, Hold};
 pub(super) const ACKS: &[u8] = b"$JS.SNAPSHOT.ACK.";
 /// Snapshots of one log that may be under way.
 const BACKUPS_MAX: usize = 16;
+const TOO_MANY: &str = "too many are under way";
 /// Messages that are packed in one turn.
 const SLICE: usize = 1024;
 /// How long a client may take to listen, and how often that is looked at.
@@ -74,6 +76,16 @@ struct Backup {
     acknowledged: u64,
     heard_at: Tick,
     begun: Time,
+}
+
+/// A request that waits for the commit of what came before it.
+#[derive(Debug)]
+pub(super) struct BackupWish {
+    request: SnapshotRequest,
+    barrier: Barrier,
+    /// Consumers run ahead of the committed messages. Taken later, they would have acknowledged jobs that are still among
+    /// those, and that nothing removes after a restore.
+    progress: BTreeMap<u32, Progress>,
 }
 
 /// What is told before the data.
@@ -133,10 +145,21 @@ impl Home {
             }
             limits::check_subjects([("deliver subject", &request.deliver_subject)])
                 .map_err(|text| ApiError::snapshot(&text))?;
+            if self.leader.tasks.iter().filter(|task| matches!(task, Task::Snapshot(..))).count() >= BACKUPS_MAX {
+                return Err(ApiError::snapshot(TOO_MANY));
+            }
             Ok((of, request))
         });
         match found {
-            Ok((of, request)) => self.begin_backup(context, asker, of, Box::new(request), Barrier::default()),
+            Ok((of, request)) => {
+                let progress = context.store.progress_of_consumers(context.now, of);
+                self.begin_backup(
+                    context,
+                    asker,
+                    of,
+                    Box::new(BackupWish { request, barrier: Barrier::default(), progress }),
+                );
+            }
             Err(error) => self.leader.answers.refuse(context, &asker, &error),
         }
     }
@@ -147,21 +170,21 @@ impl Home {
         context: &mut Context<'_>,
         asker: Asker,
         of: Incarnation,
-        request: Box<SnapshotRequest>,
-        mut barrier: Barrier,
+        mut wish: Box<BackupWish>,
     ) {
         let Some(entry) = self.streams.get(&of) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
-        let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
-            return self.leader.tasks.push(Task::Snapshot(asker, of, request, barrier));
+        let Ok(Some(state)) = context.store.state_after(of, &mut wish.barrier) else {
+            return self.leader.tasks.push(Task::Snapshot(asker, of, wish));
         };
+        let BackupWish { request, progress, .. } = *wish;
         let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
         let mut others = self.leader.backups.by_number.values();
         // A backup keeps what a stream in memory removes, and no limit counts that: so only one state of it is kept.
         if others.len() >= BACKUPS_MAX || is_memory && others.any(|other| other.of == of && other.last_seq != last_seq)
         {
-            return self.leader.answers.refuse(context, &asker, &ApiError::snapshot("too many are under way"));
+            return self.leader.answers.refuse(context, &asker, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
         let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.created);
@@ -173,7 +196,7 @@ impl Home {
         let time = context.now.time();
         archive.add(&ArchiveEntry { name: STATE, time, payload: &json, ..ArchiveEntry::default() });
         if !request.no_consumers {
-            for (name, json) in self.archived_consumers(context, of) {
+            for (name, json) in self.archived_consumers(context, of, progress) {
                 let name = [CONSUMERS, name.as_bytes()].concat();
                 archive.add(&ArchiveEntry { name: &name, time, payload: &json, ..ArchiveEntry::default() });
             }

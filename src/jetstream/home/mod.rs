@@ -72,7 +72,6 @@ use self::restore::Restores;
 use self::sourcing::Sourcers;
 use super::Server;
 use super::api::config::stream::StreamConfig;
-use super::api::requests::SnapshotRequest;
 use super::api::subjects::Call;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
@@ -188,7 +187,7 @@ enum Task {
     },
     Pull(Box<Asked>),
     Reset(Box<consumers::resets::Reset>),
-    Snapshot(Asker, Incarnation, Box<SnapshotRequest>, Barrier),
+    Snapshot(Asker, Incarnation, Box<backup::BackupWish>),
     /// More of a stream that comes in can be stored.
     Restore(Incarnation),
 }
@@ -406,7 +405,7 @@ impl Home {
             Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
             Task::Pull(asked) => self.pull(context, *asked),
             Task::Reset(reset) => self.go_on_resetting(context, reset),
-            Task::Snapshot(asker, of, request, barrier) => self.begin_backup(context, asker, of, request, barrier),
+            Task::Snapshot(asker, of, wish) => self.begin_backup(context, asker, of, wish),
             Task::Restore(of) => self.go_on_restoring(context, of),
         }
     }

@@ -7,6 +7,7 @@
 //! Consumers at work are no operations. Deliveries and acknowledgements run ahead of their records, which the store
 //! writes by itself.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use crate::base::clock::{Clock, Time};
@@ -239,6 +240,7 @@ forward! {
     fn pull(now: &Clock, key: ConsumerKey, request: PullRequest) -> Result<Option<RequestId>, NotAccepted>;
     fn sync_consumer(now: &Clock, key: ConsumerKey) -> Option<Pending>;
     fn wake_consumer(key: ConsumerKey);
+    fn progress_of_consumers(now: &Clock, of: Incarnation) -> BTreeMap<u32, Progress>;
 }
 
 impl Deref for StoreView<'_> {

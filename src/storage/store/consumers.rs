@@ -32,7 +32,22 @@ impl Store {
         progress: &Progress,
         meta: &[u8],
     ) -> Result<Option<(ConsumerKey, Pending)>, consumer::Invalid> {
-        Ok(self.add_consumer(now, of, Consumer::resumed(now, config, progress)?, meta))
+        let mut consumer = Consumer::resumed(now, config, progress)?;
+        let Some(slot) = self.streams.get_mut(&of) else { return Ok(None) };
+        // The progress may be older than the messages.
+        let (last, decider) = (slot.draft.last_seq(), slot.draft.on(&slot.stream));
+        let gone = consumer.held().filter(|seq| *seq <= last && !decider.is_live(*seq)).collect::<Vec<_>>();
+        gone.into_iter().for_each(|seq| consumer.removed(seq, seq));
+        consumer.drain_events().for_each(drop);
+        Ok(self.add_consumer(now, of, consumer, meta))
+    }
+
+    /// How far the consumers of a stream are, by their numbers. Each state that [`Store::state_after`] tells from now on
+    /// lacks the messages that have gone for their acknowledgements.
+    pub(crate) fn progress_of_consumers(&mut self, now: &Clock, of: Incarnation) -> BTreeMap<u32, Progress> {
+        let keys = self.consumers(of).collect::<Vec<_>>();
+        keys.iter().for_each(|key| self.apply_acks(now, *key));
+        keys.iter().filter_map(|key| Some((key.number, self.consumer(*key)?.how_far()))).collect()
     }
 
     fn add_consumer(

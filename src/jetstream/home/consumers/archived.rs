@@ -95,14 +95,16 @@ impl State {
 
 impl Home {
     /// The names of a stream's consumers, and what their entries hold. Those of copies are not among them.
+    /// `progress` lacks the consumers that were made since it was taken.
     pub(in crate::jetstream::home) fn archived_consumers(
         &self,
         context: &Context<'_>,
         of: Incarnation,
+        mut progress: BTreeMap<u32, Progress>,
     ) -> Vec<(String, Vec<u8>)> {
         let archived = |key: ConsumerKey| {
             let entry = self.consumers.get(&key).filter(|entry| !entry.config.direct)?;
-            let progress = context.store.consumer(key)?.how_far();
+            let progress = progress.remove(&key.number).or_else(|| Some(context.store.consumer(key)?.how_far()))?;
             let state = State::of(&progress, entry.config.max_deliver, context.now.time());
             let archived = Archived { config: &*entry.config, state };
             let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");

@@ -114,7 +114,7 @@ impl Store {
     }
 
     /// Removes what a consumer has acknowledged since the last call, unless others need it.
-    pub(super) fn apply_acks(&mut self, now: &Clock, key: ConsumerKey) {
+    pub(in crate::storage::store) fn apply_acks(&mut self, now: &Clock, key: ConsumerKey) {
         let (of, retention) = (key.stream, self.retention(key.stream));
         if retention == Retention::Limits {
             return;
