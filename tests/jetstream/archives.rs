@@ -198,3 +198,13 @@ fn a_restore_ends_when_its_account_loses_jetstream() {
     config.reload(&server, CONFIG);
     wait_until("the name is free", PATIENCE, || error_of(&api.create_stream("A", &json!({}))) == 0);
 }
+
+#[test]
+fn a_restored_marker_leaves_no_other() {
+    let Worker { api, .. } = &mut Worker::start(1, "limits");
+    let marker = entry_with_headers("a", 1, 1, "NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: 5s\r\n\r\n", "");
+    let config = json!({"allow_msg_ttl": true, "subject_delete_marker_ttl": HOUR, "allow_rollup_hdrs": true});
+    assert_eq!(restore(api, &config, &[marker])["error"], Value::Null);
+    wait_until("the marker has expired", PATIENCE, || api.stream_state("A")["first_seq"] == 2);
+    assert_eq!(api.messages("A"), 0);
+}

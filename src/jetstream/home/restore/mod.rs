@@ -29,8 +29,8 @@ impl Home {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord { account: &name, created, config: &config, is_restoring: true };
-        // The marker of an expired message would take the number of the next one in the archive.
-        let engine = stream::Config { marker: None, max_age: None, sealed: true, ..config.engine(None) };
+        // Nothing expires meanwhile: a marker would take the number of the next message in the archive.
+        let engine = stream::Config { max_age: None, sealed: true, ..config.engine(None) };
         let applied =
             context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
         let (of, pending) = (applied.created(), applied.after);
