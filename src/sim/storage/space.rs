@@ -3,7 +3,9 @@
 use super::disk::Faults;
 use super::world::{Shape, World};
 use crate::base::clock::Clock;
+use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::ConsumerKey;
 use crate::storage::stream::{Config, Inbound, Purge, RefusalReason};
 
 const CAPACITY: u64 = 48 << 20;
@@ -55,6 +57,13 @@ impl Filler {
         })
     }
 
+    /// Whether a change of a consumer is recorded.
+    fn record_of(&mut self, key: ConsumerKey) -> bool {
+        let World { store, now, .. } = &mut self.world;
+        store.with_consumer(key, |consumer| consumer.reset(1));
+        store.sync_consumer(&Clock::at(*now), key).is_some()
+    }
+
     fn assert_flushed(&mut self, pending: Pending) {
         assert!(self.soon(|it| it.world.face.is_proven(pending)), "not flushed: {:?}", self.world.store.log());
     }
@@ -65,7 +74,7 @@ impl Filler {
         self.of = store.create_stream(&Clock::at(*now), Config::default(), b"").0;
         self.assert_flushed(deleted);
         self.fill();
-        assert!(self.messages() > 1000, "{} messages: {:?}", self.messages(), self.world.store.log());
+        assert!(self.messages() > 300, "{} messages: {:?}", self.messages(), self.world.store.log());
     }
 
     fn messages(&self) -> u64 {
@@ -127,4 +136,24 @@ fn a_checkpoint_leaves_the_reserve_to_deletes() {
         assert_eq!(filler.messages(), messages);
     }
     filler.assert_recovers_by_deletion();
+}
+
+/// Each acknowledgement is flushed by itself, and takes a block.
+#[test]
+fn acknowledgements_leave_room_for_checkpoints_and_deletes() {
+    for is_shared in [false, true] {
+        let mut filler = Filler::new(if is_shared { 1 << 40 } else { CAPACITY / 3 }, u64::MAX);
+        let World { store, now, .. } = &mut filler.world;
+        let config = consumer::Config::default();
+        let key = store.create_consumer(&Clock::at(*now), filler.of, config, Origin::at(1), b"").unwrap().unwrap().0;
+        if is_shared {
+            assert!((0..2000).all(|_| filler.publish()));
+            filler.settle();
+            filler.world.disk.capacity -= filler.world.disk.free();
+        }
+        filler.fill();
+        let confirmed = (1..=1500).take_while(|_| filler.soon(|it| it.record_of(key))).count();
+        assert_eq!(confirmed == 1500, !is_shared, "{confirmed} are confirmed: {:?}", filler.world.store.log());
+        filler.assert_recovers_by_deletion();
+    }
 }

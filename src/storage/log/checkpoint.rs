@@ -196,9 +196,9 @@ impl Checkpoints {
         self.previous.map(|checkpoint| checkpoint.floor)
     }
 
-    /// What [`Checkpoints::floor`] will be when one more is complete.
-    pub(super) fn next_floor(&self) -> Option<Position> {
-        self.last.map(|checkpoint| checkpoint.floor)
+    /// Whether so many bytes were written beside the last one since it began, and more than it wastes by itself.
+    pub(super) fn is_followed_by(&self, bytes: u64) -> bool {
+        self.since.saturating_sub(self.bytes) >= bytes.max(self.bytes / 8)
     }
 
     /// Whether it is time for the next one.

@@ -34,13 +34,6 @@ pub(super) fn is_retired(retired: &[Retired], no: SegmentNo) -> bool {
     retired.iter().any(|retired| retired.segment == no)
 }
 
-impl Retired {
-    /// Whether a recovery that begins at `floor` needs nothing of the segment.
-    fn is_before(&self, floor: Position) -> bool {
-        self.at.is_some_and(|at| at <= floor) && self.segment < floor.segment()
-    }
-}
-
 impl Candidate {
     fn of(no: SegmentNo, segment: &Segment) -> Self {
         Self { segment: no, end: segment.end, live: segment.records.saturating_sub(segment.dead) }
@@ -57,7 +50,7 @@ impl Log {
         let erases =
             || self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no));
         let is_much = || retired >= total / 4 && self.checkpoints.pays_for(retired);
-        let pressed = retired > 0 && (self.is_full() || is_much() || erases());
+        let pressed = retired > 0 && (self.is_full() || self.is_losing_room() || is_much() || erases());
         self.checkpoints.due(total / 8) || pressed && self.checkpoints.may_begin()
     }
 
@@ -238,8 +231,8 @@ impl Log {
         // back to it if the newer one is damaged.
         let Some(floor) = floor else { return };
         let Self { retired, segments, .. } = self;
-        retired.retain(|retired @ Retired { segment, .. }| {
-            let done = retired.is_before(floor);
+        retired.retain(|Retired { segment, at, .. }| {
+            let done = at.is_some_and(|at| at <= floor) && *segment < floor.segment();
             if done {
                 assert!(*segment < tail.segment(), "{segment:?} is recycled, and the log is written up to {tail:?}");
                 segments.recycle(*segment, false);
@@ -247,13 +240,6 @@ impl Log {
             }
             !done
         });
-    }
-
-    /// Bytes of the segments that are recycled when one more checkpoint is complete.
-    pub(super) fn freed_by_checkpoint(&self) -> u64 {
-        let Some(floor) = self.checkpoints.next_floor() else { return 0 };
-        let freed = self.retired.iter().filter(|retired| retired.is_before(floor));
-        freed.filter_map(|retired| self.segments.in_use.get(&retired.segment)).map(|it| u64::from(it.bytes)).sum()
     }
 
     /// Cleaning has found that it cannot empty this segment now; it is left alone until more of it has died.

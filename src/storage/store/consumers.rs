@@ -273,7 +273,7 @@ impl Store {
     }
 
     /// Appends what has happened to a consumer at once; when that is flushed, its acknowledgements are final.
-    /// [`Pending::NONE`] if they are already.
+    /// [`Pending::NONE`] if they are already. `None` if there is no such consumer, or no room for its records.
     pub fn sync_consumer(&mut self, now: &Clock, key: ConsumerKey) -> Option<Pending> {
         let entry = self.streams.get(&key.stream)?.consumers.get(&key.number)?;
         if entry.consumer.config().memory {
@@ -283,6 +283,15 @@ impl Store {
         if entry.marks.is_empty() && entry.consumer.changed().is_none() {
             return Some(Pending::NONE);
         }
-        Some(self.record(now, key, Urgency::Now))
+        self.has_room_for_records(key).then(|| self.record(now, key, Urgency::Now))
+    }
+
+    /// Whether the disk takes what a consumer records. Its last space is for the deletes that give some back.
+    #[inline]
+    pub(super) fn has_room_for_records(&self, key: ConsumerKey) -> bool {
+        let is_on_disk = |slot: &StreamSlot| {
+            !slot.stream.config().is_memory() && self.consumer(key).is_some_and(|consumer| !consumer.config().memory)
+        };
+        !self.log.is_exhausted() || !self.slot(key.stream).is_some_and(is_on_disk)
     }
 }

@@ -57,7 +57,7 @@ impl Store {
                     self.settle(now, of);
                     self.note_size(of, before);
                 }
-                Wake::Consumer(_) if self.withholds => self.dirty.push_back(wake),
+                Wake::Consumer(key) if self.is_held_back(key) => self.dirty.push_back(wake),
                 Wake::Consumer(key) => self.pump(now, key, outlet),
                 Wake::Cleaner => self.cleaner.awake = true,
             }
@@ -89,9 +89,15 @@ impl Store {
         // Nothing is cleaned during a stop: the cleaner's deadline would stay in the past, and the shard would spin.
         let cleaning = self.cleaner.deadline().filter(|_| self.stopping == super::checkpoint::Stopping::No);
         let deadlines = [timer, self.log.deadline(), cleaning, self.next_retry()];
-        let is_held = |wake: &Wake| self.withholds && matches!(wake, Wake::Consumer(_));
+        let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
         let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
         Next { again, deadline: deadlines.into_iter().flatten().min() }
+    }
+
+    /// Whether a consumer has to wait: there is no room for what it delivers, or for its records.
+    #[inline]
+    fn is_held_back(&self, key: ConsumerKey) -> bool {
+        self.withholds || !self.has_room_for_records(key)
     }
 
     pub(super) fn bytes_of(&self, of: Incarnation) -> u64 {

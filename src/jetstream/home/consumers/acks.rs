@@ -117,15 +117,10 @@ impl Home {
     /// Tells a client that its acknowledgement counts, for good. Where it says nothing new, what it repeats may not be
     /// flushed yet.
     fn confirm(&mut self, context: &mut Context<'_>, account: AccountNo, key: ConsumerKey, reply: &[u8]) {
-        let pending = context.store.sync_consumer(context.now, key);
-        self.leader.answers.push(
-            context,
-            key.stream,
-            pending.unwrap_or(crate::storage::log::Pending::NONE),
-            account,
-            reply,
-            b"",
-        );
+        // No answer while the disk has no room for the record: the client asks again.
+        if let Some(pending) = context.store.sync_consumer(context.now, key) {
+            self.leader.answers.push(context, key.stream, pending, account, reply, b"");
+        }
     }
 
     /// Behind an acknowledgement: a request for the next messages.

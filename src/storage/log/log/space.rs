@@ -6,6 +6,14 @@
 //!
 //! Removals take space too, long before they give any back: the record of a removed message may be half as large as the
 //! message. They go through the reserve in steps, and pause while checkpoints free the segments that they have filled.
+//!
+//! | Writer | Leaves free |
+//! |---|---|
+//! | messages | the reserved segments, and room for the next checkpoints |
+//! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
+//! | consumers | half a segment |
+//! | checkpoints | a quarter of a segment, or half of what is left |
+//! | deletes and other requests | nothing |
 
 use super::Log;
 use crate::storage::log::ids::BLOCK_BYTES;
@@ -46,13 +54,26 @@ impl Log {
         self.checkpoints.bytes_left()
     }
 
-    /// Whether so many bytes of snapshots leave the reserve alone, or at least half of what is left of it. A checkpoint
-    /// that frees as much as it takes needs to leave only a little.
+    /// Whether so many bytes of snapshots leave room for deletes.
     #[must_use]
     pub(crate) fn has_space_for_snapshots(&self, bytes: u64) -> bool {
-        let (space, reserve) = (self.space(), self.segments.reserve());
-        let kept = if self.freed_by_checkpoint() >= bytes { reserve / RESERVED_SEGMENTS as u64 / 4 } else { reserve };
-        footprint(bytes) <= space - kept.min(space / 2)
+        let space = self.space();
+        footprint(bytes) <= space - self.quarters_of_segment(1).min(space / 2)
+    }
+
+    /// Whether garbage has come since the last checkpoint that takes the room of the next ones.
+    pub(in crate::storage::log) fn is_losing_room(&self) -> bool {
+        self.segments.deficit() > 0 && self.checkpoints.is_followed_by(self.quarters_of_segment(4))
+    }
+
+    /// Whether the rest of the space is for deletes and checkpoints alone.
+    #[must_use]
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.unflushed() >= self.room && self.space() < self.quarters_of_segment(2)
+    }
+
+    fn quarters_of_segment(&self, quarters: u64) -> u64 {
+        self.segments.reserve() / RESERVED_SEGMENTS as u64 / 4 * quarters
     }
 
     fn space(&self) -> u64 {
@@ -60,8 +81,8 @@ impl Log {
     }
 
     /// Bytes that removals may take. The rest is most of one segment, in which checkpoints free the one before.
-    fn removal_room(&self) -> u64 {
-        let kept = self.segments.reserve() / RESERVED_SEGMENTS as u64 * 3 / 4 + footprint(self.checkpoints.size());
+    pub(crate) fn removal_room(&self) -> u64 {
+        let kept = self.quarters_of_segment(3) + footprint(self.checkpoints.size());
         self.space().saturating_sub(kept + self.unflushed() as u64)
     }
 
