@@ -6,7 +6,7 @@ use crate::base::clock::Clock;
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
-use crate::storage::stream::{Config, Inbound, Purge, RefusalReason};
+use crate::storage::stream::{Config, Inbound, Purge, RefusalReason, State};
 
 const CAPACITY: u64 = 48 << 20;
 const STEP_NS: i64 = 100_000_000;
@@ -77,6 +77,10 @@ impl Filler {
         assert!(self.messages() > 300, "{} messages: {:?}", self.messages(), self.world.store.log());
     }
 
+    fn state(&mut self) -> Option<State> {
+        self.world.store.state(self.of).expect("is there")
+    }
+
     fn messages(&self) -> u64 {
         self.world.store.stream(self.of).expect("is there").messages()
     }
@@ -112,8 +116,8 @@ fn removals_go_through_the_reserve_in_steps() {
             Some(config) => assert!(store.update_stream(&now, filler.of, config, b"").is_ok()),
             None => assert!(store.purge(&now, filler.of, &Purge { keep: 10, ..Purge::default() }).is_ok()),
         }
-        let is_done = |it: &mut Filler| it.world.store.state(it.of).is_ok_and(|state| state.is_some());
-        assert!(filler.soon(is_done) && filler.messages() <= 10, "{limit:?}: {:?}", filler.world.store.log());
+        let is_done = |it: &mut Filler| it.state().is_some_and(|state| state.bytes < 11 * 3000);
+        assert!(filler.soon(is_done), "{limit:?}: {:?}", filler.world.store.log());
         assert!(filler.soon(Filler::publish), "{limit:?}: {:?}", filler.world.store.log());
     }
 }
@@ -135,6 +139,10 @@ fn a_checkpoint_leaves_the_reserve_to_deletes() {
         filler.settle();
         assert_eq!(filler.messages(), messages);
     }
+    // There is no room for the accounts of these, and the stream still tells what it has.
+    let purge = Purge { keep: 10, ..Purge::default() };
+    assert!(filler.world.store.purge(&Clock::at(filler.world.now), filler.of, &purge).is_ok());
+    assert!(filler.soon(|it| it.state().is_some_and(|state| state.messages == 10)));
     filler.assert_recovers_by_deletion();
 }
 

@@ -10,6 +10,8 @@ use crate::storage::stream::{
     self, Admitted, BatchRefused, Draft, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
 };
 
+const FULL: Refused = Refused { why: RefusalReason::Full, after: Pending::NONE };
+
 impl Store {
     /// Creates a stream. `meta` is the face's own: names, options; it comes back when the store is opened.
     pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (Incarnation, Pending) {
@@ -117,7 +119,12 @@ impl Store {
                 }
                 self.decided(of, messages);
             }
-            Err(refusal) if refusal.refused.why == RefusalReason::Unsettled => self.wake_stream(of),
+            Err(BatchRefused { refused: Refused { why: RefusalReason::Unsettled, .. }, .. }) => {
+                if self.is_stalled(of) {
+                    return Err(refusal(FULL));
+                }
+                self.wake_stream(of);
+            }
             // The answer may wait for an entry that would ride along with a later commit.
             Ok(Admitted { after, .. }) | Err(BatchRefused { refused: Refused { after, .. }, .. }) => {
                 self.log.expedite(*after)
@@ -166,7 +173,10 @@ impl Store {
         let purged = draft.on(stream).purge(purge, &mut recorder);
         self.decided(of, &[]);
         self.expedite(of);
-        purged.map_err(|Full| Refused { why: RefusalReason::Full, after: Pending::NONE })
+        match purged {
+            Ok(None) if self.is_stalled(of) => Err(FULL),
+            purged => purged.map_err(|Full| FULL),
+        }
     }
 
     /// The number of the last message of a subject, committed or not; 0 if there is none. `None` if something has to be

@@ -259,7 +259,7 @@ impl Stream {
     }
 
     /// The numbers, with owed messages still counted in bytes and subjects, and perhaps without the first time.
-    fn rough_state(&self) -> State {
+    pub(crate) fn rough_state(&self) -> State {
         State {
             messages: self.messages,
             bytes: self.bytes,

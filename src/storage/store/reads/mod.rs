@@ -408,6 +408,11 @@ impl Store {
         pauses
     }
 
+    /// Whether a stream may not settle before space comes back, which may be never.
+    pub(super) fn is_stalled(&self, of: Incarnation) -> bool {
+        self.paused.contains(&of) && self.log.removal_room() == 0
+    }
+
     /// Lets a stream make decisions of its own, which may store markers.
     fn decide_unasked<T>(
         &mut self,

@@ -98,13 +98,15 @@ impl Store {
     /// Exact numbers of a stream, with all that was decided before the first call with this barrier, and all that the
     /// limits demanded then. `Ok(None)` until that is committed and read for: ask again after the next turn. While it
     /// cannot be read it stays so: it is tried again each second, and told as
-    /// [`Notice::ReadFailed`](crate::storage::store::Notice::ReadFailed).
+    /// [`Notice::ReadFailed`](crate::storage::store::Notice::ReadFailed). While a full disk has no room for
+    /// removals, the bytes and subjects of removed messages may still count.
     ///
     /// # Errors
     /// There is no such stream.
     pub fn state_after(&mut self, of: Incarnation, barrier: &mut Barrier) -> Result<Option<State>, NotFound> {
         let slot = self.slot(of).ok_or(NotFound)?;
-        let is_decided = barrier.0.is_some() || slot.draft.is_settled() && !slot.doubtful.delays_state();
+        let is_settled = slot.draft.is_settled() && !slot.doubtful.delays_state();
+        let is_decided = barrier.0.is_some() || is_settled || self.is_stalled(of);
         let pending = slot.draft.pending();
         if is_decided && !self.has_passed(barrier, pending) {
             return Ok(None);
@@ -118,7 +120,10 @@ impl Store {
 
     fn committed_state(&mut self, of: Incarnation) -> Option<State> {
         let slot = self.slot(of)?;
-        let mut state = slot.draft.committed_state(&slot.stream)?;
+        let mut state = slot
+            .draft
+            .committed_state(&slot.stream)
+            .or_else(|| self.is_stalled(of).then(|| slot.stream.rough_state()))?;
         if state.messages > 0 && state.first_time.is_none() {
             // A settle does not read for a message that is about to go, and under steady traffic the first one always is.
             self.get(of, state.first_seq, |message| state.first_time = Some(message.time)).ok()?;
