@@ -118,7 +118,9 @@ impl Stream {
         if !self.is_live(seq) {
             if !self.owed.remove(seq) {
                 assert!(cause == Cause::Damage, "message {seq} is accounted for twice");
+                self.account(&known, observer);
                 self.lost = self.lost.saturating_sub(1);
+                return;
             }
             return self.account(&known, observer);
         }

@@ -157,6 +157,13 @@ impl<'a> Decider<'a> {
         self.draft.queue.push(&Change::WriteOff { bytes });
     }
 
+    /// An empty stream has no bytes, whatever size its lost messages had.
+    pub(super) fn write_off_rest(&mut self) {
+        if self.draft.messages == 0 && self.draft.owed.is_empty() && self.draft.bytes > 0 {
+            self.draft.queue.push(&Change::WriteOff { bytes: std::mem::take(&mut self.draft.bytes) });
+        }
+    }
+
     /// No message below `from` will live.
     #[inline]
     fn move_first(&mut self, from: u64) {

@@ -121,6 +121,7 @@ impl Decider<'_> {
             self.record_lazily(recorder);
         }
         self.enforce_size(&mut budget);
+        self.write_off_rest();
         self.record(&[], Urgency::Now, recorder);
         let Draft { first, last, messages, .. } = *self.draft;
         debug_assert_eq!(messages, self.live_in(first..=last), "as many messages as living numbers");
