@@ -1,5 +1,6 @@
 //! From arguments to exit code: what the executable does, also for programs that bring the broker along.
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use std::ffi::OsString;
@@ -27,7 +28,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         },
         Ok(Command::Store(command)) => ExitCode::from(store_tool::run(&command, std::io::stdout().lock()) as u8),
         Ok(Command::Help(text) | Command::Version(text)) => {
-            println!("{}", text.trim_end());
+            // The reader may be `head`, and gone.
+            let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
             ExitCode::SUCCESS
         }
         Ok(Command::Tested(text)) => {
