@@ -198,7 +198,7 @@ impl Checkpoints {
 
     /// Whether so many bytes were written beside the last one since it began, and more than it wastes by itself.
     pub(super) fn is_followed_by(&self, bytes: u64) -> bool {
-        self.since.saturating_sub(self.bytes) >= bytes.max(self.bytes / 8)
+        self.since.saturating_sub(self.bytes) >= bytes.max(self.bytes / 32 + CHUNK_BYTES as u64 / 4)
     }
 
     /// Whether it is time for the next one.

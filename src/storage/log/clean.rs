@@ -172,6 +172,7 @@ impl Log {
         let had_messages =
             |retired: &Retired| self.segments.in_use.get(&retired.segment).is_some_and(|it| it.records > 0);
         let reserve = if self.retired.iter().any(had_messages) { 0 } else { self.segments.usable() / 2 };
+        let reserve = reserve.min(self.space_beside_checkpoint(2));
         let room = if self.is_full() { 0 } else { self.room() as u64 };
         reserve.max(room).saturating_sub(self.unflushed() as u64)
     }

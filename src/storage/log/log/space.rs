@@ -11,6 +11,7 @@
 //! |---|---|
 //! | messages | the reserved segments, and room for the next checkpoints |
 //! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
+//! | cleaning | one checkpoint, and half a segment |
 //! | consumers | half a segment |
 //! | checkpoints | a quarter of a segment, or half of what is left |
 //! | deletes and other requests | nothing |
@@ -63,7 +64,13 @@ impl Log {
 
     /// Whether garbage has come since the last checkpoint that takes the room of the next ones.
     pub(in crate::storage::log) fn is_losing_room(&self) -> bool {
-        self.segments.deficit() > 0 && self.checkpoints.is_followed_by(self.quarters_of_segment(4))
+        let allowed = self.quarters_of_segment(4).min(self.space_beside_checkpoint(1));
+        self.segments.deficit() > 0 && self.checkpoints.is_followed_by(allowed)
+    }
+
+    /// Bytes that are left beside the next checkpoint and so many quarters of a segment.
+    pub(in crate::storage::log) fn space_beside_checkpoint(&self, quarters: u64) -> u64 {
+        self.space().saturating_sub(footprint(self.checkpoints.size()) + self.quarters_of_segment(quarters))
     }
 
     /// Whether the rest of the space is for deletes and checkpoints alone.
@@ -82,8 +89,7 @@ impl Log {
 
     /// Bytes that removals may take. The rest is most of one segment, in which checkpoints free the one before.
     pub(crate) fn removal_room(&self) -> u64 {
-        let kept = self.quarters_of_segment(3) + footprint(self.checkpoints.size());
-        self.space().saturating_sub(kept + self.unflushed() as u64)
+        self.space_beside_checkpoint(3).saturating_sub(self.unflushed() as u64)
     }
 
     /// Whether one entry may hold so many bytes of removals.
