@@ -49,6 +49,19 @@ pub(super) enum ChannelNews {
     Deleted { name: String },
 }
 
+/// Tells a stream from earlier and later ones of its name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Creation(u64);
+
+/// A home has not made a stream that the catalog has allowed, or has given up its restore.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Abandoned {
+    /// Without a reply subject.
+    asker: Asker,
+    name: String,
+    creation: Creation,
+}
+
 /// What a stream's home has to do.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Command {
@@ -56,11 +69,13 @@ pub(super) enum Command {
     Create {
         asker: Asker,
         config: StreamConfig,
+        creation: Creation,
     },
     /// There will be a new stream when its data has come.
     Restore {
         asker: Asker,
         config: StreamConfig,
+        creation: Creation,
     },
     Update {
         asker: Asker,
@@ -94,9 +109,9 @@ impl Command {
     /// The account and the name of the stream that it is about.
     pub(super) fn stream(&self) -> (AccountNo, &str) {
         match self {
-            Self::Create { asker, config } | Self::Restore { asker, config } | Self::Update { asker, config } => {
-                (asker.account, &config.name)
-            }
+            Self::Create { asker, config, .. }
+            | Self::Restore { asker, config, .. }
+            | Self::Update { asker, config } => (asker.account, &config.name),
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
             Self::Describe { account, name, .. } => (*account, name),
@@ -124,6 +139,8 @@ struct StreamList<'a> {
 #[derive(Debug, Default)]
 struct AccountStreams {
     by_name: BTreeMap<String, StreamConfig>,
+    /// Of those that were made since the start.
+    creations: HashMap<String, Creation>,
     /// Those of all of them.
     subjects: OverlapSet,
     /// Bytes that they have reserved on disk and in memory.
@@ -145,6 +162,13 @@ impl AccountStreams {
         let (bytes, is_memory) = config.reservation();
         self.reserved[usize::from(is_memory)] -= i128::from(bytes);
         Some(config)
+    }
+
+    fn delete(&mut self, office: &mut Office<'_>, asker: Asker, name: String) -> Result<(), ApiError> {
+        self.remove(&name).ok_or(errors::STREAM_NOT_FOUND)?;
+        self.creations.remove(&name);
+        office.command(Command::Delete { asker, name });
+        Ok(())
     }
 
     fn reserved_in(&self, is_memory: bool) -> i64 {
@@ -172,6 +196,7 @@ pub(super) struct Catalog {
     accounts: HashMap<String, AccountStreams>,
     gathers: HashMap<u64, Gather>,
     next_gather: u64,
+    last_creation: Creation,
 }
 
 /// What the catalog needs to carry out a request.
@@ -224,6 +249,14 @@ pub(super) fn place_key(options: &Options, account: &str, stream: &[u8]) -> Vec<
         }
     }
     [account.as_bytes(), b"\0", stream].concat()
+}
+
+/// Has the catalog forget a stream and order its deletion, also if the account may no longer ask for that.
+pub(super) fn abandon(out: &mut Outbox, asker: &Asker, name: &str, creation: Creation) {
+    let mut asker = asker.clone();
+    asker.reply = Box::default();
+    let abandoned = RelayMessage::Abandoned(Box::new(Abandoned { asker, name: name.to_owned(), creation }));
+    out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| abandoned.encode(bytes));
 }
 
 /// Sends a part of a list to the catalog.
@@ -415,6 +448,13 @@ impl Catalog {
         }
     }
 
+    fn add_new(&mut self, account: &str, config: StreamConfig) -> Creation {
+        self.last_creation.0 += 1;
+        self.accounts.entry(account.to_owned()).or_default().creations.insert(config.name.clone(), self.last_creation);
+        self.add(account, config);
+        self.last_creation
+    }
+
     fn create(
         &mut self,
         office: &mut Office<'_>,
@@ -452,8 +492,8 @@ impl Catalog {
         }
         Self::refuse_channel(office, account, name, false)?;
         self.check_room(office, account, limits, &config, None)?;
-        self.add(&account.name, config.clone());
-        office.command(Command::Create { asker: asker.clone(), config });
+        let creation = self.add_new(&account.name, config.clone());
+        office.command(Command::Create { asker: asker.clone(), config, creation });
         Ok(())
     }
 
@@ -492,8 +532,8 @@ impl Catalog {
         }
         self.inherit(account, &mut config);
         self.check_room(office, account, limits, &config, None)?;
-        self.add(&account.name, config.clone());
-        office.command(Command::Restore { asker: asker.clone(), config });
+        let creation = self.add_new(&account.name, config.clone());
+        office.command(Command::Restore { asker: asker.clone(), config, creation });
         Ok(())
     }
 
@@ -536,15 +576,18 @@ impl Catalog {
             return Err(errors::NOT_EMPTY);
         }
         Self::refuse_channel(office, account, name, true)?;
-        self.remove(office, asker.clone(), name.to_owned()).ok_or(errors::STREAM_NOT_FOUND)
+        let streams = self.accounts.get_mut(&*account.name).ok_or(errors::STREAM_NOT_FOUND)?;
+        streams.delete(office, asker.clone(), name.to_owned())
     }
 
-    /// Has a stream deleted, also of an account that may no longer ask for that. `None` if there is no such stream.
-    pub(super) fn remove(&mut self, office: &mut Office<'_>, asker: Asker, name: String) -> Option<()> {
-        let account = office.server.accounts.get(asker.account)?;
-        self.accounts.get_mut(&*account.name)?.remove(&name)?;
-        office.command(Command::Delete { asker, name });
-        Some(())
+    /// Deletes a stream that its home has given up, unless a client has done that first.
+    pub(super) fn abandoned(&mut self, office: &mut Office<'_>, Abandoned { asker, name, creation }: Abandoned) {
+        let streams =
+            office.server.accounts.get(asker.account).and_then(|account| self.accounts.get_mut(&*account.name));
+        if let Some(streams) = streams.filter(|streams| streams.creations.get(&name) == Some(&creation)) {
+            // A purge of the account may have been first, too.
+            let _ = streams.delete(office, asker, name);
+        }
     }
 
     /// The names of the streams that a request is for, and its offset.

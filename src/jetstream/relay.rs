@@ -1,7 +1,6 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
-use super::catalog::{ChannelNews, Command};
-use super::home::Asker;
+use super::catalog::{Abandoned, ChannelNews, Command};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::shard::service::ReturnPath;
@@ -49,8 +48,8 @@ pub(super) enum RelayMessage<'a> {
     Command(Option<Change>, Box<Command>),
     /// To the catalog: a home has committed a change.
     Committed(Change),
-    /// To the catalog: nothing comes of a restore, by whoever has asked for it, of the stream of that name.
-    Abandoned(Box<(Asker, String)>),
+    /// To the catalog: nothing comes of a new stream.
+    Abandoned(Box<Abandoned>),
     /// To the catalog: a channel of NATS Streaming has come or gone.
     Channel(Box<ChannelNews>),
     /// To whoever audits a request: the answer.
@@ -85,9 +84,9 @@ impl<'a> RelayMessage<'a> {
                 out.push(COMMAND);
                 serde_json::to_writer(out, &(change, command)).expect("plain strings and numbers always serialise");
             }
-            Self::Abandoned(restore) => {
+            Self::Abandoned(abandoned) => {
                 out.push(ABANDONED);
-                serde_json::to_writer(out, restore).expect("plain strings and numbers always serialise");
+                serde_json::to_writer(out, abandoned).expect("plain strings and numbers always serialise");
             }
             Self::Channel(news) => {
                 out.push(CHANNEL);

@@ -247,10 +247,10 @@ impl JetStream {
             }
             Some(RelayMessage::Command(change, command)) => self.command(now, logs, change, *command, out),
             Some(RelayMessage::Committed(change)) => self.uncommitted.committed(out, change),
-            Some(RelayMessage::Abandoned(restore)) => {
+            Some(RelayMessage::Abandoned(abandoned)) => {
                 let office = office!(self, out);
                 if let Some(catalog) = &mut self.catalog {
-                    catalog.remove(office, restore.0, restore.1);
+                    catalog.abandoned(office, *abandoned);
                 }
             }
             Some(RelayMessage::Channel(news)) => {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{PATIENCE, shard_suite, wait_until};
-use crate::worker::{HOUR, Worker};
+use crate::worker::{HOUR, Worker, request};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     flaws_are_named_and_leave_nothing,
@@ -207,4 +207,17 @@ fn a_restored_marker_leaves_no_other() {
     assert_eq!(restore(api, &config, &[marker])["error"], Value::Null);
     wait_until("the marker has expired", PATIENCE, || api.stream_state("A")["first_seq"] == 2);
     assert_eq!(api.messages("A"), 0);
+}
+
+#[test]
+fn a_cancelled_restore_leaves_the_next_stream_of_its_name_alone() {
+    let Worker { api, .. } = &mut Worker::start(1, "limits");
+    let begun = api.expect("STREAM.RESTORE.A", &json!({"config": {}}));
+    let cancel = format!("PUB {} 0\r\n\r\n", begun["deliver_subject"].as_str().expect("a subject"));
+    api.0.send(
+        cancel + &request("$JS.API.STREAM.DELETE.A", "") + &request("$JS.API.STREAM.CREATE.A", r#"{"name":"A"}"#),
+    );
+    assert!(api.0.next_msgs(2).iter().any(|answer| answer.text().contains(r#""did_create":true"#)));
+    api.store("A", 1);
+    assert_eq!(api.messages("A"), 1);
 }

@@ -12,12 +12,12 @@ use crate::base::clock::Time;
 use crate::base::version;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
-use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
+use crate::jetstream::api::config::stream::{RetentionPolicy, StorageType, StreamConfig};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::catalog::{Command, is_channel};
+use crate::jetstream::catalog::{self, Command, is_channel};
 use crate::jetstream::records::StreamRecord;
 use crate::shard::service::Subscription;
 use crate::storage::log::{Incarnation, Pending};
@@ -101,7 +101,13 @@ impl Home {
         let (account, name) = command.stream();
         let name = name.to_owned();
         match command {
-            Command::Create { asker, config } => self.create_stream(context, asker, config),
+            Command::Create { asker, config, creation } | Command::Restore { asker, config, creation }
+                if config.storage != StorageType::Memory && !context.store.has_room_for_more() =>
+            {
+                self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
+                catalog::abandon(context.out, &asker, &name, creation);
+            }
+            Command::Create { asker, config, .. } => self.create_stream(context, asker, config),
             Command::Update { asker, config } => self.update_stream(context, asker, config),
             Command::Delete { asker, name } => self.delete_stream(context, &asker, &name),
             Command::Show { asker, name } => match self.find(asker.account, name.as_bytes()) {
@@ -111,12 +117,12 @@ impl Home {
                 // It is being restored.
                 None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
-            Command::Restore { asker, config } => self.begin_restore(context, asker, config),
+            Command::Restore { asker, config, creation } => self.begin_restore(context, asker, config, creation),
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
             Command::Describe { account, gather, index, name } => match self.find(account, name.as_bytes()) {
                 Some(of) => self.describe(context, gather, index, of, Barrier::default()),
                 // It is coming in.
-                None => crate::jetstream::catalog::described(context.out, gather, index, b""),
+                None => catalog::described(context.out, gather, index, b""),
             },
         }
         self.leader.answers.stream_pending(account, &name)
@@ -361,7 +367,7 @@ impl Home {
         mut barrier: Barrier,
     ) {
         let Some(entry) = self.streams.get(&of) else {
-            return crate::jetstream::catalog::described(context.out, gather, index, b"");
+            return catalog::described(context.out, gather, index, b"");
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
             return self.leader.tasks.push(Task::Describe { gather, index, of, barrier });
@@ -381,7 +387,7 @@ impl Home {
             did_create: false,
         };
         let info = serde_json::to_vec(&info).expect("plain strings and numbers always serialise");
-        crate::jetstream::catalog::described(context.out, gather, index, &info);
+        catalog::described(context.out, gather, index, &info);
     }
 
     /// A request for what there is to know of a stream.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::world::{API, SECOND, Served, World, consumer_request};
+use super::world::{API, SECOND, Served, World, consumer_request, error_of};
 
 /// Messages that were delivered to an inbox: numbers, and where to acknowledge them.
 fn delivered(world: &mut World, inbox: &str) -> Vec<(u64, String)> {
@@ -125,4 +125,23 @@ fn a_ttl_ends_within_10_ms() {
             assert_eq!(world.done(0, "STREAM.INFO.S", &Value::Null)["state"]["messages"], messages);
         }
     }
+}
+
+#[test]
+fn new_streams_and_consumers_leave_room_for_a_delete() {
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    world.create_stream("S");
+    for disk in world.disks.values_mut() {
+        disk.capacity = 6 << 20;
+    }
+    let config = json!({"metadata": {"text": "x".repeat(50_000)}});
+    let refusal = (0..200).find_map(|number| {
+        let body = consumer_request("S", config.clone());
+        Some(error_of(&world.api(0, &format!("CONSUMER.CREATE.S.c{number}"), &body))).filter(|error| *error != 0)
+    });
+    assert_eq!(refusal, Some(10023));
+    assert_eq!(error_of(&world.api(0, "STREAM.CREATE.T", &json!({"name": "T"}))), 10023);
+    world.done(0, "STREAM.DELETE.S", &Value::Null);
+    world.pass(10 * SECOND);
+    world.create_stream("T");
 }

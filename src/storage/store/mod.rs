@@ -331,6 +331,12 @@ impl Store {
         self.log.has_room()
     }
 
+    /// Whether the disk takes another stream or consumer. Each makes all later checkpoints larger.
+    #[must_use]
+    pub(crate) fn has_room_for_more(&self) -> bool {
+        self.log.removal_room() > 0
+    }
+
     /// Tells how many bytes are free on the file system.
     pub fn set_free_space(&mut self, bytes: u64) {
         self.log.set_free_space(bytes);

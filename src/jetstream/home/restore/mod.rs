@@ -17,6 +17,7 @@ use super::publish::append::Origin;
 use super::{Asker, Context, Home, Leader, StreamEntry, Task, Timer};
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::catalog::Creation;
 use crate::jetstream::records::StreamRecord;
 use crate::shard::service::ServiceMessage;
 use crate::storage::log::{Incarnation, Pending};
@@ -25,7 +26,13 @@ use crate::storage::stream;
 
 impl Home {
     /// Makes room for a stream whose data will come.
-    pub(super) fn begin_restore(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
+    pub(super) fn begin_restore(
+        &mut self,
+        context: &mut Context<'_>,
+        asker: Asker,
+        config: StreamConfig,
+        creation: Creation,
+    ) {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord { account: &name, created, config: &config, is_restoring: true };
@@ -35,7 +42,7 @@ impl Home {
             context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
         let (of, pending) = (applied.created(), applied.after);
         let (account, tag) = (asker.account, self.copies_tag(of));
-        let restore = Restore::new(context, asker, of, &config, tag);
+        let restore = Restore::new(context, asker, of, &config, creation, tag);
         let Leader { restores, answers, timers, .. } = &mut self.leader;
         let pending = answers.stream_changed(account, &config.name, of, pending);
         restores.begin(context, answers, timers, restore, pending);

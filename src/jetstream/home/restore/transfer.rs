@@ -12,11 +12,10 @@ use crate::jetstream::advisories;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::catalog::CATALOG;
+use crate::jetstream::catalog::{self, Creation};
 use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::{Asker, Context, Timer, Timers};
-use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::{ServiceMessage, Source, Subscription};
+use crate::shard::service::{ServiceMessage, Subscription};
 use crate::storage::log::{Incarnation, Pending};
 
 /// Entries that are looked at in one turn, and their bytes.
@@ -47,6 +46,7 @@ pub(super) struct Restore {
     asker: Asker,
     of: Incarnation,
     stream: String,
+    creation: Creation,
     /// Where the data comes, and the tag of that subscription.
     inbox: String,
     tag: u64,
@@ -57,7 +57,7 @@ pub(super) struct Restore {
     waiting: Vec<Box<[u8]>>,
     /// Who has said that this is all.
     end: Option<Box<[u8]>>,
-    /// The catalog has been asked to delete the stream. A second request could hit a new one of that name.
+    /// The catalog has been asked to delete the stream.
     is_abandoned: bool,
     bytes: u64,
     heard_at: Tick,
@@ -234,9 +234,7 @@ impl Restores {
         if std::mem::replace(&mut restore.is_abandoned, true) {
             return;
         }
-        let asker = Asker { reply: Box::default(), ..restore.asker.clone() };
-        let abandoned = RelayMessage::Abandoned(Box::new((asker, restore.stream.clone())));
-        context.out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| abandoned.encode(bytes));
+        catalog::abandon(context.out, &restore.asker, &restore.stream, restore.creation);
     }
 
     /// Ends the restore of a stream that is deleted, if there is one.
@@ -262,6 +260,7 @@ impl Restore {
         asker: Asker,
         of: Incarnation,
         config: &StreamConfig,
+        creation: Creation,
         tag: u64,
     ) -> Box<Self> {
         let begun = context.now.time();
@@ -270,6 +269,7 @@ impl Restore {
             asker,
             of,
             stream: config.name.clone(),
+            creation,
             inbox: format!("$JS.SNAPSHOT.RESTORE.{}.{:016x}", config.name, context.random.u64(..)),
             tag,
             waiting: Vec::new(),

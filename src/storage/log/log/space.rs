@@ -10,7 +10,7 @@
 //! | Writer | Leaves free |
 //! |---|---|
 //! | messages | the reserved segments, and room for the next checkpoints |
-//! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
+//! | removals by limits and by large purges; new streams and consumers | one checkpoint, and three quarters of a segment |
 //! | cleaning | one checkpoint, and half a segment |
 //! | consumers | half a segment |
 //! | checkpoints | a quarter of a segment, or half of what is left |
