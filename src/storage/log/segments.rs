@@ -89,6 +89,8 @@ pub(super) struct Segments {
     tainted: VecDeque<Spare>,
     /// The same, as soon as possible.
     erasing: VecDeque<Spare>,
+    /// Files that could not be made ready. They may lack their blocks, so the others come first.
+    failed: VecDeque<Spare>,
     next_slot: u32,
     next_no: u32,
     next_bytes: u32,
@@ -114,6 +116,7 @@ impl Segments {
             erases: false,
             tainted: VecDeque::new(),
             erasing: VecDeque::new(),
+            failed: VecDeque::new(),
             next_slot: 0,
             next_no: 1,
             next_bytes: sizes.min,
@@ -183,9 +186,16 @@ impl Segments {
         for no in segments {
             match self.in_use.get_mut(&no) {
                 Some(segment) => segment.erase = true,
-                None => self.erasing.extend(self.spare.drain(..).chain(self.tainted.drain(..))),
+                None => {
+                    self.erasing.extend(self.spare.drain(..).chain(self.tainted.drain(..)).chain(self.failed.drain(..)))
+                }
             }
         }
+    }
+
+    /// Whether the file to be made ready next has not been tried yet.
+    pub(super) fn has_untried(&self) -> bool {
+        self.erasing.is_empty() && !self.tainted.is_empty()
     }
 
     pub(super) fn is_preparing(&self) -> bool {
@@ -200,6 +210,7 @@ impl Segments {
             .iter()
             .chain(&self.tainted)
             .chain(&self.erasing)
+            .chain(&self.failed)
             .chain(self.preparing.as_ref().map(|(_, spare)| spare));
         used + spare.map(|spare| u64::from(spare.bytes)).sum::<u64>()
     }
@@ -238,10 +249,15 @@ impl Segments {
         self.ready().saturating_add(self.unclaimed())
     }
 
-    /// Bytes of the [reserved segments](RESERVED_SEGMENTS).
+    /// Bytes of the [reserved segments](RESERVED_SEGMENTS): the largest spare files.
     pub(super) fn reserve(&self) -> u64 {
-        let largest = self.spare.iter().map(|spare| spare.bytes).max().unwrap_or(self.sizes.min);
-        RESERVED_SEGMENTS as u64 * u64::from(largest)
+        let mut largest = [0; RESERVED_SEGMENTS];
+        for spare in &self.spare {
+            largest[0] = largest[0].max(spare.bytes);
+            largest.sort_unstable();
+        }
+        let missing = largest[RESERVED_SEGMENTS - 1].max(self.sizes.min);
+        largest.into_iter().map(|bytes| u64::from(if bytes == 0 { missing } else { bytes })).sum()
     }
 
     fn ready(&self) -> u64 {
@@ -267,7 +283,7 @@ impl Segments {
         debug_assert!(self.preparing.is_none(), "one file at a time");
         let erasing = self.erasing.pop_front();
         self.erases = erasing.is_some();
-        let old = erasing.or_else(|| self.tainted.pop_front());
+        let old = erasing.or_else(|| self.tainted.pop_front()).or_else(|| self.failed.pop_front());
         let is_old = old.is_some();
         let spare = match old {
             Some(spare) => spare,
@@ -307,8 +323,8 @@ impl Segments {
         } else if self.erases {
             self.erasing.push_front(spare);
         } else {
-            // It may exist in part; the next attempt begins with it, at the smallest size.
-            self.tainted.push_front(Spare { bytes: self.sizes.min, ..spare });
+            // It may exist in part, and is tried again before any new one, at the smallest size.
+            self.failed.push_back(Spare { bytes: self.sizes.min, ..spare });
         }
         self.erases = false;
         Some(spare)
@@ -358,5 +374,25 @@ impl Segments {
     pub(super) fn take_surplus(&mut self) -> Option<Spare> {
         let last = self.spare.back().filter(|_| self.spare.len() > SPARES_MAX)?;
         if self.checkpoints_want_files(last.bytes.into()) { None } else { self.spare.pop_back() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A full disk has left the first file without blocks, and the others have theirs.
+    #[test]
+    fn a_file_that_fails_does_not_hold_up_the_others() {
+        let mut segments = Segments::new(Sizes::default(), u64::MAX);
+        for slot in 0..4 {
+            segments.found_spare(Spare { slot: Slot(slot), bytes: 1 << 20 }, false);
+        }
+        let tried = [(); 5].map(|()| {
+            let (spare, _) = segments.next_to_prepare(RequestId(1)).expect("there is no limit");
+            segments.prepared(RequestId(1), spare.slot != Slot(0));
+            spare.slot.0
+        });
+        assert_eq!((tried, segments.spares()), ([0, 1, 2, 3, 0], 3));
     }
 }

@@ -51,7 +51,7 @@ impl Log {
     }
 
     pub(super) fn preparing_failed(&mut self, now: &Clock, fault: DiskFault, events: &mut Vec<Event>) {
-        self.prepare_at = Some(now.tick() + RETRY_NS);
+        self.prepare_at = Some(now.tick() + if self.segments.has_untried() { 0 } else { RETRY_NS });
         if fault == DiskFault::Full {
             self.segments.out_of_space = true;
         } else if self.between_segments && self.segments.spares() == 0 {
