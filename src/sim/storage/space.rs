@@ -160,8 +160,8 @@ fn acknowledgements_leave_room_for_checkpoints_and_deletes() {
             filler.world.disk.capacity -= filler.world.disk.free();
         }
         filler.fill();
-        let confirmed = (1..=1500).take_while(|_| filler.soon(|it| it.record_of(key))).count();
-        assert_eq!(confirmed == 1500, !is_shared, "{confirmed} are confirmed: {:?}", filler.world.store.log());
+        let confirmed = (1..=2000).take_while(|_| filler.soon(|it| it.record_of(key))).count();
+        assert_eq!(confirmed == 2000, !is_shared, "{confirmed} are confirmed: {:?}", filler.world.store.log());
         filler.assert_recovers_by_deletion();
     }
 }
