@@ -716,3 +716,33 @@ fn crowded_subjects_do_not_suspend_state_and_expiry() {
     });
     assert!(is_served, "{}", world.describe());
 }
+
+/// Many subjects have lost their last message, and the one before it lies far back.
+#[test]
+fn searches_for_last_messages_do_not_suspend_the_age_limit() {
+    const SECOND: i64 = 1_000_000_000;
+    let mut world = World::new(9, Faults::default(), Shape::Bare);
+    let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
+    let publish = |world: &mut World, prefix: &str, count: u64| {
+        for subject in (0..count).map(|number| format!("{prefix}.{number}")) {
+            let message = Inbound { subject: subject.as_bytes(), payload: &[0; 1000], ..Default::default() };
+            world.store.publish(&Clock::at(world.now), of, &message).unwrap();
+        }
+    };
+    publish(&mut world, "old", 2000);
+    world.now += 100 * SECOND;
+    for (prefix, count) in [("twice", 400), ("between", 3000), ("twice", 400)] {
+        publish(&mut world, prefix, count);
+    }
+    world.settle();
+    for seq in 5401..=5800 {
+        world.store.remove(&Clock::at(world.now), of, seq).unwrap();
+    }
+    let config = stream::Config { max_age: Some(50 * SECOND), ..Default::default() };
+    world.store.update_stream(&Clock::at(world.now), of, config, b"").unwrap();
+    let state = (0..200).find_map(|_| {
+        world.step();
+        world.store.state(of).unwrap()
+    });
+    assert_eq!(state.map(|state| state.messages), Some(3400));
+}

@@ -160,8 +160,9 @@ impl Decider<'_> {
         if let Some(gather) = self.draft.gathers.iter().find(|gather| !self.is_gathered(gather)) {
             return Some((Target::Gather, stream.block_from(gather.next.max(self.draft.first), gather.upto)));
         }
-        // Owed messages still count on their subjects, so their accounts are applied first.
-        if let Some(id) = vague.filter(|_| stream.owed.is_empty()) {
+        // Owed messages still count on their subjects, so their accounts are applied first. The age limit goes first
+        // too: readers wait for it, and each search may read the whole stream.
+        if let Some(id) = vague.filter(|_| stream.owed.is_empty() && unknown_age.is_none()) {
             let subject = stream.subjects.get(id);
             return Some((Target::Last(id), stream.block_back(subject.first.max(stream.first), subject.last)));
         }
