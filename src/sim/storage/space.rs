@@ -162,6 +162,7 @@ fn acknowledgements_leave_room_for_checkpoints_and_deletes() {
         filler.fill();
         let confirmed = (1..=2000).take_while(|_| filler.soon(|it| it.record_of(key))).count();
         assert_eq!(confirmed == 2000, !is_shared, "{confirmed} are confirmed: {:?}", filler.world.store.log());
+        assert!(filler.world.store.reset_consumer(&Clock::at(filler.world.now), key, 1).is_some());
         filler.assert_recovers_by_deletion();
     }
 }

@@ -269,12 +269,16 @@ impl Store {
         }
         self.interest_reduced(now, key.stream);
         self.recount(key);
-        self.sync_consumer(now, key)
+        self.record_now(now, key)
     }
 
     /// Appends what has happened to a consumer at once; when that is flushed, its acknowledgements are final.
     /// [`Pending::NONE`] if they are already. `None` if there is no such consumer, or no room for its records.
     pub fn sync_consumer(&mut self, now: &Clock, key: ConsumerKey) -> Option<Pending> {
+        self.has_room_for_records(key).then(|| self.record_now(now, key))?
+    }
+
+    fn record_now(&mut self, now: &Clock, key: ConsumerKey) -> Option<Pending> {
         let entry = self.streams.get(&key.stream)?.consumers.get(&key.number)?;
         if entry.consumer.config().memory {
             // The removals are all that the log learns of its acknowledgements.
@@ -283,15 +287,18 @@ impl Store {
         if entry.marks.is_empty() && entry.consumer.changed().is_none() {
             return Some(Pending::NONE);
         }
-        self.has_room_for_records(key).then(|| self.record(now, key, Urgency::Now))
+        Some(self.record(now, key, Urgency::Now))
     }
 
     /// Whether the disk takes what a consumer records. Its last space is for the deletes that give some back.
     #[inline]
     pub(super) fn has_room_for_records(&self, key: ConsumerKey) -> bool {
-        let is_on_disk = |slot: &StreamSlot| {
-            !slot.stream.config().is_memory() && self.consumer(key).is_some_and(|consumer| !consumer.config().memory)
+        let records = |slot: &StreamSlot| {
+            // The acknowledgements of a consumer in memory may still remove messages.
+            let removes = slot.draft.config().retention != stream::Retention::Limits;
+            let is_on_disk = self.consumer(key).is_some_and(|consumer| !consumer.config().memory);
+            !slot.stream.config().is_memory() && (is_on_disk || removes)
         };
-        !self.log.is_exhausted() || !self.slot(key.stream).is_some_and(is_on_disk)
+        !self.log.is_exhausted() || !self.slot(key.stream).is_some_and(records)
     }
 }
