@@ -89,8 +89,9 @@ pub(super) struct Segments {
     tainted: VecDeque<Spare>,
     /// The same, as soon as possible.
     erasing: VecDeque<Spare>,
-    /// Files that could not be made ready. They may lack their blocks, so the others come first.
-    failed: VecDeque<Spare>,
+    /// Files that could not be made ready, and whether they are to be overwritten as soon as possible. They may lack
+    /// their blocks, so the others come first.
+    failed: VecDeque<(Spare, bool)>,
     next_slot: u32,
     next_no: u32,
     next_bytes: u32,
@@ -170,7 +171,7 @@ impl Segments {
 
     /// Whether files wait for being overwritten.
     pub(super) fn has_to_erase(&self) -> bool {
-        !self.erasing.is_empty()
+        !self.erasing.is_empty() || self.failed.iter().any(|(_, erases)| *erases)
     }
 
     /// The segments that hold what is to be overwritten, and [`UNUSED`] if files do that are in use no longer.
@@ -186,16 +187,19 @@ impl Segments {
         for no in segments {
             match self.in_use.get_mut(&no) {
                 Some(segment) => segment.erase = true,
-                None => {
-                    self.erasing.extend(self.spare.drain(..).chain(self.tainted.drain(..)).chain(self.failed.drain(..)))
-                }
+                None => self.erasing.extend(
+                    self.spare
+                        .drain(..)
+                        .chain(self.tainted.drain(..))
+                        .chain(self.failed.drain(..).map(|(spare, _)| spare)),
+                ),
             }
         }
     }
 
     /// Whether the file to be made ready next has not been tried yet.
     pub(super) fn has_untried(&self) -> bool {
-        self.erasing.is_empty() && !self.tainted.is_empty()
+        !self.erasing.is_empty() || !self.tainted.is_empty()
     }
 
     pub(super) fn is_preparing(&self) -> bool {
@@ -210,7 +214,7 @@ impl Segments {
             .iter()
             .chain(&self.tainted)
             .chain(&self.erasing)
-            .chain(&self.failed)
+            .chain(self.failed.iter().map(|(spare, _)| spare))
             .chain(self.preparing.as_ref().map(|(_, spare)| spare));
         used + spare.map(|spare| u64::from(spare.bytes)).sum::<u64>()
     }
@@ -281,12 +285,12 @@ impl Segments {
     /// another one.
     pub(super) fn next_to_prepare(&mut self, id: RequestId) -> Option<(Spare, bool)> {
         debug_assert!(self.preparing.is_none(), "one file at a time");
-        let erasing = self.erasing.pop_front();
-        self.erases = erasing.is_some();
-        let old = erasing.or_else(|| self.tainted.pop_front()).or_else(|| self.failed.pop_front());
+        let erasing = self.erasing.pop_front().map(|spare| (spare, true));
+        let old = erasing.or_else(|| Some((self.tainted.pop_front()?, false))).or_else(|| self.failed.pop_front());
+        self.erases = old.is_some_and(|(_, erases)| erases);
         let is_old = old.is_some();
         let spare = match old {
-            Some(spare) => spare,
+            Some((spare, _)) => spare,
             None => {
                 let bytes = self.adapted_bytes();
                 if self.total_bytes() + u64::from(bytes) > self.limit {
@@ -321,10 +325,10 @@ impl Segments {
             self.next_bytes = spare.bytes.saturating_mul(2).clamp(self.sizes.min, self.sizes.max);
             self.spare.push_back(spare);
         } else if self.erases {
-            self.erasing.push_front(spare);
+            self.failed.push_back((spare, true));
         } else {
             // It may exist in part, and is tried again before any new one, at the smallest size.
-            self.failed.push_back(Spare { bytes: self.sizes.min, ..spare });
+            self.failed.push_back((Spare { bytes: self.sizes.min, ..spare }, false));
         }
         self.erases = false;
         Some(spare)
@@ -384,15 +388,18 @@ mod tests {
     /// A full disk has left the first file without blocks, and the others have theirs.
     #[test]
     fn a_file_that_fails_does_not_hold_up_the_others() {
-        let mut segments = Segments::new(Sizes::default(), u64::MAX);
-        for slot in 0..4 {
-            segments.found_spare(Spare { slot: Slot(slot), bytes: 1 << 20 }, false);
+        for erases in [false, true] {
+            let mut segments = Segments::new(Sizes::default(), u64::MAX);
+            for slot in 0..4 {
+                segments.found_spare(Spare { slot: Slot(slot), bytes: 1 << 20 }, false);
+            }
+            segments.erase_again(erases.then_some(UNUSED).into_iter());
+            let tried = [(); 5].map(|()| {
+                let (spare, _) = segments.next_to_prepare(RequestId(1)).expect("there is no limit");
+                segments.prepared(RequestId(1), spare.slot != Slot(0));
+                spare.slot.0
+            });
+            assert_eq!((tried, segments.spares(), segments.has_to_erase()), ([0, 1, 2, 3, 0], 3, erases));
         }
-        let tried = [(); 5].map(|()| {
-            let (spare, _) = segments.next_to_prepare(RequestId(1)).expect("there is no limit");
-            segments.prepared(RequestId(1), spare.slot != Slot(0));
-            spare.slot.0
-        });
-        assert_eq!((tried, segments.spares()), ([0, 1, 2, 3, 0], 3));
     }
 }
