@@ -179,6 +179,10 @@ impl ClientManager {
     }
 
     fn register(&mut self, context: &mut HomeContext<'_>, home: &mut Home, reply: &[u8], request: &ConnectRequest) {
+        // Up to here clients are let in, as their acknowledgements may make room.
+        if context.store.log().is_exhausted() {
+            return refuse(context.out, reply, errors::NO_SPACE);
+        }
         let record = ClientRecord {
             id: request.client_id.clone(),
             hb_inbox: request.heartbeat_inbox.clone(),

@@ -209,3 +209,22 @@ fn a_store_of_another_cluster_is_left_alone() {
     let error = world.try_kill(2).unwrap_err();
     assert_eq!(error.to_string(), "cluster ID \"other\" does not match recovered value of \"test-cluster\"");
 }
+
+#[test]
+fn a_disk_without_a_reserve_takes_no_new_channels_and_subscriptions() {
+    let mut world = World::new(1);
+    world.connect(0, "me");
+    world.fill(1);
+    for disk in world.disks.values_mut() {
+        disk.capacity = 0;
+    }
+    let padding = "x".repeat(1000);
+    let refusal = (0..5000).find_map(|number| {
+        let request = World::sub_request("me", "foo", "inbox");
+        world.subscribe(0, &pb::SubscriptionRequest { durable_name: format!("{padding}{number}"), ..request }).err()
+    });
+    assert_eq!(refusal.as_deref(), Some("stan: no space left for messages"));
+    assert_eq!(world.store(0, "bar", "1"), "stan: no space left for messages");
+    assert_eq!(world.snapshot().channels.len(), 1);
+    assert_eq!(world.close(0, "me"), "");
+}

@@ -368,6 +368,9 @@ impl Home {
         if let Some(other) = self.by_name.get(&*name.to_lowercase()) {
             return Err(NoChannel::Refused(errors::other_case(name, &self.channels[*other].name)));
         }
+        if !self.is_memory && !context.store.has_room_for_more() {
+            return Err(NoChannel::Refused(errors::NO_SPACE.to_owned()));
+        }
         if !context.shared.add_channel(context.options) {
             tracing::error!("STREAM: Creating channel {name:?} failed: {}", errors::TOO_MANY_CHANNELS);
             return Err(NoChannel::Refused(errors::TOO_MANY_CHANNELS.to_owned()));

@@ -176,6 +176,9 @@ impl Home {
             return refuse(context, reply, errors::UNKNOWN_CHANNEL);
         };
         let config = group_config(&what, request.ack_wait_in_secs.unsigned_abs(), self.is_memory);
+        if !self.is_memory && !context.store.has_room_for_more() {
+            return refuse(context, reply, errors::NO_SPACE);
+        }
         let created =
             context.store.create_consumer(context.now, stream, config, Origin::at(origin), &what.encode_to_vec());
         let Ok(Some((key, pending))) = created else {
