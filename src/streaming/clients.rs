@@ -14,7 +14,7 @@ use super::protocol::pb::{CloseResponse, ConnectRequest, ConnectResponse};
 use super::records::{ClientRecord, client_key};
 use super::relay::{Closing, RelayMessage};
 use crate::base::clock::{Clock, Tick};
-use crate::config::streaming::Options;
+use crate::config::streaming::{Options, StoreType};
 use crate::shard::service::{Outbox, Source};
 use crate::storage::log::Pending;
 
@@ -180,7 +180,7 @@ impl ClientManager {
 
     fn register(&mut self, context: &mut HomeContext<'_>, home: &mut Home, reply: &[u8], request: &ConnectRequest) {
         // Up to here clients are let in, as their acknowledgements may make room.
-        if context.store.log().is_exhausted() {
+        if context.options.store == StoreType::File && context.store.log().is_exhausted() {
             return refuse(context.out, reply, errors::NO_SPACE);
         }
         let record = ClientRecord {

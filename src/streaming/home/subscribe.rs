@@ -125,6 +125,10 @@ impl Home {
         if !resumes && limits.max_subs > 0 && online + offline + waiting >= limits.max_subs {
             return refused(&request, errors::TOO_MANY_SUBSCRIPTIONS.to_owned());
         }
+        let has_room = if resumes { !context.store.log().is_exhausted() } else { context.store.has_room_for_more() };
+        if !has_room && !self.is_memory {
+            return refused(&request, errors::NO_SPACE.to_owned());
+        }
         let stream = *stream;
         if let Some(key) = known {
             self.add_member(context, key, &request, reply, Pending::NONE, None);
@@ -176,9 +180,6 @@ impl Home {
             return refuse(context, reply, errors::UNKNOWN_CHANNEL);
         };
         let config = group_config(&what, request.ack_wait_in_secs.unsigned_abs(), self.is_memory);
-        if !self.is_memory && !context.store.has_room_for_more() {
-            return refuse(context, reply, errors::NO_SPACE);
-        }
         let created =
             context.store.create_consumer(context.now, stream, config, Origin::at(origin), &what.encode_to_vec());
         let Ok(Some((key, pending))) = created else {
