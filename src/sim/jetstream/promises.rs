@@ -131,17 +131,40 @@ fn a_ttl_ends_within_10_ms() {
 fn new_streams_and_consumers_leave_room_for_a_delete() {
     let mut world = World::of_jetstream(Served::JetStream, 1);
     world.create_stream("S");
+    world.create_stream("DATA");
     for disk in world.disks.values_mut() {
-        disk.capacity = 6 << 20;
+        disk.capacity = 16 << 20;
     }
-    let config = json!({"metadata": {"text": "x".repeat(50_000)}});
-    let refusal = (0..200).find_map(|number| {
+    let is_stored = |world: &mut World, subject| {
+        world.request(0, subject, &[0; 100_000]).is_some_and(|answer| !answer.starts_with(br#"{"error""#))
+    };
+    while is_stored(&mut world, "DATA.a") {}
+    let config = json!({"metadata": {"text": "x".repeat(5000)}});
+    let refusal = (0..900).find_map(|number| {
         let body = consumer_request("S", config.clone());
         Some(error_of(&world.api(0, &format!("CONSUMER.CREATE.S.c{number}"), &body))).filter(|error| *error != 0)
     });
     assert_eq!(refusal, Some(10023));
-    assert_eq!(error_of(&world.api(0, "STREAM.CREATE.T", &json!({"name": "T"}))), 10023);
-    world.done(0, "STREAM.DELETE.S", &Value::Null);
-    world.pass(10 * SECOND);
-    world.create_stream("T");
+    world.done(0, "STREAM.DELETE.DATA", &Value::Null);
+    world.pass(3 * SECOND);
+    assert!(is_stored(&mut world, "S.a"));
+}
+
+#[test]
+fn a_stream_that_finds_no_room_leaves_its_name_free() {
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    for disk in world.disks.values_mut() {
+        disk.capacity = 6 << 20;
+    }
+    let create = |world: &mut World, number| {
+        let body = json!({"name": format!("S{number}"), "metadata": {"text": "x".repeat(50_000)}});
+        error_of(&world.api(0, &format!("STREAM.CREATE.S{number}"), &body))
+    };
+    let refused = (0..200).find(|number| create(&mut world, *number) == 10023).expect("the disk fills up");
+    assert_eq!(world.done(0, "STREAM.NAMES", &Value::Null)["total"], refused);
+    for disk in world.disks.values_mut() {
+        disk.capacity = 1 << 30;
+    }
+    world.pass(3 * SECOND);
+    assert_eq!(create(&mut world, refused), 0);
 }

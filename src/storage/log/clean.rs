@@ -45,7 +45,9 @@ impl Log {
     #[must_use]
     pub(crate) fn checkpoint_due(&self) -> bool {
         let total = self.segments.total_bytes();
-        let retired = self.retired.iter().filter_map(|retired| self.segments.in_use.get(&retired.segment));
+        // A checkpoint that begins before the last records about a segment are flushed does nothing for it.
+        let retired = self.retired.iter().filter(|retired| retired.at.is_some());
+        let retired = retired.filter_map(|retired| self.segments.in_use.get(&retired.segment));
         let retired = retired.map(|segment| u64::from(segment.bytes)).sum::<u64>();
         let erases =
             || self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no));
@@ -211,7 +213,9 @@ impl Log {
     /// to know what was removed.
     pub(crate) fn retire(&mut self, segment: SegmentNo) {
         if !is_retired(&self.retired, segment) {
-            self.retired.push(Retired { segment, after: self.pending(), at: None });
+            let after = self.pending();
+            let at = self.proof().covers(after).then(|| self.tail_position());
+            self.retired.push(Retired { segment, after, at });
         }
     }
 

@@ -12,6 +12,9 @@ use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
 use crate::storage::log::{Incarnation, Pending, Position, SegmentNo};
 
+/// Segments without messages that one turn retires while the disk is full.
+const RETIRED_AT_ONCE: usize = 16;
+
 /// Cleans one segment after the other, at a bounded rate.
 #[derive(Debug)]
 pub(super) struct Cleaner {
@@ -63,6 +66,17 @@ impl Store {
     ///    meanwhile. A full disk does not wait for them.
     /// 4. The segment is retired. The log uses its file again when what was appended before that is flushed.
     pub(super) fn clean(&mut self, now: &Clock) {
+        self.clean_step(now);
+        // A full disk may have room for two checkpoints only, and those free what was retired before them.
+        for _ in 1..RETIRED_AT_ONCE {
+            if !self.log.is_full() || !self.cleaner.awake || self.cleaner.work.is_some() {
+                break;
+            }
+            self.clean_step(now);
+        }
+    }
+
+    fn clean_step(&mut self, now: &Clock) {
         self.cleaner.awake |= self.leases.take_ended();
         if !self.cleaner.awake || now.tick() < self.cleaner.not_before || self.stopping != Stopping::No {
             return;

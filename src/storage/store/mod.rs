@@ -334,7 +334,7 @@ impl Store {
     /// Whether the disk takes another stream or consumer. Each makes all later checkpoints larger.
     #[must_use]
     pub(crate) fn has_room_for_more(&self) -> bool {
-        self.log.removal_room() > 0
+        self.log.has_room_to_grow()
     }
 
     /// Tells how many bytes are free on the file system.

@@ -10,7 +10,8 @@
 //! | Writer | Leaves free |
 //! |---|---|
 //! | messages | the reserved segments, and room for the next checkpoints |
-//! | removals by limits and by large purges; new streams and consumers | one checkpoint, and three quarters of a segment |
+//! | new streams and consumers | two checkpoints, and a segment |
+//! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
 //! | cleaning | one checkpoint, and half a segment |
 //! | consumers | half a segment |
 //! | checkpoints | a quarter of a segment, or half of what is left |
@@ -90,6 +91,12 @@ impl Log {
     /// Bytes that removals may take. The rest is most of one segment, in which checkpoints free the one before.
     pub(crate) fn removal_room(&self) -> u64 {
         self.space_beside_checkpoint(3).saturating_sub(self.unflushed() as u64)
+    }
+
+    /// Whether checkpoints may grow by another stream or consumer. Limits must not come to rest because of those.
+    #[must_use]
+    pub(crate) fn has_room_to_grow(&self) -> bool {
+        self.space_beside_checkpoint(4) > footprint(self.checkpoints.size()) + self.unflushed() as u64
     }
 
     /// Whether one entry may hold so many bytes of removals.
