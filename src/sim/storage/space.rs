@@ -150,7 +150,7 @@ fn a_checkpoint_leaves_the_reserve_to_deletes() {
 #[test]
 fn acknowledgements_leave_room_for_checkpoints_and_deletes() {
     for is_shared in [false, true] {
-        let mut filler = Filler::new(if is_shared { 1 << 40 } else { CAPACITY / 3 }, u64::MAX);
+        let mut filler = Filler::new(if is_shared { 1 << 40 } else { CAPACITY / 2 }, u64::MAX);
         let World { store, now, .. } = &mut filler.world;
         let config = consumer::Config::default();
         let key = store.create_consumer(&Clock::at(*now), filler.of, config, Origin::at(1), b"").unwrap().unwrap().0;

@@ -65,7 +65,8 @@ impl Log {
 
     /// Whether garbage has come since the last checkpoint that takes the room of the next ones.
     pub(in crate::storage::log) fn is_losing_room(&self) -> bool {
-        let allowed = self.quarters_of_segment(4).min(self.space_beside_checkpoint(1));
+        // What comes now stays in the log for two more checkpoints.
+        let allowed = self.quarters_of_segment(4).min(self.space_beside_checkpoint(1) / 3);
         self.segments.deficit() > 0 && self.checkpoints.is_followed_by(allowed)
     }
 
