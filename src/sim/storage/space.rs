@@ -94,7 +94,7 @@ fn a_purge_of_some_messages_gives_space_back() {
         let purge = Purge { keep: 1000, ..Purge::default() };
         assert!(filler.soon(|it| matches!(it.world.store.purge(&Clock::at(it.world.now), it.of, &purge), Ok(Some(_)))));
         filler.fill();
-        assert!(filler.messages() > 2000, "{} messages: {:?}", filler.messages(), filler.world.store.log());
+        assert!(filler.messages() > 1500, "{} messages: {:?}", filler.messages(), filler.world.store.log());
     }
     filler.assert_recovers_by_deletion();
 }

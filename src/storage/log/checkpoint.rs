@@ -243,10 +243,10 @@ impl Checkpoints {
         self.size.saturating_sub(self.writing.as_ref().map_or(0, |writing| writing.bytes))
     }
 
-    /// Bytes by which snapshots grow until each new checkpoint replaces an old one: three lie in the log then, and the
-    /// last one is there already.
+    /// Bytes by which snapshots grow until each new checkpoint replaces an old one: three lie in the log then. The last
+    /// one is there already, and counts half, as `size` may be behind.
     pub(super) fn bytes_to_come(&self) -> u64 {
-        2 * self.size + self.size.saturating_sub(self.bytes)
+        3 * self.size - self.bytes.min(self.size) / 2
     }
 
     /// The one under way ends without having written `left` bytes; its last chunk is flushed with `last`.
