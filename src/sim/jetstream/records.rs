@@ -10,7 +10,7 @@ use crate::verify::{Answer, Filter, Level, OpId, Publish, Query, Request, Rollup
 
 const WRONG_LAST_SEQUENCE: u64 = 10071;
 /// There is no space.
-const INSUFFICIENT_RESOURCES: u64 = 10023;
+pub(super) const INSUFFICIENT_RESOURCES: u64 = 10023;
 const NO_MESSAGE_FOUND: u64 = 10037;
 
 /// A recorded request that has not been answered, or not completely.

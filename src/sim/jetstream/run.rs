@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::model::{Consumer, Kind, SUBJECTS, Stream, There, subject_of};
-use super::records::Awaited;
+use super::records::{Awaited, INSUFFICIENT_RESOURCES};
 use super::world::{API, HOUR, SECOND, Served, World, consumer_request, error_of};
 use crate::sim::persistence::Got;
 use crate::sim::storage::disk::Faults;
@@ -396,8 +396,10 @@ impl Run {
             Call::Create { stream } => {
                 let one = &mut self.streams[stream];
                 let is_late = one.life != life || one.there == There::Leaving;
-                assert!(error == 0 || is_late, "{context}: {answer}");
-                if !is_late {
+                // It stays in doubt, as another request for it may find room. The next audit tells.
+                let lacks_room = self.is_narrow && error == INSUFFICIENT_RESOURCES && one.there != There::Yes;
+                assert!(error == 0 || is_late || lacks_room, "{context}: {answer}");
+                if error == 0 && !is_late {
                     one.there = There::Yes;
                 }
             }
@@ -422,12 +424,16 @@ impl Run {
                 let is_late = one.life != life || one.there == There::Leaving;
                 if error > 0 {
                     // It may end, with its stream or without, before it is known how many messages wait for it.
-                    let is_gone = match error {
+                    let is_expected = match error {
                         STREAM_NOT_FOUND => is_late,
                         CONSUMER_NOT_FOUND => is_late || one.has_released,
+                        // Only a new one needs room.
+                        INSUFFICIENT_RESOURCES if self.is_narrow => {
+                            is_late || one.consumer(&name).is_none_or(|consumer| consumer.there != There::Yes)
+                        }
                         _ => false,
                     };
-                    return assert!(is_gone, "{context}: {answer}");
+                    return assert!(is_expected, "{context}: {answer}");
                 }
                 if let Some(consumer) = one.consumer(&name).filter(|one| !is_late && one.there == There::Coming) {
                     consumer.there = There::Yes;
