@@ -31,6 +31,13 @@ impl Consumer {
         }
     }
 
+    /// Lets go of the messages that it holds and that went while it did not exist. Nobody is told.
+    pub(crate) fn forget_gone(&mut self, is_gone: impl Fn(u64) -> bool) {
+        let gone = self.held().filter(|seq| is_gone(*seq)).collect::<Vec<_>>();
+        gone.into_iter().for_each(|seq| self.removed(seq, seq));
+        self.drain_events().for_each(drop);
+    }
+
     /// The stream begins at `first` now. Nothing is told of single messages.
     ///
     /// Not recorded for a consumer with nothing outstanding: it is said again when the store is opened. Those from

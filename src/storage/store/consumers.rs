@@ -36,9 +36,7 @@ impl Store {
         let Some(slot) = self.streams.get_mut(&of) else { return Ok(None) };
         // The progress may be older than the messages.
         let (last, decider) = (slot.draft.last_seq(), slot.draft.on(&slot.stream));
-        let gone = consumer.held().filter(|seq| *seq <= last && !decider.is_live(*seq)).collect::<Vec<_>>();
-        gone.into_iter().for_each(|seq| consumer.removed(seq, seq));
-        consumer.drain_events().for_each(drop);
+        consumer.forget_gone(|seq| seq <= last && !decider.is_live(seq));
         Ok(self.add_consumer(now, of, consumer, meta))
     }
 

@@ -193,9 +193,7 @@ impl StreamSlot {
         for ConsumerSlot { consumer, .. } in consumers.values_mut().map(Box::as_mut) {
             consumer.removed_below(stream.first_seq());
             // A message can be delivered after its removal was recorded, until that is committed.
-            let gone = consumer.held().filter(|seq| *seq <= stream.last_seq() && !stream.is_live(*seq));
-            gone.collect::<Vec<_>>().into_iter().for_each(|seq| consumer.removed(seq, seq));
-            consumer.drain_events().for_each(drop);
+            consumer.forget_gone(|seq| seq <= stream.last_seq() && !stream.is_live(seq));
             // When a message was stored is not in memory: the last one is no earlier.
             consumer.opened(now, |_| stream.last_time());
         }
