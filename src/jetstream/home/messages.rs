@@ -253,10 +253,8 @@ impl Home {
         let operation = if erases { Operation::Erase { of, seq } } else { Operation::Remove { of, seq } };
         match context.store.apply(context.now, operation) {
             Ok(applied) => {
-                // Also in an async stream: consumers deliver the message until its removal is committed.
-                let after = applied.after.max(context.draft(of).pending());
                 self.note_growth(of);
-                self.leader.answers.answer(context, of, after, asker, &Done { success: true });
+                self.leader.answers.answer(context, of, applied.after, asker, &Done { success: true });
             }
             Err(Denied::Later) => self.leader.tasks.push(Task::Erase(asker.clone(), of, seq)),
             Err(Denied::Invalid(_)) => unreachable!("no consumer is configured"),

@@ -469,9 +469,7 @@ impl Home {
             return self.leader.answers.refuse(context, &asker, &error);
         }
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
-            Ok(Applied { result: Outcome::Purged(purged), .. }) => {
-                // Also in an async stream: consumers deliver the messages until their removal is committed.
-                let after = context.draft(of).pending();
+            Ok(Applied { after, result: Outcome::Purged(purged) }) => {
                 self.note_growth(of);
                 self.sweep_schedules(context, of);
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });

@@ -330,6 +330,13 @@ impl<'a> Decider<'a> {
         self.draft.promise(self.draft.latest)
     }
 
+    /// Records removals that were asked for. Their answer waits for the commit also where publishes are acknowledged
+    /// early: consumers deliver a message until its removal is committed.
+    fn record_request(&mut self, recorder: &mut impl Recorder) -> Pending {
+        self.record(&[], Urgency::Now, recorder);
+        self.draft.latest
+    }
+
     /// Records removals that nobody waits for. They ride along with a later commit, unless a reader comes first.
     fn record_lazily(&mut self, recorder: &mut impl Recorder) {
         if self.draft.queue.open() < self.draft.queue.end() {

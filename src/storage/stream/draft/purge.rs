@@ -82,7 +82,7 @@ impl Decider<'_> {
                 self.evict_all(victims);
             }
         }
-        Ok(Some(Purged { count: before - self.draft.messages, after: self.record(&[], Urgency::Now, recorder) }))
+        Ok(Some(Purged { count: before - self.draft.messages, after: self.record_request(recorder) }))
     }
 
     /// Removes everything up to a number but the newest `keep`.

@@ -35,7 +35,7 @@ impl<'a> Decider<'a> {
             return Err(self.draft.refused(RefusalReason::NotFound));
         }
         self.evict(seq, None, Cause::Other);
-        Ok(self.record(&[], Urgency::Now, recorder))
+        Ok(self.record_request(recorder))
     }
 
     /// Interest and work-queue retention: no consumer needs these messages any more.
