@@ -333,7 +333,7 @@ impl Store {
 
     /// Whether the disk takes another stream or consumer. Each makes all later checkpoints larger.
     #[must_use]
-    pub(crate) fn has_room_for_more(&self) -> bool {
+    pub(crate) fn has_room_to_grow(&self) -> bool {
         self.log.has_room_to_grow()
     }
 

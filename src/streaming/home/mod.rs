@@ -368,7 +368,7 @@ impl Home {
         if let Some(other) = self.by_name.get(&*name.to_lowercase()) {
             return Err(NoChannel::Refused(errors::other_case(name, &self.channels[*other].name)));
         }
-        if !self.is_memory && !context.store.has_room_for_more() {
+        if !self.is_memory && !context.store.has_room_to_grow() {
             return Err(NoChannel::Refused(errors::NO_SPACE.to_owned()));
         }
         if !context.shared.add_channel(context.options) {

@@ -125,7 +125,7 @@ impl Home {
         if !resumes && limits.max_subs > 0 && online + offline + waiting >= limits.max_subs {
             return refused(&request, errors::TOO_MANY_SUBSCRIPTIONS.to_owned());
         }
-        let has_room = if resumes { !context.store.log().is_exhausted() } else { context.store.has_room_for_more() };
+        let has_room = if resumes { !context.store.log().is_exhausted() } else { context.store.has_room_to_grow() };
         if !has_room && !self.is_memory {
             return refused(&request, errors::NO_SPACE.to_owned());
         }

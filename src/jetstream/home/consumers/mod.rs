@@ -287,8 +287,8 @@ impl Home {
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
         let stream = Arc::clone(&self.streams[&creation.of].config);
-        let is_in_memory = context.draft(creation.of).config().is_memory() || creation.config.engine().memory;
-        if !context.store.has_room_for_more() && !is_in_memory {
+        let is_in_memory = || context.draft(creation.of).config().is_memory() || creation.config.engine().memory;
+        if !context.store.has_room_to_grow() && !is_in_memory() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = origin(context, &mut creation) else {
