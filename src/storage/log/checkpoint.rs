@@ -217,13 +217,9 @@ impl Checkpoints {
         self.writing.is_none() && self.since > 0
     }
 
-    pub(super) fn is_writing(&self) -> bool {
-        self.writing.is_some()
-    }
-
     /// Whether snapshots of any checkpoint may still be appended or flushed.
     pub(super) fn is_busy(&self, proof: &Durable) -> bool {
-        self.is_writing() || !proof.covers(self.abandoned)
+        self.writing.is_some() || !proof.covers(self.abandoned)
     }
 
     pub(super) fn size(&self) -> u64 {

@@ -187,12 +187,7 @@ impl Segments {
         for no in segments {
             match self.in_use.get_mut(&no) {
                 Some(segment) => segment.erase = true,
-                None => self.erasing.extend(
-                    self.spare
-                        .drain(..)
-                        .chain(self.tainted.drain(..))
-                        .chain(self.failed.drain(..).map(|(spare, _)| spare)),
-                ),
+                None => self.erasing.extend(self.spare.drain(..).chain(self.tainted.drain(..))),
             }
         }
     }
