@@ -311,7 +311,12 @@ impl Catalog {
     pub(super) fn forget_account(&mut self, server: &Server, account: &str) -> usize {
         let Some(streams) = self.accounts.get_mut(account) else { return 0 };
         let names = streams.by_name.keys().filter(|name| !is_channel(&server.options, account, name));
-        names.cloned().collect::<Vec<_>>().iter().filter_map(|name| streams.remove(name)).count()
+        let names = names.cloned().collect::<Vec<_>>();
+        for name in &names {
+            streams.remove(name);
+            streams.creations.remove(name);
+        }
+        names.len()
     }
 
     /// Carries out a request.
@@ -585,7 +590,7 @@ impl Catalog {
         let streams =
             office.server.accounts.get(asker.account).and_then(|account| self.accounts.get_mut(&*account.name));
         if let Some(streams) = streams.filter(|streams| streams.creations.get(&name) == Some(&creation)) {
-            // A purge of the account may have been first, too.
+            // Nobody waits for an answer.
             let _ = streams.delete(office, asker, name);
         }
     }
