@@ -139,6 +139,8 @@ fn a_checkpoint_leaves_the_reserve_to_deletes() {
         filler.settle();
         assert_eq!(filler.messages(), messages);
     }
+    let (now, all) = (Clock::at(filler.world.now), Purge { filter: Some(b"*"), ..Purge::default() });
+    assert_eq!(filler.world.store.purge(&now, filler.of, &all).map_err(|it| it.why), Err(RefusalReason::Full));
     // There is no room for the accounts of these, and the stream still tells what it has.
     let purge = Purge { keep: 10, ..Purge::default() };
     assert!(filler.world.store.purge(&Clock::at(filler.world.now), filler.of, &purge).is_ok());
