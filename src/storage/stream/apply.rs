@@ -23,7 +23,7 @@ impl Stream {
                 let subject = self.subjects.find(subject).expect("a message that is accounted for has its subject");
                 self.remove_known(Known { seq, time: 0, subject, size, record }, cause, observer);
             }
-            Change::WriteOff { bytes } => self.bytes -= bytes,
+            Change::WriteOff { bytes } => (self.bytes, self.counts_lost_bytes) = (self.bytes - bytes, false),
             Change::Configure(config) => {
                 self.config = config;
                 if !self.config.lists_subjects(self.grain) {
@@ -118,7 +118,8 @@ impl Stream {
         if !self.is_live(seq) {
             if !self.owed.remove(seq) {
                 assert!(cause == Cause::Damage, "message {seq} is accounted for twice");
-                self.account(&known, observer);
+                // The bytes of lost messages are written off together.
+                self.account(&Known { size: 0, ..known }, observer);
                 self.lost = self.lost.saturating_sub(1);
                 return;
             }
@@ -146,7 +147,9 @@ impl Stream {
     fn remove(&mut self, range: RangeInclusive<u64>, cause: Cause, observer: &mut impl Observer) {
         let (from, upto) = ((*range.start()).max(self.first), (*range.end()).min(self.last));
         if cause == Cause::Damage {
-            self.lost += self.needed_in(range.clone());
+            let lost = self.needed_in(range.clone());
+            self.lost += lost;
+            self.counts_lost_bytes |= lost > 0;
             self.owed.remove_range(range);
         } else if from == self.first && upto == self.last && from <= upto {
             return self.remove_all(cause, observer);
@@ -185,7 +188,7 @@ impl Stream {
         if self.config.is_memory() {
             observer.gone(self.needed_from()..=self.last);
         }
-        (self.messages, self.bytes, self.lost) = (0, 0, 0);
+        (self.messages, self.bytes, self.lost, self.counts_lost_bytes) = (0, 0, 0, false);
         for seqs in [&mut self.damaged, &mut self.owed, &mut self.exempt, &mut self.unmarked] {
             *seqs = Seqs::default();
         }
@@ -218,8 +221,7 @@ impl Stream {
     /// Takes a message that does not live off all accounts.
     fn account(&mut self, known: &Known, observer: &mut impl Observer) {
         let size = u64::from(known.size);
-        // What was written off for lost messages is an estimate, and may have been too much.
-        debug_assert!(size <= self.bytes || self.lost > 0, "message {} has {size} of {} bytes", known.seq, self.bytes);
+        debug_assert!(size <= self.bytes, "message {} has {size} of {} bytes", known.seq, self.bytes);
         self.bytes = self.bytes.saturating_sub(size);
         self.release(known.seq, known.record, observer);
         self.subjects.removed(known.subject, known.seq);

@@ -99,6 +99,8 @@ pub struct Stream {
     owed: Seqs,
     /// Messages whose details nobody could supply.
     lost: u64,
+    /// `bytes` has those of lost messages in it: they are not written off yet.
+    counts_lost_bytes: bool,
     /// Numbers whose messages went by damage and not by a removal, until the whole stream is purged.
     damaged: Seqs,
     /// Living messages that the greatest age does not touch.
@@ -185,6 +187,7 @@ impl Stream {
             deleted: Seqs::default(),
             owed: Seqs::default(),
             lost: 0,
+            counts_lost_bytes: false,
             damaged: Seqs::default(),
             exempt: Seqs::default(),
             unmarked: Seqs::default(),
@@ -292,7 +295,7 @@ impl Stream {
     }
 
     /// Messages that a read could not find for [`Draft::supply`], since the stream was opened: they can no longer be
-    /// looked up, and still count in bytes and subjects.
+    /// looked up, and still count on their subjects.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.lost

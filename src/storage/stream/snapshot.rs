@@ -5,8 +5,8 @@
 //! handles alike.
 //!
 //! Layout: version, configuration (JSON, with its length), then varints and the parts in the order of
-//! [`Stream::snapshot`]. It lies in runs that have their own checksums. The last part, the numbers of damaged
-//! messages, is there only if there are any.
+//! [`Stream::snapshot`]. It lies in runs that have their own checksums. The last parts are there only after damage:
+//! the numbers of damaged messages, and whether the bytes of lost ones still count. Without the latter they do.
 
 use super::*;
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
@@ -47,8 +47,9 @@ impl Stream {
         }
         self.encode_subjects(out);
         self.encode_head(out);
-        if !self.damaged.is_empty() {
+        if !self.damaged.is_empty() || self.lost > 0 || self.counts_lost_bytes {
             self.damaged.encode(out);
+            put(out, self.counts_lost_bytes.into());
         }
     }
 
@@ -105,6 +106,7 @@ impl Stream {
         if reader.end().is_err() {
             stream.damaged = Seqs::decode(reader)?;
         }
+        stream.counts_lost_bytes = if reader.end().is_err() { reader.number()? != 0 } else { stream.lost > 0 };
         reader.end()?;
         if stream.live_in(stream.first..=stream.last) != stream.messages {
             return Err(Flaw("number of messages"));

@@ -50,10 +50,11 @@ impl Decider<'_> {
             let details = Details::listed(subject, kept);
             if self.is_live(kept.seq) {
                 self.evict(kept.seq, Some(details), Cause::Other);
+            } else if self.draft.owed.contains(kept.seq) {
+                self.account(kept.seq, details, Cause::Other);
             } else {
                 // One that a read could not find gives way too, so that no other must.
-                let cause = if self.draft.owed.contains(kept.seq) { Cause::Other } else { Cause::Damage };
-                self.account(kept.seq, details, cause);
+                self.account_lost(kept.seq, details);
             }
         }
         if !self.draft.crowded.is_empty() {
@@ -142,10 +143,12 @@ impl Draft {
         self.config.max_messages.is_some_and(|max| self.messages > max) && self.config.discard == Discard::Old
     }
 
-    /// Whether the oldest message must go for its bytes. Not known while any are owed.
+    /// Whether the oldest message must go for its bytes. Not known while any are owed; those that may belong to lost
+    /// messages do not count.
     #[inline]
     pub(super) fn has_too_many_bytes(&self) -> bool {
-        self.config.max_bytes.is_some_and(|max| self.bytes > max)
+        let unexplained = || self.recount.as_ref().map_or(0, |recount| recount.unexplained);
+        self.config.max_bytes.is_some_and(|max| self.bytes - unexplained() > max)
             && self.config.discard == Discard::Old
             && self.owed.is_empty()
             && self.messages > u64::from(self.config.keep_newest)

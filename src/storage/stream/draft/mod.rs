@@ -14,6 +14,7 @@
 //! | `purge.rs` | what a purge or a rollup removes |
 //! | `limits.rs` | what the limits on counts and bytes remove |
 //! | `aging.rs` | what has expired, and the markers that it leaves |
+//! | `recount.rs` | how many bytes damage has taken |
 //! | `settle.rs` | what has to be read for all that |
 
 mod admit;
@@ -22,6 +23,7 @@ mod limits;
 mod overlay;
 mod purge;
 mod queue;
+mod recount;
 mod removing;
 mod settle;
 
@@ -34,6 +36,7 @@ use self::overlay::Overlay;
 use self::purge::Gather;
 pub use self::queue::Changes;
 use self::queue::Queue;
+use self::recount::Recount;
 use self::settle::BlockSearch;
 use super::change::Change;
 use super::index::subjects::SubjectView;
@@ -87,6 +90,7 @@ pub struct Draft {
     /// What the block that was asked for is read for.
     search: Option<Box<BlockSearch>>,
     gathers: Vec<Gather>,
+    recount: Option<Box<Recount>>,
     next_sweep: Tick,
 }
 
@@ -127,9 +131,13 @@ impl Draft {
             missed_upto: 0,
             search: None,
             gathers: Vec::new(),
+            recount: None,
             next_sweep: Tick::MIN,
         };
         draft.on(stream).find_crowded();
+        if stream.counts_lost_bytes {
+            draft.on(stream).recount_for(&(1..=stream.last));
+        }
         draft
     }
 

@@ -88,8 +88,17 @@ impl<'a> Decider<'a> {
     pub(super) fn account(&mut self, seq: u64, details: Details<'_>, cause: Cause) {
         let Details { subject, size, record, .. } = details;
         self.draft.bytes = self.draft.bytes.saturating_sub(size.into());
+        if let Some(recount) = &mut self.draft.recount {
+            recount.explain(seq, size);
+        }
         self.draft.owed.remove(seq);
         self.draft.queue.push(&Change::Account { seq, size, record, subject, cause });
+    }
+
+    /// Takes a lost message off its subject. Its bytes are left to the recount.
+    pub(super) fn account_lost(&mut self, seq: u64, details: Details<'_>) {
+        let Details { subject, size, record, .. } = details;
+        self.draft.queue.push(&Change::Account { seq, size, record, subject, cause: Cause::Damage });
     }
 
     /// Removes all messages. Nothing has to be known of them for that.
@@ -101,7 +110,7 @@ impl<'a> Decider<'a> {
         draft.queue.push(&Change::Remove { first: draft.first, last: draft.last, cause });
         draft.overlay.clear(&draft.queue);
         (draft.first, draft.messages, draft.bytes) = (draft.last + 1, 0, 0);
-        (draft.owed, draft.overdue) = Default::default();
+        (draft.owed, draft.overdue, draft.recount) = Default::default();
         draft.crowded.clear();
     }
 
@@ -119,8 +128,8 @@ impl<'a> Decider<'a> {
                 seq = self.next_live(seq + 1);
             }
         }
-        if cause == Cause::Damage {
-            self.write_off(range.clone());
+        if cause == Cause::Damage && self.live_in(range.clone()) + self.draft.owed.count(range.clone()) > 0 {
+            self.recount_for(&range);
         }
         let (mut start, is_front) = (self.next_live(first), first <= self.draft.first);
         let draft_last = self.draft.last;
@@ -142,26 +151,6 @@ impl<'a> Decider<'a> {
             self.draft.owed.remove_range(range);
         }
         self.draft.queue.push(&Change::Remove { first, last, cause });
-    }
-
-    /// Takes lost messages off the bytes, as if they had the average size: limits would evict others in their place for
-    /// ever. Under a limit per subject they count until their subjects get new messages, which accounts for them exactly.
-    fn write_off(&mut self, range: RangeInclusive<u64>) {
-        let lost = self.live_in(range.clone()) + self.draft.owed.count(range);
-        if lost == 0 || self.draft.config.max_per_subject.is_some() {
-            return;
-        }
-        let counted = self.draft.messages + self.draft.owed.len();
-        let bytes = (u128::from(self.draft.bytes) * u128::from(lost) / u128::from(counted)) as u64;
-        self.draft.bytes -= bytes;
-        self.draft.queue.push(&Change::WriteOff { bytes });
-    }
-
-    /// An empty stream has no bytes, whatever size its lost messages had.
-    pub(super) fn write_off_rest(&mut self) {
-        if self.draft.messages == 0 && self.draft.owed.is_empty() && self.draft.bytes > 0 {
-            self.draft.queue.push(&Change::WriteOff { bytes: std::mem::take(&mut self.draft.bytes) });
-        }
     }
 
     /// No message below `from` will live.

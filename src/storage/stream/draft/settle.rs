@@ -18,7 +18,7 @@ pub(super) struct BlockSearch {
     target: Target,
 }
 
-/// What a block is read for. Owed messages, gathers and the oldest messages gain from every read.
+/// What a block is read for. Owed messages, gathers, a recount and the oldest messages gain from every read.
 #[derive(Debug, PartialEq, Eq)]
 enum Target {
     Owed,
@@ -32,6 +32,8 @@ enum Target {
     Last(SubjectId),
     /// The messages after the known oldest ones.
     Head,
+    /// The sizes of all messages, after a loss.
+    Recount,
 }
 
 impl Draft {
@@ -62,7 +64,7 @@ impl Draft {
         match &target {
             Target::Last(id) => stream.learn_last(&reading, *id),
             Target::Crowd(subject) => stream.learn_first(&reading, subject),
-            Target::Owed | Target::Overdue | Target::Gather | Target::Head => {}
+            Target::Owed | Target::Overdue | Target::Gather | Target::Head | Target::Recount => {}
         }
         self.on(stream).use_reading(now, &reading, &target, recorder);
     }
@@ -120,8 +122,8 @@ impl Decider<'_> {
             // A steady stream ages all the time, and that must not double its flushes.
             self.record_lazily(recorder);
         }
+        self.write_off();
         self.enforce_size(&mut budget);
-        self.write_off_rest();
         self.record(&[], Urgency::Now, recorder);
         let Draft { first, last, messages, .. } = *self.draft;
         debug_assert_eq!(messages, self.live_in(first..=last), "as many messages as living numbers");
@@ -173,7 +175,8 @@ impl Decider<'_> {
             let is_near = stream.live_in(from..=seq - 1) <= self.live_in(from..=seq - 1) + stream.grain.head as u64;
             return Some((Target::Head, stream.block_from(from, stream.last).filter(|_| is_near)));
         }
-        self.wanted_for_crowd().or(vague.map(|id| (Target::Last(id), None)))
+        let recount = self.uncounted().map(|rest| (Target::Recount, stream.block_from(*rest.start(), *rest.end())));
+        self.wanted_for_crowd().or(vague.map(|id| (Target::Last(id), None))).or(recount)
     }
 
     fn wanted_for_crowd(&mut self) -> Option<(Target, Option<Block>)> {
@@ -217,6 +220,7 @@ impl Decider<'_> {
                 *from = reading.block.upto + 1;
             }
         }
+        self.count(reading);
         let first = self.draft.first;
         self.draft.gathers.iter_mut().for_each(|gather| gather.advance(&reading.block, first));
         let urgency = if self.draft.messages < messages { Urgency::Now } else { Urgency::RideAlong };
