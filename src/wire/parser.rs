@@ -219,10 +219,7 @@ pub fn parse_canonical_pub<'a>(buf: &'a [u8], limits: &Limits) -> Option<Canonic
 #[inline(always)]
 pub(super) fn parse_canonical_arguments<'a>(buf: &'a [u8], limits: &Limits) -> Option<CanonicalPub<'a>> {
     let line_max = buf.len().min(limits.control_line_max + 4);
-    let mut at = 4;
-    while at < line_max && buf[at] > b' ' {
-        at += 1;
-    }
+    let mut at = argument_end(&buf[..line_max], 4);
     if at >= line_max || buf[at] != b' ' || at == 4 {
         return None;
     }
@@ -232,10 +229,7 @@ pub(super) fn parse_canonical_arguments<'a>(buf: &'a [u8], limits: &Limits) -> O
     let (mut size, mut digits) = leading_number(buf, size_start);
     if digits < line_max && buf[digits] != b'\r' {
         // Not a size: a reply, and the size behind it.
-        at = digits;
-        while at < line_max && buf[at] > b' ' {
-            at += 1;
-        }
+        at = argument_end(&buf[..line_max], digits);
         if at >= line_max || buf[at] != b' ' || at == size_start {
             return None;
         }
@@ -311,6 +305,26 @@ fn parse_canonical_hpub<'a>(buf: &'a [u8], limits: &Limits) -> Option<(Publish<'
         tail: Some(&buf[args[0].1..end]),
     };
     Some((publish, end))
+}
+
+/// Where the first blank or control character of a line is, from `at` on. Looks at eight bytes at a time: inboxes and the
+/// subjects of acknowledgements have 30 to 70.
+#[inline(always)]
+fn argument_end(line: &[u8], mut at: usize) -> usize {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    while let Some(word) = line.get(at..).and_then(<[u8]>::first_chunk) {
+        let word = u64::from_le_bytes(*word);
+        // Only a byte below `!` gains its highest bit by this subtraction, or one that comes after such a byte.
+        let ends = word.wrapping_sub(ONES * u64::from(b'!')) & !word & (ONES << 7);
+        if ends != 0 {
+            return at + ends.trailing_zeros() as usize / 8;
+        }
+        at += 8;
+    }
+    while at < line.len() && line[at] > b' ' {
+        at += 1;
+    }
+    at
 }
 
 /// The digits at `start` as a number (meaningless above nine digits), and where they end.
