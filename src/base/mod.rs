@@ -1,11 +1,12 @@
 //! What every layer is built of. Nothing here knows of connections, options or stored messages.
 //!
 //! [`subject`] has the grammar of subjects and the subscription index, [`ring`] the queues between two threads, and
-//! [`clock`] monotonic time and timestamps. The rest are single files: [`compact`] collections, safe wrappers of system
-//! calls ([`sys`]), [`text`] files as editors save them, and the [`version`] numbers.
+//! [`clock`] monotonic time and timestamps. The rest are single files: [`compact`] collections, the [`parts`] of a message
+//! in one buffer, safe wrappers of system calls ([`sys`]), [`text`] files as editors save them, and the [`version`] numbers.
 
 pub mod clock;
 pub(crate) mod compact;
+pub(crate) mod parts;
 pub mod ring;
 pub mod subject;
 pub(crate) mod sys;

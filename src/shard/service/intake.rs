@@ -7,6 +7,7 @@ use foldhash::fast::RandomState;
 
 use super::{ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
+use crate::base::parts::append_parts;
 use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::SubSlot;
 use crate::wire::message::Message;
@@ -89,9 +90,7 @@ impl Intake {
         let kind = Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes };
         let Waiting { bytes, entries } = &mut self.waiting;
         bytes.reserve(subject.len() + shown.len() + reply.len() + body.len());
-        for part in [subject, shown, reply, headers, payload] {
-            bytes.extend_from_slice(part);
-        }
+        append_parts(bytes, [subject, shown, reply, headers, payload]);
         entries.push(IntakeEntry { source, kind, bytes: payload.len() });
         true
     }

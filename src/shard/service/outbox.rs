@@ -2,6 +2,7 @@
 
 use super::{Purpose, Source, Subscription};
 use crate::auth::AccountNo;
+use crate::base::parts::append_parts;
 use crate::wire::message::{Message, Tail, push_arguments};
 
 /// Actions that a service asks its shard for, in order.
@@ -175,9 +176,7 @@ impl Outbox {
         let Letter { account, to, group, subject, reply, header_bytes, payload_bytes, flow, purpose } = *letter;
         let (to, subject) = if subject.is_empty() { (subject, to) } else { (to, subject) };
         let bytes = &mut self.bytes;
-        for part in [to, group, subject] {
-            bytes.extend_from_slice(part);
-        }
+        append_parts(bytes, [to, group, subject]);
         let start = bytes.len();
         let (mut header_digits, mut digits) = (itoa::Buffer::new(), itoa::Buffer::new());
         let header_text = if header_bytes == 0 { "" } else { header_digits.format(header_bytes) };

@@ -6,6 +6,7 @@
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
+use crate::base::parts::append_parts;
 use crate::storage::log::{Durable, Incarnation, Pending, Waiting};
 
 /// Empty queues that are kept for their buffers, and the bytes of text that each keeps.
@@ -47,7 +48,7 @@ impl<H> WaitingAnswers<H> {
             _ => self.queues.entry(of).or_insert_with(|| self.spare.pop().unwrap_or_else(Queue::new)),
         };
         let before = queue.text.len();
-        parts.iter().for_each(|part| queue.text.extend_from_slice(part));
+        append_parts(&mut queue.text, parts);
         queue.waiting.push(pending, (head, (queue.text.len() - before) as u32));
     }
 

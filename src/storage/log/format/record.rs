@@ -85,7 +85,9 @@ pub(crate) fn encode(out: &mut AlignedBuf, before: Before, m: &Message<'_>, frag
         at = varint::put_at(room, at, part.count.into());
     }
     room[0] = flags;
-    at = copy(room, at, subject);
+    if !before.same_subject {
+        at = copy(room, at, subject);
+    }
     if flags & (REPLY | HEADERS) != 0 {
         at = copy(room, at, m.reply);
         at = copy(room, at, m.headers);
