@@ -124,7 +124,7 @@ impl World {
                     controls: &[],
                     urgency: Urgency::Now,
                 };
-                let pending = self.log.entry(&Clock::at(self.now), &entry, &mut Vec::new());
+                let pending = self.log.entry(&Clock::at(self.now), &entry, &mut Default::default());
                 *seq += 1;
                 self.appended.push((Entry::Message { stream: stream.get(), seq: *seq, text }, pending));
             }

@@ -144,6 +144,6 @@ pub use aligned::AlignedBuf;
 pub use durable::{Durable, Pending, Waiting};
 pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot, Time};
 pub(crate) use log::{Control, Entry};
-pub use log::{Event, Log, Options, Refused};
+pub use log::{Event, Log, Options, RecordBytes, Refused};
 pub use message::Message;
 pub use request::{Answer, DiskFault, Outcome, Request, RequestId};

@@ -62,6 +62,11 @@ impl Recorder for StreamRecorder<'_> {
             }
             Destination::Nowhere => return Pending::NONE,
         };
+        // The usual publish causes nothing else.
+        if changes.count() == messages.len() && self.values.is_none() {
+            let entry = log::Entry { stream: self.of, first_live, messages, controls: &[], urgency };
+            return log.entry(self.now, &entry, record_bytes);
+        }
         self.scratch.clear();
         changes.encode(self.scratch);
         let mut controls: SmallVec<[Control<'_>; 2]> = self.values.take().into_iter().collect();

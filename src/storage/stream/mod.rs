@@ -58,8 +58,7 @@ pub(crate) use lookup::Extent;
 pub(crate) use replay::Sizes;
 pub use types::{
     Admitted, BatchRefused, Block, Checks, Entry, Full, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge,
-    Purged, RecordBytes, Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State,
-    SubjectSeq,
+    Purged, Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State, SubjectSeq,
 };
 
 use self::index::expiry::Expiry;
@@ -72,6 +71,7 @@ use dedup::Dedup;
 use placing::Piece;
 
 use crate::base::clock::{Clock, Tick, Time};
+pub use crate::storage::log::RecordBytes;
 use crate::storage::log::format::varint::ReadError;
 use crate::storage::log::{Incarnation, Pending, Position, SegmentNo, Urgency};
 

@@ -2,10 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use smallvec::SmallVec;
-
 use super::Changes;
-use crate::storage::log::{Message, Pending, Position, SegmentNo, Time, Urgency};
+use crate::storage::log::{Message, Pending, Position, RecordBytes, SegmentNo, Time, Urgency};
 
 /// An [`Inbound::expires`] beyond all time: the message is also exempt from the stream's greatest age.
 pub const NEVER: Time = Time::MAX;
@@ -148,10 +146,7 @@ pub enum RefusalReason {
         last: u64,
     },
     /// [`Checks::last_id`] does not hold.
-    LastId {
-        /// The id of the last message.
-        last: Option<u128>,
-    },
+    LastId,
     /// Headers and payload exceed the stream's greatest message size.
     MessageTooLarge,
     /// The subject or the reply subject is longer than [`SUBJECT_BYTES_MAX`], or the subject empty.
@@ -202,9 +197,6 @@ pub struct Entry<'a> {
     /// Whether it is worth a flush of its own.
     pub urgency: Urgency,
 }
-
-/// The bytes that each message of an entry takes in the log.
-pub type RecordBytes = SmallVec<[u32; 2]>;
 
 /// Where a stream's entries go.
 pub trait Recorder {

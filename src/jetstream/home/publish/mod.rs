@@ -329,7 +329,7 @@ impl Home {
 
     /// What a publisher is told.
     fn refusal(&self, context: &mut Context<'_>, of: Incarnation, why: RefusalReason) -> ApiError {
-        if !matches!(why, RefusalReason::LastId { .. }) {
+        if why != RefusalReason::LastId {
             return refusal_of(why);
         }
         let known = self.streams.get(&of).and_then(|entry| entry.intake.last_id.clone());
@@ -342,7 +342,7 @@ impl Home {
 pub(super) fn refusal_of(why: RefusalReason) -> ApiError {
     match why {
         RefusalReason::LastSeq { last } | RefusalReason::LastSubjectSeq { last } => ApiError::wrong_last_sequence(last),
-        RefusalReason::LastId { .. } => ApiError::wrong_last_id(""),
+        RefusalReason::LastId => ApiError::wrong_last_id(""),
         RefusalReason::MessageTooLarge => errors::MESSAGE_TOO_LARGE,
         RefusalReason::BadSubject => ApiError::store("message too large"),
         RefusalReason::ExpiryNotAllowed => errors::TTL_DISABLED,

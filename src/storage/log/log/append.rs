@@ -3,6 +3,8 @@
 use std::mem;
 use std::num::NonZeroU64;
 
+use smallvec::SmallVec;
+
 use super::commit::{Body, ClosedBatch};
 use super::{BATCH_BYTES, Log, Refused};
 use crate::base::clock::Clock;
@@ -13,6 +15,9 @@ use crate::storage::log::format::fragment::{fragments, needs_fragments};
 use crate::storage::log::format::run::{Kind, Transaction, TransactionPart, Urgency};
 use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position};
 use crate::storage::log::message::Message;
+
+/// The bytes that each message of an entry takes in the log.
+pub type RecordBytes = SmallVec<[u32; 2]>;
 
 /// Records that count together.
 #[derive(Clone, Copy, Debug)]
@@ -62,13 +67,15 @@ impl Log {
     /// Appends records that count together or not at all, also after a crash: they lie in one batch, or are one
     /// transaction. Messages have been [reserved](Log::reserve) for; `record_bytes` gets one number for each.
     #[inline]
-    pub(crate) fn entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut impl Extend<u32>) -> Pending {
+    pub(crate) fn entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
         let Entry { stream, first_live, messages, controls, urgency } = *entry;
         let is_small = controls.iter().map(|control| control.content.len()).sum::<usize>() <= RUN_BYTES;
         if !is_small || messages.len() > 1 || messages.iter().any(needs_fragments) {
             return self.transaction(now, entry, record_bytes);
         }
-        record_bytes.extend(messages.iter().map(|message| self.open.message(stream, first_live, message)));
+        if let [message] = messages {
+            record_bytes.push(self.open.message(stream, first_live, message));
+        }
         for Control { of, kind, content } in controls {
             self.open.control(Some(*of), *kind, content);
         }
@@ -76,7 +83,7 @@ impl Log {
     }
 
     /// Messages come last, so that the run which completes the transaction is one that streams are told the place of.
-    fn transaction(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut impl Extend<u32>) -> Pending {
+    fn transaction(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
         let Entry { stream, first_live, messages, controls, urgency } = *entry;
         let transaction = self.new_transaction();
         let shares = || {
@@ -105,7 +112,7 @@ impl Log {
                 pending = self.appended(now, urgency);
                 bytes
             };
-            record_bytes.extend([bytes]);
+            record_bytes.push(bytes);
         }
         pending
     }
@@ -165,7 +172,7 @@ impl Log {
         };
         let entry =
             Entry { stream: of, first_live: 0, messages: &[], controls: &[Control { of, kind, content }], urgency };
-        self.transaction(now, &entry, &mut Vec::new())
+        self.transaction(now, &entry, &mut RecordBytes::new())
     }
 
     /// Somebody waits for `pending`: records that would ride along with a later commit get one of their own.

@@ -38,6 +38,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::append::RecordBytes;
 pub(crate) use self::append::{Control, Entry};
 use self::commit::{Body, ClosedBatch, Commit, Tail};
 use super::aligned::AlignedBuf;

@@ -103,11 +103,20 @@ impl Decider<'_> {
     ) -> Result<Admitted, RefusalReason> {
         let replaced = self.replaced_by(messages)?;
         self.reserve_for(&replaced, recorder).map_err(|Full| RefusalReason::Full)?;
-        let wanted = || (first.seq..).zip(messages).filter(|(_, message)| !message.unwanted);
-        let records: SmallVec<[Message<'_>; 1]> =
-            wanted().map(|(seq, message)| message.record(seq, first.time)).collect();
+        let (one, many);
+        let records: &[Message<'_>] = match messages {
+            [message] if !message.unwanted => {
+                one = [message.record(first.seq, first.time)];
+                &one
+            }
+            _ => {
+                let wanted = (first.seq..).zip(messages).filter(|(_, message)| !message.unwanted);
+                many = Vec::from_iter(wanted.map(|(seq, message)| message.record(seq, first.time)));
+                &many
+            }
+        };
         if !records.is_empty() {
-            recorder.reserve(&records).map_err(|Full| RefusalReason::Full)?;
+            recorder.reserve(records).map_err(|Full| RefusalReason::Full)?;
         }
 
         // Nothing is refused from here on.
@@ -122,14 +131,14 @@ impl Decider<'_> {
             self.evict(seq, Some(details), Cause::Other);
         }
         self.evict_all(replaced);
-        for record in &records {
+        for record in records {
             self.enforce_subject(record.subject);
         }
         if self.draft.lag == Lag::Long {
             self.draft.lag = Lag::Endless;
         }
         self.enforce_size(&mut { limits::PUBLISH_SLICE });
-        let after = self.record(&records, Urgency::Now, recorder);
+        let after = self.record(records, Urgency::Now, recorder);
         Ok(Admitted { seq: self.draft.last, time: first.time, duplicate: false, after })
     }
 
@@ -184,7 +193,7 @@ impl Decider<'_> {
         }
         let last_id = ahead.map_or(self.draft.last_id, |ahead| ahead.last_id);
         if checks.last_id.is_some() && checks.last_id != last_id {
-            return Err(RefusalReason::LastId { last: last_id });
+            return Err(RefusalReason::LastId);
         }
         let config = &*self.draft.config;
         if message.subject.is_empty() || message.subject.len().max(message.reply.len()) > SUBJECT_BYTES_MAX {

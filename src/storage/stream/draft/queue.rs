@@ -61,6 +61,13 @@ pub struct Changes<'a> {
 }
 
 impl Changes<'_> {
+    /// How many there are, those that store the messages included. Never zero.
+    #[inline]
+    #[must_use]
+    pub fn count(&self) -> usize {
+        (self.queue.end() - self.queue.open()) as usize
+    }
+
     /// Appends the record of all but the messages; nothing if there is nothing else.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {

@@ -98,7 +98,7 @@ impl Model {
             }
         }
         if m.checks.last_id.is_some() && m.checks.last_id != self.last_id {
-            return Err(RefusalReason::LastId { last: self.last_id });
+            return Err(RefusalReason::LastId);
         }
         if self.config.max_message_bytes.is_some_and(|max| m.headers.len() + m.payload.len() > max as usize) {
             return Err(RefusalReason::MessageTooLarge);
