@@ -193,3 +193,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_argument_ends_at_the_first_blank_or_control_character() {
+    for (byte, filler) in (0..=255).flat_map(|byte| [b'!', 0x7f, 0x80, 0xff].map(|filler| (byte, filler))) {
+        for place in 1..20 {
+            let mut line = [filler; 20];
+            line[place] = byte;
+            assert_eq!(argument_end(&line, 1), if byte <= b' ' { place } else { 20 }, "{byte} among {filler}");
+        }
+    }
+}
