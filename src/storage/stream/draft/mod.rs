@@ -46,6 +46,9 @@ use crate::storage::log::{Durable, Message};
 /// Entries that nobody waits for ride along with a later commit, unless so many changes are queued.
 const RIDING_MAX: usize = 4096;
 
+/// How long a draft keeps the memory of a large commit for the next ones: to grow anew for each costs page faults.
+const MEMORY_KEPT_NS: i64 = 100_000_000;
+
 /// See the module. Its numbers are those that the stream will have.
 #[derive(Debug)]
 pub struct Draft {
@@ -92,6 +95,8 @@ pub struct Draft {
     gathers: Vec<Gather>,
     recount: Option<Box<Recount>>,
     next_sweep: Tick,
+    /// When the memory that the queue has grown by is given back.
+    shrinks_at: Option<Tick>,
 }
 
 /// A draft on its stream.
@@ -133,6 +138,7 @@ impl Draft {
             gathers: Vec::new(),
             recount: None,
             next_sweep: Tick::MIN,
+            shrinks_at: None,
         };
         draft.on(stream).find_crowded();
         if stream.counts_lost_bytes {
@@ -169,9 +175,6 @@ impl Draft {
         self.overlay.committed(&self.queue);
         if !self.ids.is_empty() {
             self.ids.retain(|_, (seq, _)| *seq > stream.last);
-            if self.ids.is_empty() {
-                self.ids.shrink_to(1);
-            }
         }
         for pending in [&mut self.latest, &mut self.expected, &mut self.consumed] {
             if proof.is_some_and(|proof| proof.covers(*pending)) {
@@ -182,6 +185,19 @@ impl Draft {
             let decided = (self.first, self.last, self.messages, self.bytes);
             assert_eq!((stream.first, stream.last, stream.messages, stream.bytes), decided, "applied as decided");
             debug_assert!(self.doomed.is_empty() && self.owed.len() == stream.owed.len(), "applied as decided");
+        }
+    }
+
+    /// Gives back memory when that is due: the stream may rest from now on, with many others.
+    fn shrink(&mut self, now: Tick) {
+        if self.queue.len() == 0
+            && self.queue.has_grown()
+            && *self.shrinks_at.get_or_insert(now + MEMORY_KEPT_NS) <= now
+        {
+            self.queue.shrink();
+            self.overlay.shrink();
+            self.ids.shrink_to(1);
+            self.shrinks_at = None;
         }
     }
 

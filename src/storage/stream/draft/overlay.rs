@@ -89,10 +89,12 @@ impl Overlay {
     #[inline]
     pub(super) fn committed(&mut self, queue: &Queue) {
         self.hides_stream = self.cleared > queue.applied();
-        if self.touched.is_empty() {
-            return;
+        if !self.touched.is_empty() {
+            self.touched.retain(|touched| touched.change >= queue.applied());
         }
-        self.touched.retain(|touched| touched.change >= queue.applied());
+    }
+
+    pub(super) fn shrink(&mut self) {
         if self.touched.is_empty() && self.touched.capacity() > KEPT {
             self.touched = HashTable::new();
         }

@@ -190,6 +190,18 @@ impl Queue {
         self.commits.range(self.commits.partition_point(|commit| commit.after <= before)..).map(|commit| commit.after)
     }
 
+    /// Whether it has more memory than an idle one keeps.
+    pub(super) fn has_grown(&self) -> bool {
+        self.changes.capacity() > KEPT_CHANGES || self.texts.capacity() > KEPT_TEXT
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.changes.shrink_to(KEPT_CHANGES);
+        self.stores.shrink_to(KEPT_CHANGES);
+        self.commits.shrink_to(KEPT_CHANGES);
+        self.texts.shrink_to(KEPT_TEXT);
+    }
+
     /// Takes out the changes of the entries that wait for nothing, or for what `proof` covers.
     #[inline]
     pub(super) fn commit(&mut self, proof: Option<&Durable>, mut apply: impl FnMut(Change<&[u8]>)) {
@@ -208,12 +220,7 @@ impl Queue {
         self.stores.drain(..self.stores.partition_point(|number| *number < end));
         self.applied = end;
         if self.changes.is_empty() {
-            // The stream may rest from now on, with many others.
-            self.changes.shrink_to(KEPT_CHANGES);
-            self.stores.shrink_to(KEPT_CHANGES);
-            self.commits.shrink_to(KEPT_CHANGES);
             self.texts.clear();
-            self.texts.shrink_to(KEPT_TEXT);
             (self.texts_gone, self.last_text) = (0, Text::default());
         } else if needed_from - self.texts_gone > self.texts.len() / 2 {
             self.texts.drain(..needed_from - self.texts_gone);

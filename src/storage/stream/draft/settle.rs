@@ -41,6 +41,7 @@ impl Draft {
     /// commits, and at [`Decider::next_deadline`]. The stream only lets go of what it need not know.
     pub fn settle(&mut self, stream: &mut Stream, now: &Clock, recorder: &mut impl Recorder) -> Settled {
         stream.forget_ids(now);
+        self.shrink(now.tick());
         let vague = stream.first_vague();
         self.on(stream).settle(now, vague, recorder)
     }
