@@ -1,8 +1,10 @@
 //! Starts the service: opens the store, and makes an instance for each shard.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::jetstream;
 use crate::shard::service::Service;
 use crate::storage::log::recovery::Refusal;
 use crate::storage::log::segments::Sizes;
-use crate::storage::log::{LogId, StoreId};
+use crate::storage::log::{FreeSpace, LogId, StoreId};
 use crate::storage::shared::{Places, SharedLog};
 use crate::storage::store::{self, Opened, Store};
 use crate::streaming::{self, report};
@@ -305,7 +307,7 @@ fn in_files(
     directory: &StoreDirectory,
     of_store: store::Options,
 ) -> Result<Vec<(LogId, Store)>, CannotStart> {
-    let open = |log: LogId, place: &LogDirectory| {
+    let open = |log: LogId, place: &LogDirectory, free_space: Arc<FreeSpace>| {
         let mut reader = LogReader::new(place);
         let opened = Store::open(&mut reader, now, log, directory.id(), of_store);
         if patience::is_lost() {
@@ -320,6 +322,7 @@ fn in_files(
         if report.senseless > 0 {
             tracing::error!("{label}: {}: {} records make no sense", place.path().display(), report.senseless);
         }
+        store.share_free_space(free_space);
         if let Some(free) = place.free_bytes() {
             store.set_free_space(free);
         }
@@ -327,8 +330,12 @@ fn in_files(
     };
     std::thread::scope(|scope| {
         let logs = directory.logs().iter().zip(0..);
+        // The directory of a log may be a mount point.
+        let mut file_systems = BTreeMap::<_, Arc<FreeSpace>>::new();
         let threads = logs.map(|(place, log)| {
-            std::thread::Builder::new().name("leat-open".into()).spawn_scoped(scope, move || open(LogId(log), place))
+            let free_space = Arc::clone(file_systems.entry(place.path().metadata()?.dev()).or_default());
+            let open = move || open(LogId(log), place, free_space);
+            std::thread::Builder::new().name("leat-open".into()).spawn_scoped(scope, open)
         });
         let threads = threads.collect::<Result<Vec<_>, _>>().map_err(CannotStart::Io)?;
         let ended = |_| CannotStart::Io(io::Error::other("a thread ended"));

@@ -117,6 +117,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod clean;
 pub(crate) mod durable;
 pub(crate) mod format;
+mod free_space;
 pub(crate) mod ids;
 #[expect(clippy::module_inception, reason = "the log of the module's name")]
 pub(crate) mod log;
@@ -142,6 +143,7 @@ pub use self::format::segment::{Seal, SegmentHead, StoreId, StreamSummary};
 pub use self::recovery::scan::{Damage, Depth, Plan, Proven, Scan, ScanEnd, Step, Tail};
 pub use aligned::AlignedBuf;
 pub use durable::{Durable, Pending, Waiting};
+pub use free_space::FreeSpace;
 pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot, Time};
 pub(crate) use log::{Control, Entry};
 pub use log::{Event, Log, Options, RecordBytes, Refused};

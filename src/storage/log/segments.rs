@@ -95,8 +95,8 @@ pub(super) struct Segments {
     next_slot: u32,
     next_no: u32,
     next_bytes: u32,
-    /// Free bytes of the file system, as last told.
-    free: Option<u64>,
+    /// Free bytes of the file system that other logs have not claimed, as last told.
+    free: u64,
     /// Most bytes that all files of the log may have.
     limit: u64,
     /// The last attempt at making a file ready failed for want of space.
@@ -121,7 +121,7 @@ impl Segments {
             next_slot: 0,
             next_no: 1,
             next_bytes: sizes.min,
-            free: None,
+            free: u64::MAX,
             limit,
             out_of_space: false,
             wanted: false,
@@ -156,7 +156,7 @@ impl Segments {
     }
 
     pub(super) fn set_free(&mut self, bytes: u64) {
-        self.free = Some(bytes);
+        self.free = bytes;
     }
 
     pub(super) fn spares(&self) -> usize {
@@ -259,7 +259,8 @@ impl Segments {
         largest.into_iter().map(|bytes| u64::from(if bytes == 0 { missing } else { bytes })).sum()
     }
 
-    fn ready(&self) -> u64 {
+    /// Bytes of spare files.
+    pub(super) fn ready(&self) -> u64 {
         self.spare.iter().map(|spare| u64::from(spare.bytes)).sum()
     }
 
@@ -268,10 +269,10 @@ impl Segments {
         let preparing = self.preparing.map_or(0, |(_, spare)| u64::from(spare.bytes));
         let more = match (self.out_of_space, self.limit) {
             (true, _) => 0,
-            (false, u64::MAX) => self.free.unwrap_or(u64::MAX),
+            (false, u64::MAX) => self.free,
             (false, limit) => limit.saturating_sub(self.total_bytes()) + preparing,
         };
-        let more = more.min(self.free.unwrap_or(u64::MAX));
+        let more = more.min(self.free);
         // Less than the smallest file is no room.
         more - more % u64::from(self.sizes.min.max(1))
     }
@@ -303,7 +304,7 @@ impl Segments {
 
     /// The next size, made smaller where little space is left: at least eight more should fit.
     fn adapted_bytes(&self) -> u32 {
-        let room = self.free.unwrap_or(u64::MAX).min(self.limit.saturating_sub(self.total_bytes()));
+        let room = self.free.min(self.limit.saturating_sub(self.total_bytes()));
         let share = u32::try_from(self.total_bytes() / SHARE).unwrap_or(u32::MAX).max(QUICK_BYTES);
         let mut bytes = self.next_bytes.min(1 << share.ilog2()).max(self.sizes.min);
         while bytes > self.sizes.min && u64::from(bytes) * 8 > room {

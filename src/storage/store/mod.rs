@@ -67,7 +67,8 @@ use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::{self, Consumer, Delivery, MemberId, Occupied, Origin, PullRequest, Target, Terms};
 use crate::storage::log::format::varint;
 use crate::storage::log::{
-    DiskFault, Durable, Incarnation, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo, StoreId,
+    DiskFault, Durable, FreeSpace, Incarnation, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo,
+    StoreId,
 };
 use crate::storage::stream::{self, Draft, Refused, Stream};
 use checkpoint::{Snapshots, Stopping};
@@ -340,6 +341,11 @@ impl Store {
     /// Tells how many bytes are free on the file system.
     pub fn set_free_space(&mut self, bytes: u64) {
         self.log.set_free_space(bytes);
+    }
+
+    /// Joins the other stores of its file system, before anything is changed.
+    pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
+        self.log.share_free_space(free_space);
     }
 
     /// Nothing has happened for a while: gives back the memory of buffers, and what was read or written lately.

@@ -16,6 +16,9 @@ use crate::storage::log::format::run::{Kind, Transaction, TransactionPart, Urgen
 use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position};
 use crate::storage::log::message::Message;
 
+/// A log claims so much more space than it needs, so that not each message has to.
+const CLAIM_AHEAD_BYTES: usize = 256 << 10;
+
 /// The bytes that each message of an entry takes in the log.
 pub type RecordBytes = SmallVec<[u32; 2]>;
 
@@ -57,9 +60,14 @@ impl Log {
     pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Refused> {
         // What is appended may be padded, and its index and the end of the segment take something too.
         let wanted = self.closed_bytes + self.open.bytes_with(messages.iter().map(body_bytes).sum()) + 4 * BLOCK_BYTES;
-        if wanted <= self.room {
+        if wanted <= self.assured {
             return Ok(());
         }
+        self.claim_room(wanted + CLAIM_AHEAD_BYTES);
+        if wanted <= self.assured {
+            return Ok(());
+        }
+        self.measure_room();
         self.segments.wanted = true;
         Err(Refused::Full)
     }

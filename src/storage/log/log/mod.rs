@@ -48,6 +48,7 @@ use super::format::batch::Next;
 use super::format::builder::BatchBuilder;
 use super::format::run::{PlacedRun, RIDE_ALONG_NS, Transaction, TransactionPart, Urgency};
 use super::format::segment::{Footer, StoreId};
+use super::free_space::FreeSpace;
 use super::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot};
 use super::request::{DiskFault, Outcome, Request, RequestId};
 use super::segments::{Segments, Sizes};
@@ -156,6 +157,11 @@ pub struct Log {
     note_at: Option<Tick>,
     /// Most unflushed bytes: messages that would exceed it are refused.
     room: usize,
+    /// As much of that as has its files already, or is claimed.
+    assured: usize,
+    free_space: Arc<FreeSpace>,
+    /// Bytes of `free_space` that are claimed for what is not flushed.
+    claimed: u64,
     refusing: bool,
     pub(super) checkpoints: Checkpoints,
     /// Segments that nothing points into any more, until both checkpoints know it.
@@ -267,6 +273,9 @@ impl Log {
             noting: None,
             note_at: None,
             room,
+            assured: 0,
+            free_space: Arc::default(),
+            claimed: 0,
             refusing: false,
             checkpoints: from.checkpoints,
             retired: Vec::new(),
@@ -329,8 +338,14 @@ impl Log {
 
     /// Tells how many bytes are free on the file system.
     pub(crate) fn set_free_space(&mut self, bytes: u64) {
-        self.segments.set_free(bytes);
+        self.free_space.set(bytes);
         self.measure_room();
+    }
+
+    /// Joins the other logs of its file system, before anything is appended.
+    pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
+        assert_eq!(self.claimed, 0, "a claim cannot move");
+        self.free_space = free_space;
     }
 
     /// Bytes of all files of the log.

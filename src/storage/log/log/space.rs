@@ -33,14 +33,29 @@ fn footprint(snapshot_bytes: u64) -> u64 {
 }
 
 impl Log {
-    /// What is not flushed, on its way or not, has the rest of the segment that is being written, and half of other
-    /// files: where the next batch does not fit, a segment ends. A segment that was taken from the reserve is not for
-    /// messages.
+    /// Finds out how much may be unflushed, and claims space for no more than what is.
     pub(super) fn measure_room(&mut self) {
+        self.claim_room(self.unflushed());
+    }
+
+    /// Claims the space that so many unflushed bytes need beyond the log's files, and finds out whether it is there.
+    pub(super) fn claim_room(&mut self, unflushed: usize) {
         self.segments.for_checkpoints = footprint(self.checkpoints.bytes_to_come());
-        let room =
-            self.rest_of_segment().saturating_sub(self.segments.deficit()).saturating_add(self.segments.room() / 2);
-        self.room = usize::try_from(room).unwrap_or(usize::MAX);
+        let in_files = self.room_in(self.segments.ready());
+        // Only half of a file counts as room.
+        let claim = 2 * unflushed.saturating_sub(in_files) as u64;
+        self.segments.set_free(self.free_space.claim(std::mem::replace(&mut self.claimed, claim), claim));
+        self.room = self.room_in(self.segments.space());
+        self.assured = self.room.min(in_files.max(unflushed));
+    }
+
+    /// What is not flushed, on its way or not, has the rest of the segment that is being written, and half of `space`
+    /// bytes of other files: where the next batch does not fit, a segment ends. A segment that was taken from the reserve
+    /// is not for messages.
+    fn room_in(&self, space: u64) -> usize {
+        let kept = self.segments.reserve() + self.segments.for_checkpoints;
+        let rest = self.rest_of_segment().saturating_sub(kept.saturating_sub(space));
+        usize::try_from(rest.saturating_add(space.saturating_sub(kept) / 2)).unwrap_or(usize::MAX)
     }
 
     fn rest_of_segment(&self) -> u64 {

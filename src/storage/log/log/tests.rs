@@ -1,6 +1,7 @@
 //! Impossible states end the process: going on would acknowledge what is not on disk, or overwrite what is.
 
 use super::*;
+use crate::storage::log::Message;
 use crate::storage::log::format::run::Kind;
 use crate::storage::log::segments::{Segment, Spare};
 
@@ -79,4 +80,32 @@ fn no_file_holds_two_segments() {
     };
     segments.found(SegmentNo(1), in_use);
     segments.begin();
+}
+
+/// Appends messages of 100 kB until one is refused, and counts them.
+fn fill(log: &mut Log) -> usize {
+    let payload = [0; 100_000];
+    let (stream, urgency) = (Incarnation::new(1).unwrap(), Urgency::Now);
+    let append = |seq: &u64| {
+        let messages = &[Message { seq: *seq, subject: b"a", payload: &payload, ..Message::default() }];
+        let entry = Entry { stream, first_live: 1, messages, controls: &[], urgency };
+        log.reserve(messages).map(|()| log.entry(&Clock::at(1), &entry, &mut RecordBytes::new())).is_ok()
+    };
+    (1..1000).take_while(append).count()
+}
+
+#[test]
+fn logs_do_not_count_on_the_same_free_space() {
+    let free_space = Arc::default();
+    let [mut first, mut second, mut idle] = [0, 1, 2].map(|id| {
+        let mut log = Log::create(LogId(id), StoreId([7; 16]), Options::default());
+        log.share_free_space(Arc::clone(&free_space));
+        log.set_free_space(1 << 30);
+        log
+    });
+    first.set_free_space(42 << 20);
+    // Half of what the reserve leaves.
+    assert_eq!((fill(&mut first), fill(&mut second), fill(&mut idle)), (209, 0, 0));
+    first.set_free_space(62 << 20);
+    assert!((90..=105).contains(&fill(&mut second)));
 }
