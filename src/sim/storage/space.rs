@@ -122,6 +122,21 @@ fn removals_go_through_the_reserve_in_steps() {
     }
 }
 
+#[test]
+fn stops_leave_room_for_the_checkpoints_that_free_a_stream() {
+    // Another stream makes each checkpoint large.
+    let mut filler = Filler::new(CAPACITY / 2, u64::MAX);
+    assert!((0..500).all(|_| filler.publish()));
+    filler.of = filler.world.store.create_stream(&Clock::at(filler.world.now), Config::default(), b"").0;
+    filler.subjects = 1;
+    filler.fill();
+    for _ in 0..6 {
+        filler.world.restart(true);
+        filler.settle();
+    }
+    filler.assert_recovers_by_deletion();
+}
+
 /// Somebody else fills the disk in the middle of a checkpoint.
 #[test]
 fn a_checkpoint_leaves_the_reserve_to_deletes() {

@@ -55,7 +55,7 @@ impl Store {
                 return;
             }
             let is_last = self.stopping == Stopping::Checkpoint;
-            if !self.has_space_for_checkpoint(now) {
+            if is_last && !self.log.can_spare_checkpoint() || !self.has_space_for_checkpoint(now) {
                 // The next start reads more of the log.
                 self.stopping = if is_last { Stopping::Done } else { self.stopping };
                 return;

@@ -9,7 +9,7 @@
 //!
 //! | Writer | Leaves free |
 //! |---|---|
-//! | messages | the reserved segments, and room for the next checkpoints |
+//! | messages, the checkpoint of a stop | the reserved segments, and room for the next checkpoints |
 //! | new streams and consumers | two checkpoints, and a segment |
 //! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
 //! | cleaning | one checkpoint, and half a segment |
@@ -76,6 +76,12 @@ impl Log {
     pub(crate) fn has_space_for_snapshots(&self, bytes: u64) -> bool {
         let space = self.space();
         footprint(bytes) <= space - self.quarters_of_segment(1).min(space / 2)
+    }
+
+    /// Whether a checkpoint that frees nothing, such as that of a stop, leaves the room for those that do.
+    #[must_use]
+    pub(crate) fn can_spare_checkpoint(&self) -> bool {
+        footprint(self.checkpoints.size()) <= self.room as u64
     }
 
     /// Whether garbage has come since the last checkpoint that takes the room of the next ones.
