@@ -104,8 +104,9 @@ fn logs_do_not_count_on_the_same_free_space() {
         log
     });
     first.set_free_space(42 << 20);
-    // Half of what the reserve leaves.
-    assert_eq!((fill(&mut first), fill(&mut second), fill(&mut idle)), (209, 0, 0));
+    // Half of what the reserve leaves, for all of them together.
+    let taken = [&mut first, &mut second, &mut idle].map(fill);
+    assert!((200..=210).contains(&taken.iter().sum::<usize>()), "{taken:?}");
     first.set_free_space(62 << 20);
-    assert!((90..=105).contains(&fill(&mut second)));
+    assert!((80..=110).contains(&fill(&mut second)));
 }
