@@ -123,12 +123,25 @@ fn removals_go_through_the_reserve_in_steps() {
 }
 
 #[test]
+fn a_start_uses_the_checkpoint_of_the_stop() {
+    let mut filler = Filler::new(CAPACITY, 1);
+    for _ in 0..30 {
+        assert!(filler.publish());
+        filler.settle();
+    }
+    filler.world.stop();
+    filler.world.disk.crash();
+    let batches = filler.world.open().batches;
+    assert!(batches < 10 && filler.messages() == 30, "{batches} batches were read");
+}
+
+#[test]
 fn stops_leave_room_for_the_checkpoints_that_free_a_stream() {
     // Another stream makes each checkpoint large.
     let mut filler = Filler::new(CAPACITY / 2, u64::MAX);
     assert!((0..500).all(|_| filler.publish()));
     filler.of = filler.world.store.create_stream(&Clock::at(filler.world.now), Config::default(), b"").0;
-    filler.subjects = 1;
+    filler.subjects = 2;
     filler.fill();
     for _ in 0..6 {
         filler.world.restart(true);

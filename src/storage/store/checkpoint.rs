@@ -40,15 +40,21 @@ pub(super) enum Stopping {
     No,
     /// Everything is recorded, and a last checkpoint under way.
     Checkpoint,
-    /// That is complete.
+    /// All of that is appended. Recovery finds a checkpoint only if a later batch names it.
+    Mark,
+    /// That batch is appended too.
     Done,
 }
 
 impl Store {
     /// Goes on with a checkpoint, or begins one that is due.
     pub(super) fn go_on_with_checkpoint(&mut self, now: &Clock) {
+        self.mark_stop(now);
         if self.checkpoint.is_none() {
-            let wanted = self.log.checkpoint_due() || self.stopping == Stopping::Checkpoint;
+            let wanted = match self.stopping {
+                Stopping::No => self.log.checkpoint_due(),
+                stopping => stopping == Stopping::Checkpoint,
+            };
             // Where the beginning of a transaction lies is not told to its stream before its end.
             let between = !self.parts.is_empty();
             if !wanted || between || self.log.is_checkpointing() || self.log.fault().is_some() {
@@ -57,8 +63,8 @@ impl Store {
             let is_last = self.stopping == Stopping::Checkpoint;
             if is_last && !self.log.can_spare_checkpoint() || !self.has_space_for_checkpoint(now) {
                 // The next start reads more of the log.
-                self.stopping = if is_last { Stopping::Done } else { self.stopping };
-                return;
+                self.stopping = if is_last { Stopping::Mark } else { self.stopping };
+                return self.mark_stop(now);
             }
             self.log.begin_checkpoint();
             let left = self.checkpointed().collect();
@@ -66,12 +72,12 @@ impl Store {
                 Some(Snapshots { left, chunks: VecDeque::new(), of: None, after: Pending::NONE, is_last });
         }
         if !self.checkpoint_goes_on() {
-            return;
+            return self.expedite_for_stop();
         }
         if let Some(snapshots) = self.checkpoint.as_ref().filter(|snapshots| !snapshots.after.is_none()) {
             let chunks = snapshots.chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
             let left = self.log.snapshot_bytes_left().max(chunks);
-            if !self.has_space_for_snapshots(left) {
+            if !self.log.has_space_for_snapshots(left) {
                 self.log.abandon_checkpoint(left);
                 self.checkpoint = None;
                 // A stop goes on with the next turn.
@@ -79,7 +85,7 @@ impl Store {
                 return;
             }
         }
-        let is_patient = self.stopping == Stopping::No;
+        let is_patient = !self.hurries_checkpoint();
         let mut bytes = 0;
         let mut snapshot = Vec::new();
         loop {
@@ -91,7 +97,7 @@ impl Store {
                 }
                 bytes += chunk.len();
                 if bytes >= SNAPSHOT_SLICE && is_patient {
-                    return;
+                    return self.expedite_for_stop();
                 }
             }
             if let Some(of) = snapshots.of.take() {
@@ -110,17 +116,31 @@ impl Store {
         let is_last = self.checkpoint.take().is_some_and(|snapshots| snapshots.is_last);
         let urgency = if self.stopping == Stopping::No { Urgency::RideAlong } else { Urgency::Now };
         if is_last {
-            self.stopping = Stopping::Done;
+            self.stopping = Stopping::Mark;
         }
         self.log.end_checkpoint(now, urgency);
         self.cleaner.awake = true;
+    }
+
+    fn mark_stop(&mut self, now: &Clock) {
+        if self.stopping == Stopping::Mark && !self.log.is_checkpointing() {
+            self.log.mark(now);
+            self.stopping = Stopping::Done;
+        }
+    }
+
+    /// During a stop no later commit comes that a slice could ride along with.
+    fn expedite_for_stop(&mut self) {
+        if let Some(snapshots) = self.checkpoint.as_ref().filter(|_| self.stopping != Stopping::No) {
+            self.log.expedite(snapshots.after);
+        }
     }
 
     /// Whether a checkpoint has something to append now.
     pub(super) fn checkpoint_goes_on(&self) -> bool {
         let Some(snapshots) = &self.checkpoint else { return false };
         let is_taken = snapshots.after.is_none() || self.proof.is_some_and(|proof| proof.covers(snapshots.after));
-        is_taken || self.stopping != Stopping::No
+        is_taken || self.hurries_checkpoint()
     }
 
     /// The streams and sets that a checkpoint holds.
@@ -145,7 +165,7 @@ impl Store {
 
     /// Whether the next checkpoint fits. If not, deletes may have made it smaller: that is looked at from time to time.
     fn has_space_for_checkpoint(&mut self, now: &Clock) -> bool {
-        let fits = |store: &Self| store.has_space_for_snapshots(store.log.snapshot_bytes_left());
+        let fits = |store: &Self| store.log.has_space_for_snapshots(store.log.snapshot_bytes_left());
         if !fits(self) && self.log.checkpoint_may_have_shrunk() && now.tick() >= self.next_measurement {
             let bytes = self.measure_checkpoint();
             self.next_measurement = now.tick() + MEASUREMENT_PAUSE_NS.max(bytes as i64 * MEASUREMENT_PAUSE_NS_PER_BYTE);
@@ -154,9 +174,10 @@ impl Store {
         fits(self)
     }
 
-    fn has_space_for_snapshots(&self, bytes: u64) -> bool {
-        // A stop appends them all at once, in batches of which only one may fit into a small segment.
-        self.log.has_space_for_snapshots(if self.stopping == Stopping::No { bytes } else { 2 * bytes })
+    /// Whether the rest of a checkpoint is appended at once. That takes more space, as only one of its batches may fit
+    /// into a small segment.
+    fn hurries_checkpoint(&self) -> bool {
+        self.stopping != Stopping::No && self.log.can_spare_checkpoint()
     }
 
     /// Puts the snapshot of a stream or a set into `out`, and returns its size. `None` if there is no such thing.

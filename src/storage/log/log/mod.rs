@@ -415,6 +415,13 @@ impl Log {
         self.start_commit(now, requests);
     }
 
+    /// Has a batch tell what is flushed, and which checkpoint is the latest, without waiting for the log to be idle.
+    pub(crate) fn mark(&mut self, now: &Clock) {
+        if !self.marked {
+            self.control(now, None, super::Kind::Mark, &[], Urgency::Now);
+        }
+    }
+
     /// Whether everything is flushed and nothing is under way but the making of files.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
