@@ -27,6 +27,11 @@ impl FreeSpace {
         self.bytes.store(bytes, SeqCst);
     }
 
+    /// Whether there are other claims than one of so many bytes.
+    pub(super) fn is_claimed_beyond(&self, own: u64) -> bool {
+        self.claimed.load(SeqCst) > own
+    }
+
     /// Replaces a log's claim, and returns the bytes that the other logs leave it. Of two logs that claim at the same
     /// time, at least one sees the claim of the other.
     pub(super) fn claim(&self, before: u64, now: u64) -> u64 {

@@ -159,6 +159,11 @@ impl Segments {
         self.free = bytes;
     }
 
+    /// Whether the smallest file fits into the free space.
+    pub(super) fn has_free_space(&self) -> bool {
+        self.free >= u64::from(self.sizes.min)
+    }
+
     pub(super) fn spares(&self) -> usize {
         self.spare.len()
     }

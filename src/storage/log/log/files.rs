@@ -36,6 +36,9 @@ impl Log {
         }
         self.prepare_at = None;
         if self.segments.more_wanted() || self.segments.has_to_erase() || self.segments.checkpoints_want_files(0) {
+            if self.yields_space() {
+                return;
+            }
             let id = self.request_id();
             if let Some((spare, is_old)) = self.segments.next_to_prepare(id) {
                 let fill = is_old || self.commit_bytes < BULK_BYTES;
@@ -48,6 +51,13 @@ impl Log {
             self.removing.push((id, spare.slot));
             requests.push(Request::Remove { id, slot: spare.slot });
         }
+    }
+
+    /// Whether another file would take space that other logs have claimed. A log that has no file left takes it all the
+    /// same, or logs could wait for each other.
+    fn yields_space(&self) -> bool {
+        let is_claimed = self.free_space.is_claimed_beyond(self.claimed) && !self.segments.has_free_space();
+        is_claimed && self.segments.spares() > 0 && !self.segments.has_untried()
     }
 
     pub(super) fn preparing_failed(&mut self, now: &Clock, fault: DiskFault, events: &mut Vec<Event>) {

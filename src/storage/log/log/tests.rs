@@ -110,3 +110,30 @@ fn logs_do_not_count_on_the_same_free_space() {
     first.set_free_space(62 << 20);
     assert!((80..=110).contains(&fill(&mut second)));
 }
+
+#[test]
+fn a_log_makes_no_spare_files_of_what_another_has_claimed() {
+    let (free_space, clock) = (Arc::default(), Clock::at(1));
+    let [mut busy, mut other] = [0, 1].map(|id| {
+        let mut log = Log::create(LogId(id), StoreId([7; 16]), Options::default());
+        log.share_free_space(Arc::clone(&free_space));
+        log
+    });
+    let mut free = 42 << 20;
+    busy.set_free_space(free);
+    fill(&mut busy);
+    for _ in 0..20 {
+        // Each refusal makes it wish for another file.
+        fill(&mut other);
+        let mut requests = Vec::new();
+        other.end_turn(&clock, &mut requests);
+        for request in requests {
+            if let Request::Prepare { id, bytes, .. } = request {
+                free -= u64::from(bytes);
+                other.set_free_space(free);
+                other.completed(&clock, id, Outcome::Done, &mut Vec::new());
+            }
+        }
+    }
+    assert!(free >= 38 << 20, "{free} bytes are left");
+}
