@@ -10,6 +10,7 @@ mod leafnodes;
 mod load;
 mod logins;
 mod long_lines;
+mod network;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;
 mod nodes;

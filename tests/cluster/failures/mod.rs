@@ -3,12 +3,11 @@
 //!
 //! Each test runs with every kind of link, between two servers of this program and with the reference at either end.
 
-mod network;
 mod pair;
 
+use crate::network::Flow;
 use crate::nodes::Kind;
 use crate::support::{PATIENCE, side_by_side};
-use network::Flow;
 use pair::{Link, Pair, with_queue};
 
 /// A silent link is given up within two seconds.

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use super::network::Network;
+use crate::network::Network;
 use crate::nodes::{Kind, Node};
 use crate::support::config::Config;
 use crate::support::{Client, Msg, PATIENCE, Server, free_port, wait_until};

@@ -16,14 +16,14 @@ use tokio::sync::watch;
 
 /// What becomes of the bytes of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flow {
+pub(crate) enum Flow {
     Free,
     /// Small pieces of any length, with pauses between them.
     Slow,
     Cut,
 }
 
-pub(super) struct Network {
+pub(crate) struct Network {
     runtime: Runtime,
     /// Towards each side.
     flows: [watch::Sender<Flow>; 2],
@@ -31,14 +31,14 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let flows = [Flow::Free; 2].map(watch::Sender::new);
         Self { runtime: runtime.expect("a runtime"), flows, attempts: Arc::default() }
     }
 
     /// The port by which the other side reaches this port of `side`.
-    pub(super) fn proxy(&self, side: usize, port: u16) -> u16 {
+    pub(crate) fn proxy(&self, side: usize, port: u16) -> u16 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         listener.set_nonblocking(true).expect("a socket can do so");
         let proxy = listener.local_addr().expect("it is bound").port();
@@ -58,14 +58,14 @@ impl Network {
     }
 
     /// Sets the flow towards each side.
-    pub(super) fn set(&self, flows: [Flow; 2]) {
+    pub(crate) fn set(&self, flows: [Flow; 2]) {
         for (direction, flow) in self.flows.iter().zip(flows) {
             direction.send_replace(flow);
         }
     }
 
     /// How often somebody has connected.
-    pub(super) fn attempts(&self) -> u64 {
+    pub(crate) fn attempts(&self) -> u64 {
         self.attempts.load(Relaxed)
     }
 }
