@@ -473,7 +473,7 @@ impl JetStream {
             Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
                 // It may be about to measure its acknowledgements.
                 self.last_ack = None;
-                home.asked_for_consumer(context, asker, &call, payload);
+                home.asked_for_consumer(context, asker, &call, headers, payload);
             }
             Call::ConsumerNames(stream) => home.asked_for_consumers(context, asker, stream, payload, true),
             Call::ConsumerList(stream) => home.asked_for_consumers(context, asker, stream, payload, false),
@@ -483,7 +483,7 @@ impl JetStream {
             Call::DeleteConsumer { stream, name } => {
                 home.asked_to_delete_consumer(context, &asker, stream, name, payload);
             }
-            Call::ResetConsumer { stream, name } => home.asked_to_reset(context, asker, stream, name, payload),
+            Call::ResetConsumer { stream, name } => home.asked_to_reset(context, asker, stream, name, headers, payload),
             Call::PauseConsumer { stream, name } => home.asked_to_pause(context, &asker, stream, name, payload),
             Call::UnpinConsumer { stream, name } => home.asked_to_unpin(context, &asker, stream, name, payload),
             Call::Next { stream, name } => {

@@ -37,6 +37,11 @@ impl ApiError {
         Self::with(10204, 400, format!("invalid reset: {what}"))
     }
 
+    /// A copier expects another stream than the one with this identity.
+    pub(crate) fn stream_identity(identity: &str) -> Self {
+        Self::with(10225, 400, format!("consumer's stream identity does not match: {identity}"))
+    }
+
     /// A message could not be removed.
     pub(crate) fn delete(what: impl Into<Cow<'static, str>>) -> Self {
         Self::with(10057, 500, what)

@@ -14,6 +14,8 @@ pub(crate) const ACCOUNT_INFO: &[u8] = b"$JS.API.INFO";
 pub(crate) const ACK: &[u8] = b"$JS.ACK.";
 /// Begins the subjects of answers to flow control.
 pub(crate) const FLOW_CONTROL: &[u8] = b"$JS.FC.";
+/// The type of the answer to a request that creates or updates a consumer.
+pub(crate) const CONSUMER_CREATED: &str = "consumer_create_response";
 
 /// What a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +191,7 @@ impl<'a> Call<'a> {
             Self::PurgeStream(_) => "stream_purge_response",
             Self::GetMessage(_) | Self::DirectGet { .. } | Self::Next { .. } => "stream_msg_get_response",
             Self::DeleteMessage(_) => "stream_msg_delete_response",
-            Self::CreateConsumer { .. } | Self::CreateDurable { .. } => "consumer_create_response",
+            Self::CreateConsumer { .. } | Self::CreateDurable { .. } => CONSUMER_CREATED,
             Self::ConsumerNames(_) => "consumer_names_response",
             Self::ConsumerList(_) => "consumer_list_response",
             Self::ConsumerInfo { .. } => "consumer_info_response",

@@ -99,8 +99,25 @@ impl Answers {
         asker: &Asker,
         body: &impl serde::Serialize,
     ) {
-        let pending = pending.max(self.stream_pending(asker.account, &asker.stream));
-        self.push(context, of, pending, asker.account, &asker.reply, &answers::success(&asker.answer_type, body));
+        self.answer_with(context, of, pending, asker, b"", body);
+    }
+
+    /// The same with headers.
+    pub(super) fn answer_with(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        pending: Pending,
+        asker: &Asker,
+        headers: &[u8],
+        body: &impl serde::Serialize,
+    ) {
+        if !asker.reply.is_empty() {
+            let pending = pending.max(self.stream_pending(asker.account, &asker.stream));
+            let (letter, answer) =
+                (Letter::to(asker.account, &asker.reply), answers::success(&asker.answer_type, body));
+            self.push_message(context, of, pending, &letter, headers, &answer);
+        }
     }
 
     /// Answers a request with an error.
@@ -211,7 +228,7 @@ pub(in crate::jetstream) fn post(out: &mut Outbox, account: AccountNo, reply: &[
 
 #[inline]
 fn send(out: &mut Outbox, letter: &Letter<'_>, body: &[u8]) {
-    let to = audit::destination(out, letter.to, body);
+    let to = audit::destination(out, letter.to, &body[letter.header_bytes..]);
     if to.is_empty() {
         return;
     }

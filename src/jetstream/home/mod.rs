@@ -138,8 +138,10 @@ struct StreamEntry {
     ack_head: Box<[u8]>,
     /// Numbers of the consumers, by name.
     consumers: HashMap<Box<[u8]>, u32, RandomState>,
-    /// How many of them make copies: they are not counted where people see it.
+    /// How many of them make copies: no limit counts them.
     copiers: usize,
+    /// How many of them clients see.
+    listed: usize,
     charge: Charge,
     /// What becomes of the subjects of messages; `None` if they stay.
     mappings: Option<Box<Mappings>>,

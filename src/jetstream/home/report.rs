@@ -71,7 +71,7 @@ impl Home {
             first_seq: stream.first_seq(),
             last_seq: stream.last_seq(),
             last_ts: WireTime(stream.last_time()),
-            consumer_count: entry.consumers.len() - entry.copiers,
+            consumer_count: entry.listed,
             ..StreamState::default()
         });
         Some(StreamSnapshot {

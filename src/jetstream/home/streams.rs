@@ -70,6 +70,7 @@ impl StreamEntry {
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
             copiers: 0,
+            listed: 0,
             mappings: None,
             republisher: None,
             schedules: Default::default(),
@@ -215,10 +216,13 @@ impl Home {
         self.listen(context, asker.account, of, now, before);
         self.ignore(context, asker.account, of, before, now);
         let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Updated);
-        let has_lost_interest = entry.config.retention == RetentionPolicy::Interest
-            && old.retention != RetentionPolicy::Interest
-            && entry.consumers.is_empty();
+        let gets_interest =
+            entry.config.retention == RetentionPolicy::Interest && old.retention != RetentionPolicy::Interest;
         self.streams.insert(of, entry);
+        if gets_interest {
+            self.make_copiers_durable(context, of);
+        }
+        let has_lost_interest = gets_interest && self.streams[&of].consumers.is_empty();
         let config = &self.streams[&of].config;
         if config.sealed != old.sealed || config.origins().ne(old.origins()) {
             self.stop_sourcing(context, of);
@@ -503,7 +507,7 @@ impl StreamEntry {
             subjects: None,
             num_deleted: state.deleted,
             deleted: None,
-            consumer_count: self.consumers.len() - self.copiers,
+            consumer_count: self.listed,
         }
     }
 }

@@ -384,7 +384,7 @@ impl Everything {
             let place = |consumer| (stream.log, Place { stream: stream.of, consumer });
             let consumers = self.consumers.range(place(None)..=place(Some(u32::MAX))).map(|(_, consumer)| consumer);
             let details = |direct: bool| {
-                let of_kind = consumers.clone().filter(move |consumer| consumer.config.direct == direct);
+                let of_kind = consumers.clone().filter(move |consumer| consumer.config.is_listed() != direct);
                 of_kind.map(|consumer| consumer_detail(consumer, stream, params.config)).collect()
             };
             StreamDetail {

@@ -123,9 +123,12 @@ pub(crate) struct ConsumerConfig {
     pub(crate) num_replicas: i64,
     #[serde(skip_serializing_if = "is_false")]
     pub(crate) mem_storage: bool,
-    /// It makes a copy of the stream, and is not shown.
+    /// It makes a copy of the stream, and is not listed unless it is durable.
     #[serde(skip_serializing_if = "is_false")]
     pub(crate) direct: bool,
+    /// It makes a copy of the stream, and its kind is left to the server.
+    #[serde(skip_serializing_if = "is_false")]
+    pub(crate) sourcing: bool,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "WireTime::is_none")]
@@ -169,6 +172,7 @@ pub(crate) const CONSUMER: Members = Members(&[
     ("num_replicas", Inner::Any),
     ("mem_storage", Inner::Any),
     ("direct", Inner::Any),
+    ("sourcing", Inner::Any),
     ("metadata", Inner::Any),
     ("pause_until", Inner::Any),
     ("priority_groups", Inner::Any),
@@ -188,6 +192,16 @@ impl ConsumerConfig {
 
     pub(crate) fn is_durable(&self) -> bool {
         !self.durable_name.is_empty()
+    }
+
+    /// Whether it serves a mirror or a source. No limit counts it, and it shares a work queue with other consumers.
+    pub(crate) fn copies(&self) -> bool {
+        self.direct || self.sourcing
+    }
+
+    /// Whether clients see it among the consumers of its stream: all that can hold messages back for long.
+    pub(crate) fn is_listed(&self) -> bool {
+        !self.direct || self.is_durable()
     }
 
     /// The subjects of interest; none for all.
@@ -242,9 +256,9 @@ impl ConsumerConfig {
             max_batch: count(self.max_batch),
             max_expires_ns: Some(self.max_expires).filter(|time| *time > 0),
             max_request_bytes: u64::try_from(self.max_bytes).ok().and_then(bytes),
-            memory: self.mem_storage,
+            memory: self.mem_storage || self.direct && self.sourcing,
             pins: self.priority_policy == PriorityPolicy::PinnedClient,
-            copies: self.direct,
+            copies: self.copies(),
             ..defaults
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
-use super::stream::{OWN_METADATA, REQUIRED_LEVEL, RetentionPolicy, StreamConfig};
+use super::stream::{REQUIRED_LEVEL, RetentionPolicy, StreamConfig};
 use super::stream_rules::{DESCRIPTION_BYTES_MAX, METADATA_BYTES_MAX, NAME_BYTES_MAX, is_valid_name};
 use crate::base::subject::{OverlapSet, has_wildcard, is_subset, is_valid_subscription, matches};
 use crate::config::values::duration;
@@ -30,8 +30,12 @@ pub(crate) struct ConsumerCeilings {
     pub(crate) max_request_batch: Option<i64>,
 }
 
-/// What the names of durable consumers begin with that copy streams which keep messages for their consumers.
+/// What the names of consumers begin with that the mirrors and sources of earlier versions of Leat ask for.
 pub(crate) const COPIER: &str = "JS_COPY_";
+
+/// The keys of the metadata that each answer fills in.
+pub(crate) const SERVER_VERSION: &str = "_nats.ver";
+pub(crate) const SERVER_LEVEL: &str = "_nats.level";
 
 impl ConsumerConfig {
     /// The configuration with all defaults filled in, for a consumer of `stream`, in the place of `known` if there is
@@ -111,9 +115,14 @@ impl ConsumerConfig {
             return Err(errors::CONSUMER_METADATA);
         }
         self.check_priorities()?;
-        self.metadata.retain(|key, _| !key.starts_with(OWN_METADATA));
+        self.metadata.retain(|key, _| key != SERVER_VERSION && key != SERVER_LEVEL);
         self.set_pause(self.pause_until);
         Ok(self)
+    }
+
+    /// Whether a mirror or source of an earlier version of Leat has asked for it.
+    pub(crate) fn is_of_earlier_copier(&self) -> bool {
+        self.direct && self.name.starts_with(COPIER)
     }
 
     fn check_flow_control_ack(&self) -> Result<(), ApiError> {
@@ -382,6 +391,10 @@ impl ConsumerConfig {
     /// # Errors
     /// The first one that is broken.
     pub(crate) fn check_work_queue<'a>(&self, others: impl Iterator<Item = &'a Self>) -> Result<(), ApiError> {
+        // Copiers of earlier versions learn from the refusal that they have to acknowledge.
+        if self.copies() && !self.is_of_earlier_copier() {
+            return Ok(());
+        }
         if !matches!(self.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
             return Err(errors::WORKQUEUE_REQUIRES_ACK);
         }
@@ -390,7 +403,7 @@ impl ConsumerConfig {
         }
         let (mut own, mut steps) = (OverlapSet::default(), limits::COMPARISONS_MAX);
         self.filters().for_each(|filter| own.insert(filter.as_bytes()));
-        for other in others.filter(|other| !self.direct && !other.direct) {
+        for other in others.filter(|other| !self.copies() && !other.copies()) {
             if self.filters().next().is_none() {
                 return Err(errors::WORKQUEUE_NOT_FILTERED);
             }
@@ -417,6 +430,7 @@ impl ConsumerConfig {
             (self.deliver_policy != next.deliver_policy, "deliver policy can not be updated"),
             (self.mem_storage != next.mem_storage, "storage type can not be updated"),
             (self.direct != next.direct, "direct can not be updated"),
+            (self.sourcing != next.sourcing, "sourcing can not be updated"),
             (self.opt_start_seq != next.opt_start_seq, "start sequence can not be updated"),
             (self.opt_start_time != next.opt_start_time, "start time can not be updated"),
             (self.ack_policy != next.ack_policy, "ack policy can not be updated"),

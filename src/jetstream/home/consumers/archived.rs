@@ -94,7 +94,7 @@ impl State {
 }
 
 impl Home {
-    /// The names of a stream's consumers, and what their entries hold. Those of copies are not among them.
+    /// The names of a stream's consumers, and what their entries hold. Direct ones are not among them.
     /// `progress` lacks the consumers that were made since it was taken.
     pub(in crate::jetstream::home) fn archived_consumers(
         &self,

@@ -1,7 +1,6 @@
 //! From the engines to clients: deliveries, and what becomes of requests and messages.
 
 use super::pull::ended;
-use super::push::{ask_for_flow, flow_control_subject};
 use crate::base::clock::Clock;
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, Issuer};
@@ -145,11 +144,9 @@ impl Outlet<'_> {
         let sent = (message.subject.len() + scratch.len() + headers.len() + payload.len()) as u64;
         let flow = entry.push.as_mut().and_then(|push| push.flow_control.as_mut());
         if let Some(flow) = flow.filter(|_| matches!(to, Target::Member(_)))
-            && flow.sent(sent)
+            && flow.sent(sent, entry.config.sourcing && delivery.num_pending == 0)
         {
-            let subject = flow_control_subject(&entry.ack_head, self.random);
-            ask_for_flow(out, entry.account, &entry.config, &subject);
-            flow.ask(subject);
+            entry.ask_for_flow(out, self.random);
         }
     }
 

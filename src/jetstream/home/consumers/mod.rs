@@ -2,6 +2,7 @@
 
 mod acks;
 pub(super) mod archived;
+mod copiers;
 pub(super) mod delivery;
 pub(super) mod pause;
 pub(super) mod pins;
@@ -23,12 +24,12 @@ use crate::base::version;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Done, Page, SequencePair};
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
-use crate::jetstream::api::config::consumer_rules::ConsumerCeilings;
+use crate::jetstream::api::config::consumer_rules::{ConsumerCeilings, SERVER_LEVEL, SERVER_VERSION};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageRequest};
-use crate::jetstream::api::subjects::Call;
+use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::records::ConsumerRecord;
@@ -145,8 +146,12 @@ fn max_consumers(server: &Server, account: AccountNo, stream: &StreamConfig) -> 
     said.unwrap_or_else(|| server.options.default_max_consumers())
 }
 
-/// The name that a request is about, as its subject and its body say it.
-fn name_of(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<Option<String>, ApiError> {
+fn random_name(random: &mut fastrand::Rng) -> String {
+    std::iter::repeat_with(|| random.alphanumeric()).take(NAME_CHARS).collect()
+}
+
+/// Sets the name that a request is about, as its subject and its body say it. It stays empty if they say none.
+fn take_name(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<(), ApiError> {
     match *call {
         Call::CreateDurable { name, .. } => {
             if name.contains(['/', '\\']) {
@@ -159,7 +164,7 @@ fn name_of(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<Option<String
                 return Err(errors::DURABLE_NAME_DIFFERS);
             }
             config.name = name.to_owned();
-            Ok(Some(name.to_owned()))
+            Ok(())
         }
         Call::CreateConsumer { name: Some(name), filter, .. } => {
             if name.contains(['/', '\\']) {
@@ -177,11 +182,11 @@ fn name_of(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<Option<String
                 }
             }
             config.name = name.to_owned();
-            Ok(Some(name.to_owned()))
+            Ok(())
         }
         _ if !config.durable_name.is_empty() => Err(errors::EPHEMERAL_WITH_NAME),
         _ if config.name.contains(['/', '\\']) => Err(errors::CONSUMER_PATH),
-        _ => Ok(Some(config.name.clone()).filter(|name| !name.is_empty())),
+        _ => Ok(()),
     }
 }
 
@@ -192,9 +197,10 @@ impl Home {
         context: &mut Context<'_>,
         asker: Asker,
         call: &Call<'_>,
+        headers: &[u8],
         body: &[u8],
     ) {
-        if let Err(error) = self.try_create(context, &asker, call, body) {
+        if let Err(error) = self.try_create(context, &asker, call, headers, body) {
             self.leader.answers.refuse(context, &asker, &error);
         }
     }
@@ -204,6 +210,7 @@ impl Home {
         context: &mut Context<'_>,
         asker: &Asker,
         call: &Call<'_>,
+        headers: &[u8],
         body: &[u8],
     ) -> Result<(), ApiError> {
         let stream = call.at_home_of().unwrap_or_default();
@@ -214,18 +221,20 @@ impl Home {
             return Err(errors::STREAM_MISMATCH);
         }
         let mut config = request.config;
-        let name = name_of(call, &mut config)?;
+        take_name(call, &mut config)?;
         if config.num_replicas > 1 {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
         let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
         let entry = self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?;
+        if config.copies() {
+            copiers::adapt(&mut config, entry, headers, context.random)?;
+        }
         let ceilings = ceilings(context.server, asker.account);
-        let known = name.as_ref().and_then(|name| self.find_consumer(of, name.as_bytes()));
+        let known = self.find_consumer(of, config.name.as_bytes());
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
-        let name =
-            name.unwrap_or_else(|| std::iter::repeat_with(|| context.random.alphanumeric()).take(NAME_CHARS).collect());
+        let name = if config.name.is_empty() { random_name(context.random) } else { config.name.clone() };
         let searched = vec![Backwards::default(); config.filters().count()];
         let creation = Creation {
             asker: asker.clone(),
@@ -255,7 +264,7 @@ impl Home {
             }
             let count = (entry.consumers.len() - entry.copiers) as i64;
             let max = max_consumers(server, asker.account, &entry.config);
-            if max >= 0 && count >= max && !config.direct {
+            if max >= 0 && count >= max && !config.copies() {
                 return Err(errors::MAX_CONSUMERS);
             }
         }
@@ -286,7 +295,6 @@ impl Home {
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
-        let stream = Arc::clone(&self.streams[&creation.of].config);
         let is_in_memory = || context.draft(creation.of).config().is_memory() || creation.config.engine().memory;
         if !context.store.has_room_to_grow() && !is_in_memory() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
@@ -295,25 +303,39 @@ impl Home {
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;
+        match self.create_consumer(context, of, &name, config, origin) {
+            // What is told of it waits until its messages are counted, and its record flushed.
+            Ok((key, pending)) => self.consumer_info_after(context, asker, key, pending),
+            Err(error) => self.leader.answers.refuse(context, &asker, &error),
+        }
+    }
+
+    /// Makes and announces a consumer. Returns what has to be committed before it is told of.
+    fn create_consumer(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        name: &str,
+        config: ConsumerConfig,
+        origin: Origin,
+    ) -> Result<(ConsumerKey, Pending), ApiError> {
         let created = context.now.time();
-        let record = ConsumerRecord { name: &name, created, config: &config }.encode();
+        let record = ConsumerRecord { name, created, config: &config }.encode();
         let operation = Operation::CreateConsumer { of, config: config.engine(), origin, meta: &record };
         let (key, pending) = match context.store.apply(context.now, operation) {
             Ok(Applied { after, result: Outcome::ConsumerCreated(key) }) => (key, after),
             Ok(other) => unreachable!("{other:?} has created no consumer"),
-            Err(denied) => {
-                return self.leader.answers.refuse(context, &asker, &ApiError::consumer(denied.of_consumer()));
-            }
+            Err(denied) => return Err(ApiError::consumer(denied.of_consumer())),
         };
-        self.add_consumer(context, key, &name, config, created);
-        let pending = self.leader.answers.consumer_changed(asker.account, &stream.name, of, pending);
-        let advisory = advisories::consumer(context, asker.account, &stream.name, &name, "CREATED", "create");
+        self.add_consumer(context, key, name, config, created);
+        let ConsumerEntry { account, stream, .. } = &*self.consumers[&key];
+        let pending = self.leader.answers.consumer_changed(*account, stream, of, pending);
+        let advisory = advisories::consumer(context, *account, stream, name, "CREATED", "create");
         self.leader.answers.announce(context, of, pending, &advisory);
         if remaining(self.consumers[&key].config.pause_until, created) > 0 {
             self.tell_pause(context, key);
         }
-        // What is told of it waits until its messages are counted, and its record flushed.
-        self.consumer_info_after(context, asker, key, pending);
+        Ok((key, pending))
     }
 
     /// Takes note of a consumer that the store has.
@@ -329,8 +351,9 @@ impl Home {
         let of = self.streams.get_mut(&key.stream).expect("a consumer has its stream");
         let account = of.account.expect("only streams that are served have consumers here");
         of.consumers.insert(name.as_bytes().into(), key.number);
-        of.copiers += usize::from(config.direct);
-        if let Some(account) = context.server.accounts.get(account).filter(|_| !config.direct) {
+        of.copiers += usize::from(config.copies());
+        of.listed += usize::from(config.is_listed());
+        if let Some(account) = context.server.accounts.get(account).filter(|_| config.is_listed()) {
             account.usage.add_consumer();
         }
         let entry = ConsumerEntry::new(account, &of.config, name, config, created, flow);
@@ -351,8 +374,10 @@ impl Home {
         let entry = self.consumers.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         // Pauses are changed by requests of their own.
         config.set_pause(entry.config.pause_until);
+        copiers::keep_start(&mut config, &entry.config);
         if *entry.config == config {
-            self.consumer_info(context, asker.clone(), key);
+            let pending = self.rewind_if_sourcing(context, key);
+            self.consumer_info_after(context, asker.clone(), key, pending);
             return Ok(());
         }
         if action == Action::Create {
@@ -360,8 +385,9 @@ impl Home {
         }
         entry.config.check_update(&config)?;
         let moves = entry.is_moved_by(&config);
-        let changes_subject = entry.config.deliver_subject != config.deliver_subject;
-        let is_in_use = |push: &Push| push.member.is_some() || changes_subject && push.has_subscriber;
+        // A copier moves whenever it asks again, and whoever looks on with a wildcard must not stop it.
+        let leaves_onlookers = entry.config.deliver_subject != config.deliver_subject && !config.sourcing;
+        let is_in_use = |push: &Push| push.member.is_some() || leaves_onlookers && push.has_subscriber;
         if moves && entry.push.as_deref().is_some_and(is_in_use) {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
@@ -387,6 +413,7 @@ impl Home {
         if remaining(self.consumers[&key].config.pause_until, context.now.time()) > 0 {
             self.tell_pause(context, key);
         }
+        let pending = pending.max(self.rewind_if_sourcing(context, key));
         self.consumer_info_after(context, asker.clone(), key, pending);
         Ok(())
     }
@@ -415,23 +442,22 @@ impl Home {
         pending: Pending,
         mut barrier: Barrier,
     ) {
-        let Some(entry) = self.consumers.get_mut(&key) else {
+        if !self.consumers.contains_key(&key) {
             return self.leader.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND);
-        };
+        }
         if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
             return self.leader.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
         }
-        if let Some(push) = &mut entry.push
-            && !std::mem::replace(&mut push.is_told, true)
-        {
-            self.leader.touched.push(key);
-        }
+        self.let_deliver(key);
         // Somebody else may have made it just now.
         let pending = pending.max(context.store.consumer_made(key));
         let entry = &self.consumers[&key];
         let config = shown(&entry.config);
         let info = info_of(context, key, entry, &config).expect("the store has each consumer of the home");
-        self.leader.answers.answer(context, key.stream, pending, &asker, &info);
+        // Copiers of earlier versions take whatever has headers for a heartbeat.
+        let is_for_copier = asker.answer_type == CONSUMER_CREATED && config.copies() && !config.is_of_earlier_copier();
+        let headers = if is_for_copier { copiers::identity_headers(&self.streams[&key.stream]) } else { Vec::new() };
+        self.leader.answers.answer_with(context, key.stream, pending, &asker, &headers, &info);
     }
 
     /// Ends a consumer that a client wants to be gone.
@@ -478,9 +504,10 @@ impl Home {
         self.leader.flows.remove(&entry.flow);
         if let Some(stream) = self.streams.get_mut(&key.stream) {
             stream.consumers.remove(entry.name.as_bytes());
-            stream.copiers -= usize::from(entry.config.direct);
+            stream.copiers -= usize::from(entry.config.copies());
+            stream.listed -= usize::from(entry.config.is_listed());
         }
-        if let Some(account) = context.server.accounts.get(entry.account).filter(|_| !entry.config.direct) {
+        if let Some(account) = context.server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
             account.usage.remove_consumer();
         }
         Some(entry)
@@ -577,7 +604,7 @@ impl Home {
         let keys = numbers.map(|number| ConsumerKey { stream: of, number: *number });
         let entries = keys.filter_map(|key| Some((self.consumers.get(&key)?, key)));
         let mut visible = entries
-            .filter(|(entry, _)| !entry.config.direct)
+            .filter(|(entry, _)| entry.config.is_listed())
             .map(|(entry, key)| (entry.name.clone(), key))
             .collect::<Vec<_>>();
         visible.sort_unstable();
@@ -606,8 +633,8 @@ impl Home {
 /// The configuration as answers show it: with the versions of this server.
 pub(super) fn shown(config: &ConsumerConfig) -> ConsumerConfig {
     let mut config = config.clone();
-    config.metadata.insert("_nats.ver".to_owned(), version::COMPATIBLE_WITH.to_owned());
-    config.metadata.insert("_nats.level".to_owned(), API_LEVEL.to_string());
+    config.metadata.insert(SERVER_VERSION.to_owned(), version::COMPATIBLE_WITH.to_owned());
+    config.metadata.insert(SERVER_LEVEL.to_owned(), API_LEVEL.to_string());
     config
 }
 

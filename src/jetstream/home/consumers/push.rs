@@ -4,15 +4,17 @@
 //! the window is full nothing more is sent before it answers. Each answer doubles the window, up to a limit.
 //!
 //! With the ack policy `flow_control` these answers are the acknowledgements: they say which message was the last. So the
-//! receiver is also asked when as many messages wait as may, and when nothing more comes.
+//! receiver is also asked when as many messages wait as may, and with a heartbeat while any wait. A copier is asked as
+//! soon as it has been sent all there is, so that a work queue empties within a round trip.
 
+use super::ConsumerEntry;
 use super::pull::{last_delivery, status};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Timer};
-use crate::shard::service::{Letter, Surroundings};
-use crate::storage::consumer::MemberId;
+use crate::shard::service::{Letter, Outbox, Surroundings};
+use crate::storage::consumer::{MemberId, Reply};
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
 
@@ -72,24 +74,20 @@ impl FlowControl {
         self.under_way < self.window
     }
 
-    /// Counts a message. Returns whether the receiver is to be asked how far it is.
-    pub(in crate::jetstream::home) fn sent(&mut self, bytes: u64) -> bool {
+    /// Counts a message, which may be the last one for a copier. Returns whether the receiver is to be asked how far it is.
+    pub(in crate::jetstream::home) fn sent(&mut self, bytes: u64, completes_copy: bool) -> bool {
         self.under_way += bytes;
-        let has_most = self.unacknowledged.as_mut().is_some_and(|(waiting, max)| {
+        let wants_ack = self.unacknowledged.as_mut().is_some_and(|(waiting, max)| {
             *waiting += 1;
-            *waiting >= *max
+            *waiting >= *max || completes_copy
         });
-        self.asked.is_none() && (has_most || self.under_way > self.window / 2)
+        self.asked.is_none() && (wants_ack || self.under_way > self.window / 2)
     }
 
-    /// Whether the receiver is to be asked although nothing comes.
-    fn lacks_answer(&self) -> bool {
-        self.asked.is_none() && self.unacknowledged.is_some_and(|(waiting, _)| waiting > 0)
-    }
-
-    /// The receiver is asked with this subject for its answer.
-    pub(in crate::jetstream::home) fn ask(&mut self, subject: Vec<u8>) {
-        self.asked = Some((subject, self.under_way));
+    /// Whether the receiver is to be asked although nothing comes. `num_ack_pending` includes what was sent before a
+    /// restart.
+    fn lacks_answer(&self, num_ack_pending: u64) -> bool {
+        self.asked.is_none() && (self.unacknowledged.is_some() && num_ack_pending > 0 || !self.has_room())
     }
 
     fn answered(&mut self, subject: &[u8]) -> bool {
@@ -100,12 +98,22 @@ impl FlowControl {
     }
 }
 
-/// A new subject for the answer to a question about the flow.
-pub(in crate::jetstream::home) fn flow_control_subject(ack_head: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
-    let names = ack_head.strip_prefix(b"$JS.ACK.").unwrap_or(ack_head);
-    let mut subject = [b"$JS.FC.", names].concat();
-    subject.extend(std::iter::repeat_with(|| random.alphanumeric() as u8).take(TOKEN_CHARS));
-    subject
+impl ConsumerEntry {
+    /// Asks the receiver how far it is, with a new subject for the answer.
+    pub(super) fn ask_for_flow(&mut self, out: &mut Outbox, random: &mut fastrand::Rng) {
+        const HEADERS: &[u8] = b"NATS/1.0 100 FlowControl Request\r\n\r\n";
+        let Some(flow) = self.push.as_mut().and_then(|push| push.flow_control.as_mut()) else { return };
+        let mut subject = format!("$JS.FC.{}.{}.", self.stream, self.name).into_bytes();
+        subject.extend(std::iter::repeat_with(|| random.alphanumeric() as u8).take(TOKEN_CHARS));
+        let letter = Letter {
+            group: self.config.deliver_group.as_bytes(),
+            reply: &subject,
+            header_bytes: HEADERS.len(),
+            ..Letter::to(self.account, self.config.deliver_subject.as_bytes())
+        };
+        out.post(&letter, |bytes| bytes.extend_from_slice(HEADERS));
+        flow.asked = Some((subject, flow.under_way));
+    }
 }
 
 impl Home {
@@ -117,6 +125,15 @@ impl Home {
         context.out.watch(entry.account, subject);
         self.leader.bound.entry((entry.account, subject.into())).or_default().push(key);
         self.leader.touched.push(key);
+    }
+
+    /// Whoever has made or reset a consumer is being answered: messages may follow.
+    pub(super) fn let_deliver(&mut self, key: ConsumerKey) {
+        if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut())
+            && !std::mem::replace(&mut push.is_told, true)
+        {
+            self.leader.touched.push(key);
+        }
     }
 
     /// Ceases to look. Whoever listened gets nothing more.
@@ -181,6 +198,7 @@ impl Home {
         let Some(entry) = self.consumers.get_mut(&key) else { return };
         let Some(push) = entry.push.as_mut().filter(|push| push.member.is_some()) else { return };
         let now = context.now.tick();
+        let mut lacks_answer = false;
         if push.active_at + push.beat <= now {
             push.active_at = now;
             let mut more = last_delivery(context, key);
@@ -188,13 +206,13 @@ impl Home {
                 more.push_str(&format!("Nats-Consumer-Stalled: {}\r\n", String::from_utf8_lossy(subject)));
             }
             status(context.out, entry.account, entry.config.deliver_subject.as_bytes(), "100 Idle Heartbeat", &more);
-            if let Some(flow) = push.flow_control.as_mut().filter(|flow| flow.lacks_answer()) {
-                let subject = flow_control_subject(&entry.ack_head, context.random);
-                ask_for_flow(context.out, entry.account, &entry.config, &subject);
-                flow.ask(subject);
-            }
+            let waiting = context.store.consumer(key).map_or(0, |consumer| consumer.info().num_ack_pending);
+            lacks_answer = push.flow_control.as_ref().is_some_and(|flow| flow.lacks_answer(waiting));
         }
         self.leader.timers.insert((push.active_at + push.beat, Timer::PushBeat(key)));
+        if lacks_answer {
+            entry.ask_for_flow(context.out, context.random);
+        }
     }
 
     /// A receiver says how far it is, in `headers` by which message.
@@ -205,35 +223,28 @@ impl Home {
         subject: &[u8],
         headers: &[u8],
     ) {
-        let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut()) else { return };
-        let Some(flow) = push.flow_control.as_mut() else { return };
+        let Some(entry) = self.consumers.get_mut(&key) else { return };
+        let Some(flow) = entry.push.as_mut().and_then(|push| push.flow_control.as_mut()) else { return };
         if !flow.answered(subject) {
             return;
         }
-        if let Some((waiting, _)) = &mut flow.unacknowledged {
-            let last = header_value(headers, "Nats-Last-Stream").and_then(number).filter(|seq| *seq > 0);
-            if let Some(last) = last {
-                context.store.with_consumer(key, |consumer| consumer.ack(context.now.tick(), last));
-            }
-            *waiting = context.store.consumer(key).map_or(0, |consumer| consumer.info().num_ack_pending);
-        }
         context.store.wake_consumer(key);
+        let Some((waiting, _)) = &mut flow.unacknowledged else { return };
+        // A number that the stream has not given yet is one of an earlier stream of that name.
+        let is_given = |seq: &u64| *seq <= context.draft(key.stream).last_seq();
+        let Some(last) = header_value(headers, "Nats-Last-Stream").and_then(number).filter(is_given) else { return };
+        let Some((reply, info)) = context.store.with_consumer(key, |consumer| {
+            // After a reset the receiver may have more than was sent again so far.
+            let reply = consumer.ack(context.now.tick(), last.min(consumer.info().delivered.stream_seq));
+            (reply, consumer.info())
+        }) else {
+            return;
+        };
+        *waiting = info.num_ack_pending;
+        // The last messages followed the question. A receiver that has not moved is left to the heartbeat.
+        if entry.config.sourcing && matches!(reply, Reply::Done(_)) && info.num_ack_pending > 0 && info.num_pending == 0
+        {
+            entry.ask_for_flow(context.out, context.random);
+        }
     }
-}
-
-/// Asks a receiver how far it is.
-pub(in crate::jetstream::home) fn ask_for_flow(
-    out: &mut crate::shard::service::Outbox,
-    account: crate::auth::AccountNo,
-    config: &ConsumerConfig,
-    subject: &[u8],
-) {
-    const HEADERS: &[u8] = b"NATS/1.0 100 FlowControl Request\r\n\r\n";
-    let letter = Letter {
-        group: config.deliver_group.as_bytes(),
-        reply: subject,
-        header_bytes: HEADERS.len(),
-        ..Letter::to(account, config.deliver_subject.as_bytes())
-    };
-    out.post(&letter, |bytes| bytes.extend_from_slice(HEADERS));
 }

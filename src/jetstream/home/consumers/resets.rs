@@ -2,16 +2,16 @@
 
 use serde::Serialize;
 
-use super::{info_of, shown};
+use super::{copiers, info_of, shown};
 use crate::jetstream::api::answers::ConsumerInfo;
 use crate::jetstream::api::config::consumer::DeliverPolicy;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::requests::{self, ResetRequest};
-use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Asker, Context, Home, Task};
 use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
+use crate::wire::headers::header_value;
 
 /// A reset that is asked for, or done and not answered yet.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub(in crate::jetstream::home) struct Reset {
     key: ConsumerKey,
     /// Where it begins; 0 for behind what is acknowledged.
     seq: u64,
+    /// The answer names the identity of the stream.
+    names_identity: bool,
     /// It is done; the answer waits for this.
     done: Option<Pending>,
 }
@@ -39,13 +41,15 @@ impl Home {
         asker: Asker,
         stream: &str,
         name: &str,
+        headers: &[u8],
         body: &[u8],
     ) {
         let of = self.find(asker.account, stream.as_bytes());
         let Some(key) = of.and_then(|of| self.find_consumer(of, name.as_bytes())) else { return };
         match document::read::<ResetRequest>(body, &requests::RESET, false) {
             Ok(ResetRequest { seq }) => {
-                self.go_on_resetting(context, Box::new(Reset { asker, key, seq, done: None }));
+                let names_identity = header_value(headers, copiers::IDENTITY).is_some();
+                self.go_on_resetting(context, Box::new(Reset { asker, key, seq, names_identity, done: None }));
             }
             Err(text) => self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
         }
@@ -76,15 +80,19 @@ impl Home {
                 let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
                 reset.seq = floor + 1;
             }
-            reset.done = Some(context.store.force(context.now, Operation::ResetConsumer { key, seq: reset.seq }).after);
+            reset.done = Some(self.reset_consumer(context, key, reset.seq));
         }
         if !context.store.is_counted(key) {
             return self.leader.tasks.push(Task::Reset(reset));
         }
+        self.let_deliver(key);
+        let entry = &self.consumers[&key];
         let config = shown(&entry.config);
         let Some(info) = info_of(context, key, entry, &config) else { return };
         let answer = ResetAnswer { info, reset_seq: reset.seq };
         let pending = reset.done.unwrap_or(Pending::NONE);
-        self.leader.answers.answer(context, key.stream, pending, &reset.asker, &answer);
+        let stream = &self.streams[&key.stream];
+        let headers = if reset.names_identity { copiers::identity_headers(stream) } else { Vec::new() };
+        self.leader.answers.answer_with(context, key.stream, pending, &reset.asker, &headers, &answer);
     }
 }

@@ -1,0 +1,146 @@
+//! Consumers of mirrors and sources, on the side of the stream that is copied.
+//!
+//! A copier need not know what its origin is like. It asks for a `direct`, `sourcing` consumer without acknowledgements,
+//! always under the same name, and the retention of the stream decides what it gets:
+//!
+//! | Retention | Consumer | If the copier asks again |
+//! |---|---|---|
+//! | limits | ephemeral, in memory and not listed; its name gets a random suffix | it gets another one |
+//! | interest, work queue | durable and listed; answers of flow control acknowledge | that one goes back to its ack floor |
+//!
+//! The answer names the *identity* of the stream, which differs for a stream that is created again. A request that
+//! expects another identity is refused, since its start sequence belongs to other messages.
+//!
+//! Older copiers get what they ask for. nats-server before 2.14 asks for a `direct` consumer without acknowledgements on
+//! every stream. Earlier versions of Leat choose the kind themselves, and begin its name with `JS_COPY_`.
+
+use super::push::Push;
+use super::{ConsumerEntry, ceilings, random_name};
+use crate::base::clock::Time;
+use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
+use crate::jetstream::api::config::stream::RetentionPolicy;
+use crate::jetstream::api::errors::ApiError;
+use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::operations::Operation;
+use crate::jetstream::home::{Context, Home, StreamEntry};
+use crate::shard::neighbours::replies::name_hash;
+use crate::storage::consumer::Origin;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::ConsumerKey;
+use crate::wire::headers::header_value;
+
+/// The header of requests and answers with the identity of a stream.
+pub(super) const IDENTITY: &str = "Nats-Stream-Identity";
+
+/// The same as in nats-server, so that copiers go on when a stream moves between the two.
+fn identity(created: Time) -> String {
+    name_hash::<8>(&WireTime(Some(created)).text()).map(char::from).iter().collect()
+}
+
+/// The headers of an answer that names the identity of a stream.
+pub(super) fn identity_headers(stream: &StreamEntry) -> Vec<u8> {
+    format!("NATS/1.0\r\n{IDENTITY}: {}\r\n\r\n", identity(stream.created)).into_bytes()
+}
+
+/// Turns what a copier asks for into the consumer that suits `stream`. `headers` are those of the request.
+///
+/// # Errors
+/// The copier expects another stream of that name.
+pub(super) fn adapt(
+    config: &mut ConsumerConfig,
+    stream: &StreamEntry,
+    headers: &[u8],
+    random: &mut fastrand::Rng,
+) -> Result<(), ApiError> {
+    if let Some(expected) = header_value(headers, IDENTITY).filter(|expected| !expected.is_empty()) {
+        let identity = identity(stream.created);
+        if expected != identity.as_bytes() {
+            return Err(ApiError::stream_identity(&identity));
+        }
+    }
+    if config.direct && config.sourcing && !config.name.is_empty() {
+        match stream.config.retention {
+            RetentionPolicy::Limits => config.name = format!("{}-{}", config.name, random_name(random)),
+            RetentionPolicy::Interest | RetentionPolicy::WorkQueue => make_durable(config),
+        }
+    }
+    Ok(())
+}
+
+fn make_durable(config: &mut ConsumerConfig) {
+    config.durable_name.clone_from(&config.name);
+    (config.direct, config.ack_policy) = (false, AckPolicy::FlowControl);
+    (config.ack_wait, config.max_deliver, config.inactive_threshold) = (0, 0, 0);
+}
+
+/// A durable consumer keeps its start, wherever its copier would have a new one begin.
+pub(super) fn keep_start(config: &mut ConsumerConfig, known: &ConsumerConfig) {
+    if config.sourcing && config.is_durable() {
+        config.deliver_policy = known.deliver_policy;
+        (config.opt_start_seq, config.opt_start_time) = (known.opt_start_seq, known.opt_start_time);
+    }
+}
+
+impl Home {
+    /// Lets a consumer begin again at `seq`. Where answers of flow control acknowledge, earlier questions lapse, and
+    /// nothing is delivered before the answer to the request is made: a copier takes `delivered` in it for what it has.
+    pub(super) fn reset_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey, seq: u64) -> Pending {
+        if self.consumers[&key].config.ack_policy == AckPolicy::FlowControl {
+            self.unbind(context, key);
+            let entry = self.consumers.get_mut(&key).expect("it was there a moment ago");
+            entry.push = Some(Box::new(Push::new(&entry.config)));
+            self.bind(context, key);
+        }
+        context.store.force(context.now, Operation::ResetConsumer { key, seq }).after
+    }
+
+    /// A copier that asks for its consumer again gets all that it has not acknowledged once more, and in order.
+    pub(super) fn rewind_if_sourcing(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
+        if !self.consumers[&key].config.sourcing {
+            return Pending::NONE;
+        }
+        let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
+        self.reset_consumer(context, key, floor + 1)
+    }
+
+    /// A stream has ceased to keep messages by limits. An ephemeral consumer would now remove each message by sending it,
+    /// so the durable one that its copier will ask for takes its place.
+    pub(in crate::jetstream::home) fn make_copiers_durable(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let is_ephemeral = |entry: &ConsumerEntry| entry.config.direct && entry.config.sourcing;
+        let keys = context.store.consumers(of);
+        let keys = keys.filter(|key| self.consumers.get(key).is_some_and(|entry| is_ephemeral(entry)));
+        for key in keys.collect::<Vec<_>>() {
+            let entry = &self.consumers[&key];
+            // One that nobody listens to may be left from a copy that no longer exists.
+            let is_in_use = entry.push.as_ref().is_some_and(|push| push.member.is_some());
+            let name = entry.name.rsplit_once('-').map(|(name, _)| name.to_owned());
+            if let Some(name) = name.filter(|name| is_in_use && self.find_consumer(of, name.as_bytes()).is_none()) {
+                // It stays as it is if the limits of the stream allow no other.
+                if self.add_successor(context, key, name).is_none() {
+                    continue;
+                }
+            }
+            self.remove_consumer(context, key);
+        }
+    }
+
+    /// Adds a durable consumer that goes on behind the last delivery of an ephemeral one. Its copier meets deliveries
+    /// that it has not asked for, and asks again.
+    fn add_successor(&mut self, context: &mut Context<'_>, key: ConsumerKey, name: String) -> Option<()> {
+        let entry = &self.consumers[&key];
+        let next = context.store.consumer(key)?.info().delivered.stream_seq + 1;
+        let mut config = ConsumerConfig {
+            name: name.clone(),
+            deliver_policy: DeliverPolicy::ByStartSequence,
+            opt_start_seq: next,
+            opt_start_time: WireTime(None),
+            ..ConsumerConfig::clone(&entry.config)
+        };
+        make_durable(&mut config);
+        let ceilings = ceilings(context.server, entry.account);
+        let config = config.checked(&self.streams[&key.stream].config, None, &ceilings, false).ok()?;
+        let (successor, _) = self.create_consumer(context, key.stream, &name, config, Origin::at(next)).ok()?;
+        self.let_deliver(successor);
+        Some(())
+    }
+}
