@@ -73,6 +73,8 @@ use std::sync::Arc;
 
 use accounts::Accounts;
 pub(crate) use home::Outlet;
+#[cfg(test)]
+pub(crate) use home::sourcing::copier;
 pub(crate) use records::KnownStream;
 pub(crate) use service::{JetStream, TAGS};
 pub(crate) use start::{Instances, known_streams};

@@ -12,10 +12,13 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_copy_takes_messages_off_a_work_queue,
     a_mirror_goes_on_where_the_server_was_killed,
     a_mirror_can_become_a_stream_of_its_own,
+    a_mirror_that_becomes_a_source_goes_on,
+    a_changed_source_takes_over_what_was_held_for_it,
     a_queue_serves_a_worker_and_its_copies,
     a_full_copy_goes_on_when_it_has_room,
     an_origin_that_is_made_anew_is_copied_from_the_beginning,
     a_mirror_gives_no_number_that_its_origin_gave,
+    a_mirror_keeps_times_behind_a_gap,
     a_sealed_copy_rests,
     who_copies_what_cannot_be_copied_is_told_why,
     a_stream_of_another_account_is_copied,
@@ -152,6 +155,50 @@ fn a_mirror_can_become_a_stream_of_its_own(shards: usize) {
     assert_eq!(state(&mut api, "M")["last_seq"], 4);
 }
 
+/// Nothing is copied again, and later messages get the stream's own numbers.
+fn a_mirror_that_becomes_a_source_goes_on(shards: usize) {
+    let mut server = server(shards);
+    let mut api = JsApi::new(server.client());
+    api.expect("STREAM.CREATE.O", &json!({ "name": "O" }));
+    api.store("O", 3);
+    api.expect("STREAM.CREATE.M", &json!({ "name": "M", "mirror": { "name": "O" } }));
+    await_messages(&mut api, "M", 3);
+    api.expect("STREAM.UPDATE.M", &json!({ "name": "M", "subjects": ["own"], "sources": [{ "name": "O" }] }));
+    api.store("own", 2);
+    for copied in [4, 5] {
+        api.store("O", 1);
+        wait_until("the source has come to the end", PATIENCE, || {
+            api.expect("STREAM.INFO.M", &Value::Null)["sources"][0]["seq"] == copied
+        });
+        await_messages(&mut api, "M", copied + 2);
+        server.kill();
+        server.restart_same_port();
+        api = JsApi::new(server.client());
+    }
+}
+
+/// The copy is full, so the interest stream still has the messages when their consumer is replaced.
+fn a_changed_source_takes_over_what_was_held_for_it(shards: usize) {
+    let server = server(shards);
+    let mut api = JsApi::new(server.client());
+    api.expect("STREAM.CREATE.O", &json!({ "name": "O", "subjects": ["o.*"], "retention": "interest" }));
+    let copy = |dest: &str, max: i64| {
+        let source = json!({ "name": "O", "subject_transforms": [{ "src": "o.*", "dest": dest }] });
+        json!({ "name": "S", "sources": [source], "max_msgs": max, "discard": "new" })
+    };
+    api.expect("STREAM.CREATE.S", &copy("old.$1", 2));
+    wait_until("the source has its consumer", PATIENCE, || state(&mut api, "O")["consumer_count"] == 1);
+    api.store("o.a", 5);
+    await_messages(&mut api, "S", 2);
+    api.expect("STREAM.UPDATE.S", &copy("new.$1", -1));
+    await_messages(&mut api, "O", 0);
+    let subjects = api.expect("STREAM.INFO.S", &json!({ "subjects_filter": ">" }))["state"]["subjects"].take();
+    assert_eq!(subjects, json!({ "old.a": 2, "new.a": 3 }));
+    assert_eq!(state(&mut api, "O")["consumer_count"], 1);
+    api.expect("STREAM.DELETE.S", &Value::Null);
+    wait_until("the consumer has gone with the copy", PATIENCE, || state(&mut api, "O")["consumer_count"] == 0);
+}
+
 /// Whoever comes first, each gets every job, and the queue is empty afterwards.
 fn a_queue_serves_a_worker_and_its_copies(shards: usize) {
     let server = server(shards);
@@ -226,6 +273,25 @@ fn a_mirror_gives_no_number_that_its_origin_gave(shards: usize) {
     assert_eq!(made["config"]["mirror_direct"], true, "as its origin can be read");
     wait_until("the mirror has come to the origin's end", PATIENCE, || state(&mut api, "M")["last_seq"] == 5);
     assert_eq!(state(&mut api, "M")["first_seq"], 6);
+}
+
+/// With a filter, a restart does not move its end either.
+fn a_mirror_keeps_times_behind_a_gap(shards: usize) {
+    let mut server = server(shards);
+    let mut api = JsApi::new(server.client());
+    api.expect("STREAM.CREATE.O", &json!({ "name": "O", "subjects": ["o.*"], "max_msgs": 2 }));
+    api.store("o.a", 5);
+    api.expect("STREAM.CREATE.M", &json!({ "name": "M", "mirror": { "name": "O", "filter_subject": "o.a" } }));
+    await_messages(&mut api, "M", 2);
+    assert_eq!(message(&mut api, "M", 4), message(&mut api, "O", 4));
+    api.store("o.b", 5);
+    server.restart_same_port();
+    let mut api = JsApi::new(server.client());
+    wait_until("the mirror is at work", PATIENCE, || {
+        api.expect("STREAM.INFO.M", &Value::Null)["mirror"]["active"].as_i64() > Some(-1)
+    });
+    let state = state(&mut api, "M");
+    assert_eq!([&state["first_seq"], &state["last_seq"]], [4, 5]);
 }
 
 fn a_sealed_copy_rests(shards: usize) {

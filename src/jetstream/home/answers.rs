@@ -194,8 +194,9 @@ impl Answers {
         }
     }
 
+    /// Sends what is committed.
     #[inline]
-    fn release(&mut self, context: &mut Context<'_>) {
+    pub(super) fn release(&mut self, context: &mut Context<'_>) {
         let Some(proof) = &context.proof else { return };
         self.waiting.release(proof, |Head { account, purpose, subject_bytes, header_bytes }, text| {
             let (to, body) = text.split_at(subject_bytes as usize);

@@ -40,7 +40,7 @@ mod quota;
 mod recover;
 mod report;
 mod restore;
-mod sourcing;
+pub(super) mod sourcing;
 mod streams;
 
 use std::borrow::Cow;
@@ -205,8 +205,8 @@ enum Timer {
     PullCheck(ConsumerKey),
     /// A consumer whose receiver had much waiting goes on.
     Resume(ConsumerKey),
-    /// The copy of another stream, by its place, is looked after.
-    Sourcer(Incarnation, usize),
+    /// The copy of another stream, by its key, is looked after.
+    Sourcer(Incarnation, u64),
     /// A consumer that was paused until then goes on.
     EndOfPause(ConsumerKey, Time),
     /// The next message of a batch may have taken too long.
@@ -350,7 +350,7 @@ impl Home {
                     self.plan_pull_check(context.now.tick(), key);
                 }
                 Timer::Resume(key) => context.store.wake_consumer(key),
-                Timer::Sourcer(of, place) => self.look_after_sourcer(context, of, place),
+                Timer::Sourcer(of, key) => self.look_after_sourcer(context, of, key),
                 Timer::EndOfPause(key, until) => self.pause_ended(context, key, until),
                 Timer::Batches(of) => self.abandon_batches(context, of),
                 Timer::Schedules(of) => self.run_schedules(context, of),

@@ -1,6 +1,15 @@
-//! How far sources were copied. The copies say it too, but they may be gone: taken, expired, or pushed out.
+//! What the store remembers of copiers: how far each is, and which consumers it has at its origin.
 //!
-//! A stream in files has a [`Position`] for each source among its [`Notes`]. It is part of the entry of each copy.
+//! The copies say how far a source is too, but they may be gone: taken, expired, or pushed out. So a stream in files has a
+//! [`Position`] for each origin among its [`Notes`], which is part of the entry of each copy from a source.
+//!
+//! | Name of the note | Value |
+//! |---|---|
+//! | `P` and the key of the origin, eight bytes | [`Position`] |
+//! | `C` and the key | names of consumers, each followed by a line feed |
+//! | `$JS.S.` and eight hexadecimal digits | the [`Position`] that an earlier Leat has written; replaced at the first start |
+
+use std::collections::HashSet;
 
 use prost::Message as _;
 
@@ -9,21 +18,27 @@ use super::notes::Notes;
 use crate::storage::log::Incarnation;
 use crate::storage::store::{Store, Values};
 
-/// Where the copy of a source goes on.
+const POSITION: u8 = b'P';
+const CONSUMERS: u8 = b'C';
+
+/// Where the copy of an origin goes on.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Position {
+pub(crate) struct Position {
     /// The last message of the origin that was taken.
     #[prost(uint64, tag = "1")]
-    pub(super) last: u64,
-    /// The life of the origin that it belongs to.
+    pub(crate) last: u64,
+    /// Tells the origin from other streams that have had its name; empty if that is not known.
     #[prost(string, tag = "2")]
-    pub(super) life: String,
-    /// The last number of the stream then: what is behind it says more.
-    #[prost(uint64, tag = "3")]
-    pub(super) stored: u64,
+    pub(crate) identity: String,
+    /// If later copies may be missing from this position: the last number of the stream that it accounts for.
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) searched: Option<u64>,
+    /// The latest time of the messages that were taken; 0 if that is not known.
+    #[prost(sfixed64, tag = "4")]
+    pub(crate) time: i64,
 }
 
-/// The positions of all sources of one log. A source is named by the subject of its answers.
+/// The notes of all copiers of one log.
 #[derive(Debug)]
 pub(super) struct Positions(Notes);
 
@@ -32,8 +47,14 @@ impl Positions {
         Self(Notes::open(store, b"sources"))
     }
 
-    pub(super) fn get(&self, store: &Store, of: Incarnation, source: &[u8]) -> Option<Position> {
-        Position::decode(self.0.get(store, of, source)?).ok()
+    pub(super) fn get(&self, store: &Store, of: Incarnation, key: u64) -> Option<Position> {
+        Position::decode(self.0.get(store, of, &name(POSITION, key))?).ok()
+    }
+
+    /// The position that an earlier Leat has written under this name. It wrote them some time after the copies.
+    pub(super) fn get_earlier(&self, store: &Store, of: Incarnation, name: &str) -> Option<Position> {
+        let position = Position::decode(self.0.get(store, of, name.as_bytes())?).ok()?;
+        Some(Position { searched: position.searched.or(Some(0)), ..position })
     }
 
     /// A position as part of the entry of a copy.
@@ -41,19 +62,36 @@ impl Positions {
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
-        source: &[u8],
+        key: u64,
         position: &Position,
     ) -> Option<Values> {
-        self.0.for_entry(context, of, [(source, Some(position.encode_to_vec()))])
+        self.0.for_entry(context, of, [(&name(POSITION, key)[..], Some(position.encode_to_vec()))])
     }
 
-    /// Moves a source past a message that is not stored.
-    pub(super) fn advance(&mut self, context: &mut Context<'_>, of: Incarnation, source: &[u8], position: &Position) {
-        self.0.write(context, of, source, Some(&position.encode_to_vec()));
+    /// Sets a position where no message is stored with that.
+    pub(super) fn set(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64, position: &Position) {
+        self.0.write(context, of, &name(POSITION, key), Some(&position.encode_to_vec()));
     }
 
-    /// Forgets the sources that a stream does not have any more.
-    pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, has: impl Fn(&[u8]) -> bool) {
-        self.0.retain(context, of, has);
+    /// `None` if no copier of this version has worked on that origin.
+    pub(super) fn consumers(&self, store: &Store, of: Incarnation, key: u64) -> Option<Vec<String>> {
+        let names = String::from_utf8_lossy(self.0.get(store, of, &name(CONSUMERS, key))?);
+        Some(names.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect())
     }
+
+    pub(super) fn set_consumers(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64, names: &[String]) {
+        self.0.write(context, of, &name(CONSUMERS, key), Some((names.join("\n") + "\n").as_bytes()));
+    }
+
+    /// Forgets all notes of a stream but those of these origins.
+    pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keys: &HashSet<u64>) {
+        let key_of = |name: &[u8]| Some(u64::from_be_bytes(name.get(1..)?.try_into().ok()?));
+        self.0.retain(context, of, |name| key_of(name).is_some_and(|key| keys.contains(&key)));
+    }
+}
+
+fn name(kind: u8, key: u64) -> [u8; 9] {
+    let mut name = [kind; 9];
+    name[1..].copy_from_slice(&key.to_be_bytes());
+    name
 }

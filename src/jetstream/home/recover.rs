@@ -4,6 +4,7 @@ use super::notes::Notes;
 use super::operations::Operation;
 use super::positions::Positions;
 use super::publish::schedules::{self, Schedules};
+use super::sourcing::Occasion;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
@@ -71,7 +72,7 @@ impl Home {
             let config = entry.config.clone();
             if let Some(old) = entry.account {
                 self.ignore(context, old, of, &config.subjects, &[]);
-                self.stop_sourcing(context, of);
+                self.suspend_sourcing(context, of);
                 if let Some(names) = self.names.get_mut(&old) {
                     names.remove(config.name.as_bytes());
                 }
@@ -99,7 +100,7 @@ impl Home {
         let config = entry.config.clone();
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
         self.listen(context, number, of, &config.subjects, &[]);
-        self.start_sourcing(context, of);
+        self.configure_sourcing(context, of, Occasion::Found);
         self.note_growth(of);
         for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {
             let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::operations::{Applied, Denied, Operation, Outcome};
 use super::publish::republish::Republisher;
 use super::quota::Charge;
+use super::sourcing::Occasion;
 use super::{Asker, Context, Home, StreamEntry, Task};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
@@ -143,7 +144,7 @@ impl Home {
         self.listen(context, asker.account, of, &entry.config.subjects, &[]);
         let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Created);
         self.streams.insert(of, entry);
-        self.start_sourcing(context, of);
+        self.configure_sourcing(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };
         self.answer_info(context, &asker, of, &wish, state).expect("nothing has to be read");
@@ -224,9 +225,8 @@ impl Home {
         }
         let has_lost_interest = gets_interest && self.streams[&of].consumers.is_empty();
         let config = &self.streams[&of].config;
-        if config.sealed != old.sealed || config.origins().ne(old.origins()) {
-            self.stop_sourcing(context, of);
-            self.start_sourcing(context, of);
+        if config.sealed != old.sealed || config.mirror != old.mirror || config.sources != old.sources {
+            self.configure_sourcing(context, of, Occasion::Configured(pending));
         }
         self.note_growth(of);
         if has_lost_interest {
@@ -265,14 +265,14 @@ impl Home {
         for number in numbers.collect::<Vec<_>>() {
             self.remove_consumer(context, crate::storage::store::ConsumerKey { stream: of, number });
         }
-        self.stop_sourcing(context, of);
+        let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
+        self.end_sourcing(context, of, pending);
         let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
         entry.schedules.set_timer(&mut self.leader.timers, of, None);
-        let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
-        self.positions.retain(context, of, |_| false);
+        self.positions.retain(context, of, &HashSet::new());
         if let Some(account) = entry.account {
             self.ignore(context, account, of, &entry.config.subjects, &[]);
             if let Some(names) = self.names.get_mut(&account) {

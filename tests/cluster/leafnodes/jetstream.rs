@@ -107,6 +107,5 @@ fn a_mirror_catches_up_when_the_link_is_back() {
     hub.await_links(0);
     ask(&hub, "UP", &json!("meanwhile"));
     leaf.reload(&remote(&hub.url(""), ""), &own);
-    // It asks again when its origin has been silent for ten seconds.
-    wait_until("the mirror has caught up", 2 * PATIENCE, || stored(&leaf, "MIRROR") == 2);
+    wait_until("the mirror has caught up", PATIENCE, || stored(&leaf, "MIRROR") == 2);
 }

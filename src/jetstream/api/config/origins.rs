@@ -4,16 +4,16 @@ use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::stream::{StreamConfig, is_zero_seq};
 use super::stream_rules::is_valid_name;
 use crate::auth::accounts::mapping::Mappings;
-use crate::base::subject::{OverlapSet, intersection, is_valid_literal, is_valid_subscription, overlaps};
+use crate::base::subject::{OverlapSet, intersection, is_subset, is_valid_literal, is_valid_subscription, overlaps};
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
 use crate::jetstream::api::errors::{ApiError, fixed};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS, spend_comparison};
 use crate::jetstream::api::time::WireTime;
+use crate::shard::neighbours::replies::name_hash;
 use crate::shard::service::purpose::ApiSubject;
 
 /// What becomes of a subject.
@@ -73,6 +73,11 @@ pub(super) fn mappings<'a>(changes: impl Iterator<Item = &'a SubjectTransform>) 
     Mappings::new(&mappings.collect::<Vec<_>>(), None)
 }
 
+/// The hash that nats-server puts into the names and identities of copies.
+pub(crate) fn reference_hash(text: &str) -> String {
+    name_hash::<8>(text).into_iter().map(char::from).collect()
+}
+
 /// How far the copy of a stream is.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct StreamSourceInfo {
@@ -97,6 +102,8 @@ struct Texts {
     name: ApiError,
     both: ApiError,
     overlap: ApiError,
+    /// Filters may overlap as long as none contains another.
+    admits_crossing: bool,
     consumer: ApiError,
     /// How the error about a malformed filter names the origin.
     filter: &'static str,
@@ -108,6 +115,7 @@ const OF_MIRROR: Texts = Texts {
     name: fixed(10142, 400, "mirrored stream name is invalid"),
     both: fixed(10150, 400, "mirror with multiple subject transforms cannot also have a single subject filter"),
     overlap: fixed(10152, 400, "mirror subject filters can not overlap"),
+    admits_crossing: false,
     consumer: fixed(10213, 400, "stream mirror consumer config is invalid"),
     filter: "mirror",
     transform: (10151, 10154, "mirror transform"),
@@ -116,6 +124,7 @@ const OF_SOURCE: Texts = Texts {
     name: fixed(10141, 400, "sourced stream name is invalid"),
     both: fixed(10144, 400, "source with multiple subject transforms cannot also have a single subject filter"),
     overlap: fixed(10147, 400, "source filters can not overlap"),
+    admits_crossing: true,
     consumer: fixed(10215, 400, "stream source consumer config is invalid"),
     filter: "source:",
     transform: (10145, 10146, "source transform"),
@@ -156,13 +165,15 @@ impl StreamSource {
     pub(crate) fn full_name(&self) -> Cow<'_, str> {
         match &self.external {
             None => Cow::Borrowed(&self.name),
-            Some(external) => {
-                const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-                let hash = Sha256::digest(external.api.as_bytes());
-                let hash = hash[..8].iter().map(|byte| char::from(DIGITS[usize::from(*byte) % DIGITS.len()]));
-                Cow::Owned(format!("{}:{}", self.name, hash.collect::<String>()))
-            }
+            Some(external) => Cow::Owned(format!("{}:{}", self.name, reference_hash(&external.api))),
         }
+    }
+
+    /// What tells it from the other sources of a stream, as nats-server writes it.
+    pub(crate) fn index_name(&self) -> String {
+        let consumer = self.consumer.as_ref().map(|consumer| format!(":C={}", reference_hash(&consumer.name)));
+        let (filters, destinations) = self.way();
+        format!("{}{} {filters} {destinations}", self.full_name(), consumer.unwrap_or_default())
     }
 
     fn check_external(&self, subjects: &[String], steps: &mut usize) -> Result<(), ApiError> {
@@ -227,13 +238,24 @@ impl StreamSource {
             let text = format!("subject filter '{}' for the {} invalid subject", self.filter_subject, texts.filter);
             return Err(ApiError::with(10049, 500, text));
         }
-        let filters = self.filters();
+        self.check_overlaps(texts, steps)
+    }
+
+    fn check_overlaps(&self, texts: &Texts, steps: &mut usize) -> Result<(), ApiError> {
+        let sources =
+            self.subject_transforms.iter().map(|change| if change.src.is_empty() { ">" } else { &change.src });
+        let filters: Vec<&[u8]> = sources.map(str::as_bytes).collect();
         let mut before = OverlapSet::default();
-        for filter in filters {
-            if before.overlaps_within(filter.as_bytes(), steps).ok_or(TOO_MANY_COMPARISONS)? {
-                return Err(texts.overlap.clone());
+        for (place, filter) in filters.iter().enumerate() {
+            if before.overlaps_within(filter, steps).ok_or(TOO_MANY_COMPARISONS)? {
+                for other in &filters[..place] {
+                    spend_comparison(steps, filter.len() + other.len())?;
+                    if !texts.admits_crossing || is_subset(filter, other) || is_subset(other, filter) {
+                        return Err(texts.overlap.clone());
+                    }
+                }
             }
-            before.insert(filter.as_bytes());
+            before.insert(filter);
         }
         Ok(())
     }
@@ -286,7 +308,7 @@ impl StreamConfig {
             {
                 return Err(fixed(10216, 400, "duplicate stream source consumer detected"));
             }
-            if !sources.insert((source.full_name(), &source.filter_subject, &source.subject_transforms)) {
+            if !sources.insert((source.full_name(), source.way())) {
                 return Err(fixed(10140, 400, "duplicate source configuration detected"));
             }
         }
@@ -298,7 +320,8 @@ impl StreamConfig {
         self.origins().filter(|origin| origin.external.is_none())
     }
 
-    /// Whether messages of this stream would come back to it through the copies of other streams.
+    /// Whether messages of this stream would come back to it through the copies of other streams. As for nats-server, a
+    /// source that mirrors an earlier one counts as that.
     ///
     /// # Errors
     /// Finding out would take too long.
@@ -313,10 +336,19 @@ impl StreamConfig {
             }
         });
         let mut copies: HashMap<&str, Vec<(&Self, &StreamSource)>> = HashMap::new();
+        let mut mirrored: HashMap<&str, &str> = HashMap::new();
         for copy in std::iter::once(self).chain(others.filter(|other| other.name != self.name)) {
             for origin in copy.own_origins() {
                 copies.entry(&origin.name).or_default().push((copy, origin));
+                mirrored.extend(copy.mirror.is_some().then_some((&*copy.name, &*origin.name)));
             }
+        }
+        let mut earlier = HashSet::new();
+        for origin in self.own_origins() {
+            if mirrored.get(&*origin.name).is_some_and(|name| earlier.contains(name)) {
+                return Ok(true);
+            }
+            earlier.insert(&*origin.name);
         }
         // Subjects of messages, and the stream that has them.
         let mut found: Vec<(Vec<u8>, &Self)> = own.chain(copied).map(|subject| (subject, self)).collect();
@@ -372,6 +404,10 @@ mod tests {
             (r#"{"name":"M","mirror":{"name":"A","external":{"api":"a","deliver":"b.*"}}}"#, 10024),
             (r#"{"name":"M","subjects":["b.x"],"sources":[{"name":"A","external":{"api":"a","deliver":"b"}}]}"#, 10022),
             (r#"{"name":"M","mirror":{"name":"A","subject_transforms":[{"src":"a.*"},{"src":"a.b"}]}}"#, 10152),
+            (r#"{"name":"M","mirror":{"name":"A","subject_transforms":[{"src":"a.*"},{"src":"*.b"}]}}"#, 10152),
+            (r#"{"name":"M","sources":[{"name":"A","subject_transforms":[{"src":"a"},{"src":">"}]}]}"#, 10147),
+            (r#"{"name":"M","sources":[{"name":"A","subject_transforms":[{"src":"a"},{"src":"a"}]}]}"#, 10147),
+            (r#"{"name":"M","sources":[{"name":"A"},{"name":"A","filter_subject":">"}]}"#, 10140),
             (r#"{"name":"M","mirror":{"name":"A","consumer":{"name":"c"}}}"#, 10213),
             (r#"{"name":"M","mirror":{"name":"A","consumer":{"name":"c","deliver_subject":"d.*"}}}"#, 10213),
             (r#"{"name":"M","sources":[{"name":"A","consumer":{"name":"c.d","deliver_subject":"d"}}]}"#, 10215),
@@ -389,6 +425,8 @@ mod tests {
             assert_eq!(config(text).check_origins().unwrap_err().err_code, code, "{text}");
         }
         assert_eq!(config(r#"{"name":"M","sources":[{"name":"A"},{"name":"B"}]}"#).check_origins(), Ok(()));
+        let crossing = r#"{"name":"M","sources":[{"name":"A","subject_transforms":[{"src":"a.*"},{"src":"*.b"}]}]}"#;
+        assert_eq!(config(crossing).check_origins(), Ok(()));
     }
 
     #[test]
@@ -411,5 +449,7 @@ mod tests {
         assert!(config(r#"{"name":"A","sources":[{"name":"A"}]}"#).closes_cycle(std::iter::empty()).unwrap());
         let mirror = config(r#"{"name":"M","mirror":{"name":"A"}}"#);
         assert!(!mirror.closes_cycle([&a, &b].into_iter()).unwrap());
+        let both = config(r#"{"name":"S","sources":[{"name":"A"},{"name":"M"}]}"#);
+        assert!(both.closes_cycle([&a, &mirror].into_iter()).unwrap());
     }
 }

@@ -30,9 +30,9 @@ pub(in crate::jetstream::home) enum Origin<'a> {
         next: Option<Time>,
     },
     Mirror,
-    /// The source of this name, which is at `position` with the message.
+    /// The source with this key, which is at `position` with the message.
     Source {
-        name: &'a [u8],
+        key: u64,
         position: &'a Position,
     },
     Archive,
@@ -74,7 +74,7 @@ impl Home {
         let predecessors = if republishes { predecessors(context, of, all)? } else { SmallVec::new() };
         let (mut planned, mut values) = (Vec::new(), None);
         match origin {
-            Origin::Source { name, position } => values = self.positions.for_entry(context, of, name, position),
+            Origin::Source { key, position } => values = self.positions.for_entry(context, of, key, position),
             Origin::Mirror | Origin::Gap => {}
             Origin::Client | Origin::Archive if !entry.config.allow_msg_schedules => {}
             Origin::Client | Origin::Archive | Origin::Schedule { .. } => {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::auth::accounts::mapping::Mappings;
+use super::sourcer::Sourcer;
 use crate::base::clock::Time;
 use crate::jetstream::api::config::origins::StreamSource;
 use crate::jetstream::api::config::stream::RetentionPolicy;
@@ -17,6 +17,7 @@ use crate::jetstream::home::{Context, StreamEntry};
 use crate::shard::service::ServiceMessage;
 use crate::storage::log::Incarnation;
 use crate::storage::stream::{Inbound, Numbering, Rollup, SUBJECT_BYTES_MAX, Stamp};
+use crate::wire::headers::header_value;
 
 /// A message from a consumer at an origin.
 pub(super) struct Delivery<'a> {
@@ -26,13 +27,13 @@ pub(super) struct Delivery<'a> {
     pub(super) numbers: AckNumbers,
 }
 
-/// What a copy takes from its sourcer.
-pub(super) struct Provenance<'a> {
-    pub(super) origin: &'a StreamSource,
-    pub(super) mappings: &'a Mappings,
-    /// The name of the source among the positions.
-    pub(super) name: &'a [u8],
-    pub(super) life: &'a str,
+/// The header in which a copy says which message it was in its source:
+/// `Nats-Stream-Source: <stream> <number> <filters> <destinations> <subject> [<identity>]`.
+#[derive(Debug)]
+pub(super) struct SourceHeader {
+    stream: String,
+    filters: String,
+    destinations: String,
 }
 
 /// A message that is ready to be stored.
@@ -45,19 +46,18 @@ pub(super) struct MessageCopy<'a> {
     id: Option<u128>,
     unwanted: bool,
     numbering: Numbering,
-    /// The name of its source, and where that is with this copy; `None` in a mirror.
-    pub(super) source: Option<(Vec<u8>, Position)>,
+    /// Where its source is with this copy; `None` in a mirror.
+    pub(super) position: Option<Position>,
     /// The value that it brings about.
     pub(super) counter: Option<Counter>,
 }
 
 impl<'a> Delivery<'a> {
-    /// `None` for a status or an answer.
-    pub(super) fn parse(mail: &ServiceMessage<'a>) -> Option<Self> {
+    /// `subject` is that of the message in its origin. `None` for a status or an answer.
+    pub(super) fn parse(mail: &ServiceMessage<'a>, subject: &'a [u8]) -> Option<Self> {
         let ack = AckSubject::parse(mail.reply)?;
         let numbers = AckNumbers::parse(mail.reply, &ack)?;
-        let mail = ServiceMessage { subject: mail.shown.map_or(mail.subject, |shown| shown.0), ..*mail };
-        Some(Self { mail, ack, numbers })
+        Some(Self { mail: ServiceMessage { subject, ..*mail }, ack, numbers })
     }
 }
 
@@ -67,7 +67,7 @@ impl<'a> MessageCopy<'a> {
         context: &mut Context<'_>,
         of: Incarnation,
         entry: &StreamEntry,
-        from: &Provenance<'_>,
+        from: &Sourcer,
         delivery: &Delivery<'a>,
     ) -> Result<Self, Objection> {
         let Delivery { mail, numbers: AckNumbers { seq, time, .. }, .. } = *delivery;
@@ -83,12 +83,15 @@ impl<'a> MessageCopy<'a> {
         let mapped = if is_mirror || is_too_long { None } else { entry.mapped(&subject, context.random) };
         let subject = mapped.map_or(subject, Cow::Owned);
 
-        let source_line = if is_mirror { String::new() } else { from.header_line(mail.subject, seq) };
+        let identity = &from.copier.position().identity;
+        let source_line =
+            from.header.as_ref().map(|header| header.line(mail.subject, seq, identity)).unwrap_or_default();
         let (mut block, mut payload) = (headers::copied(mail.headers, &source_line), Cow::Borrowed(mail.payload));
         let mut counter = None;
         if config.allow_msg_counter {
             let mut value = entry.intake.counters.current(context, of, &subject)?;
-            let added = value.add_from(&from.origin.name, &String::from_utf8_lossy(mail.subject), mail.payload);
+            let added =
+                value.add_from(&from.copier.origin().name, &String::from_utf8_lossy(mail.subject), mail.payload);
             let increment = added.ok_or(errors::COUNTER_BROKEN)?.to_string();
             let changed = headers::with_field(mail.headers, "Nats-Incr", &increment);
             let written = value.written(&headers::copied(&changed, &source_line));
@@ -101,14 +104,17 @@ impl<'a> MessageCopy<'a> {
         let said = PublishHeaders::parse(&block);
         let may_replace = config.allow_rollup_hdrs && !config.deny_purge;
         let needs_interest = !is_mirror && config.retention == RetentionPolicy::Interest;
-        let position = || Position { last: seq, life: from.life.to_owned(), stored: context.draft(of).last_seq() + 1 };
+        let mut position = (!is_mirror).then(|| from.copier.position().clone());
+        position.iter_mut().for_each(|position| position.advance(&delivery.numbers));
+        // A time to live counts from the time that the copy has.
+        let stored = if is_mirror { time } else { context.now.time() };
         Ok(Self {
-            expires: said.ttl().ok().flatten().filter(|_| config.allow_msg_ttl).map(|ttl| ttl.after(time)),
+            expires: said.ttl().ok().flatten().filter(|_| config.allow_msg_ttl).map(|ttl| ttl.after(stored)),
             rollup: if may_replace { rollup_of(&said) } else { Rollup::Nothing },
             id: said.id.filter(|_| !is_mirror).map(hash),
             unwanted: needs_interest && !context.store.has_interest(of, &subject),
             numbering: if is_mirror { Numbering::Copied(Stamp { seq, time }) } else { Numbering::default() },
-            source: (!is_mirror).then(|| (from.name.to_vec(), position())),
+            position,
             subject,
             headers: block,
             payload,
@@ -123,11 +129,26 @@ impl<'a> MessageCopy<'a> {
     }
 }
 
-impl Provenance<'_> {
-    /// The header that says which message a copy was in its origin. `search.rs` reads it.
-    fn header_line(&self, subject: &[u8], seq: u64) -> String {
-        let (name, (filter, dest)) = (self.origin.full_name(), self.origin.way());
-        let words = format!("{name} {seq} {filter} {dest} {} {}", String::from_utf8_lossy(subject), self.life);
-        format!("Nats-Stream-Source: {}\r\n", words.trim_end())
+impl SourceHeader {
+    pub(super) fn new(origin: &StreamSource) -> Self {
+        let (filters, destinations) = origin.way();
+        Self { stream: origin.full_name().into_owned(), filters, destinations }
+    }
+
+    /// The position that a message with these headers stands for; `None` if it has come from elsewhere.
+    pub(super) fn read(&self, headers: &[u8]) -> Option<Position> {
+        let mut words = std::str::from_utf8(header_value(headers, "Nats-Stream-Source")?).ok()?.split(' ');
+        // nats-server adds the name of a configured consumer, and before 2.10 it wrote two words.
+        let (stream, last) = (words.next()?.split(":C=").next()?, words.next()?.parse().ok()?);
+        let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(&self.destinations));
+        let identity = words.nth(1).unwrap_or_default().to_owned();
+        let is_its = stream == self.stream && way == (&*self.filters, &*self.destinations);
+        is_its.then_some(Position { last, identity, ..Position::default() })
+    }
+
+    fn line(&self, subject: &[u8], seq: u64, identity: &str) -> String {
+        let Self { stream, filters, destinations } = self;
+        let (subject, space) = (String::from_utf8_lossy(subject), if identity.is_empty() { "" } else { " " });
+        format!("Nats-Stream-Source: {stream} {seq} {filters} {destinations} {subject}{space}{identity}\r\n")
     }
 }

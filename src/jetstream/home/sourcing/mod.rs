@@ -1,38 +1,30 @@
 //! Streams that copy others: a mirror keeps numbers and times, a stream with sources gives its own.
 //!
-//! Whoever copies is a client of the origin, which may be at home on any shard. It looks what the origin is like, makes
-//! a push consumer there, and takes what comes. If nothing has come for long, not even a heartbeat, or a number is
-//! missing, it begins again behind the last message that it has.
+//! Whoever copies is a client of the origin, which may be at home on any shard or server, and speaks to it as nats-server
+//! does. All decisions about that are the [`copier`]'s, which has no I/O and is simulated in `sim::copies`.
 //!
-//! Where it was is told by what it has stored: a mirror has the origin's numbers, and the messages of a source say in a
-//! header which one they were there, and in which life of the origin: one that was made anew counts from the beginning.
-//!
-//! From an origin that keeps messages only until they are taken, each is acknowledged when its copy is flushed. The
-//! consumer there lasts, and whenever the copy begins again it is reset to the message behind the last copied one. So
-//! messages are copied in order, and none that comes again is taken for one that was copied.
-//!
-//! Another account shares the subjects of flow control, and not those of acknowledgements. There, and where the
-//! configuration names a consumer that is there already, the answers of flow control say which messages were copied: each
-//! waits until the last of them is flushed.
+//! Where it was is told by what is stored: a mirror has the origin's numbers, and each copy from a source is in one entry
+//! with the position of that source. Where there is no such position, the headers of the copies are searched.
 //!
 //! | File | Job |
 //! |---|---|
 //! | here | the home passes timers and mail on, and stores the copies |
-//! | `sourcers.rs` | the sourcers of a stream, and their subscriptions |
-//! | `sourcer.rs` | the state machine for one origin |
-//! | `client.rs`, `told.rs` | its requests to the origin's API, and the answers |
-//! | `search.rs` | where a source was before a start |
+//! | `sourcers.rs` | the sourcers of a stream, as its configuration changes |
+//! | `sourcer.rs` | carries out what one copier wants |
+//! | `copier/` | the state machine for one origin |
+//! | `search.rs` | where a source without a position was |
 //! | `copy.rs` | what is stored for a delivery |
 
-mod client;
+pub(crate) mod copier;
 mod copy;
 mod search;
 mod sourcer;
 mod sourcers;
-mod told;
 
+use self::copier::{Mail, Owner};
 use self::copy::{Delivery, MessageCopy};
-pub(super) use self::sourcers::Sourcers;
+use self::sourcer::Surroundings;
+pub(super) use self::sourcers::{Occasion, Sourcers};
 use super::positions::Position;
 use super::publish::append::{Origin, Rejection};
 use super::publish::{Objection, Publish, Undecided, refusal_of};
@@ -42,80 +34,103 @@ use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::Messages;
 use crate::storage::stream::{RefusalReason, Stamp};
 
-/// Longest silence of an origin.
-const PATIENCE_NS: i64 = 10_000_000_000;
+/// Messages that one turn looks through for the last ones of a stream's sources, at least one for each.
+const SEARCHED: usize = 2000;
 
 impl Home {
-    /// Begins to copy what the configuration of a stream names.
-    pub(super) fn start_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let tag = self.copies_tag(of);
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        // What is sealed does not change any more.
-        let Some(account) = entry.account.filter(|_| !entry.config.sealed) else { return };
-        entry.intake.sourcers = Sourcers::new(context, &self.positions, account, of, &entry.config);
-        entry.intake.sourcers.start(context, &mut self.leader.timers, tag);
+    /// Copies what the configuration of a stream names, and nothing else.
+    pub(super) fn configure_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, occasion: Occasion) {
+        let entry = &self.streams[&of];
+        let (config, account, created) = (entry.config.clone(), entry.account_name.clone(), entry.created);
+        let server = context.server;
+        let owner = Owner { config: &config, account: &account, domain: server.options.domain.as_deref(), created };
+        if let Some((sourcers, mut home)) = self.sourcers(of) {
+            sourcers.configure(context, &mut home, &owner, occasion);
+        }
     }
 
-    /// Ceases to copy. Consumers that would keep messages for it go.
-    pub(super) fn stop_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let tag = self.copies_tag(of);
-        self.streams.get_mut(&of).expect("the caller has found the stream").intake.sourcers.stop(context.out, tag);
+    /// Ceases to copy into a stream that is served no longer.
+    pub(super) fn suspend_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        if let Some((sourcers, mut home)) = self.sourcers(of) {
+            sourcers.suspend_all(context, &mut home);
+        }
     }
 
-    /// The timer of a sourcer is due. The sourcer may have gone since.
-    pub(super) fn look_after_sourcer(&mut self, context: &mut Context<'_>, of: Incarnation, place: usize) {
-        let Some(entry) = self.streams.get_mut(&of) else { return };
-        let Some(sourcer) = entry.intake.sourcers.get_mut(place) else { return };
-        sourcer.look_after(context, &mut self.leader.answers, &mut self.leader.timers, &entry.config);
+    /// Ceases to copy into a stream whose deletion `after` commits. Consumers that would keep messages for it go then.
+    pub(super) fn end_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, after: Pending) {
+        if let Some((sourcers, mut home)) = self.sourcers(of) {
+            sourcers.end_all(context, &mut home, after);
+        }
+    }
+
+    /// The timer of a sourcer is due.
+    pub(super) fn look_after_sourcer(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
+        let (sourcers, mut home) = self.sourcers(of).expect("timers end with their sourcers");
+        let count = SEARCHED.div_ceil(sourcers.by_key.len());
+        let sourcer = sourcers.by_key.get_mut(&key).expect("timers end with their sourcers");
+        sourcer.tick(context, &mut home, count, &mut sourcers.actions);
+        self.carry_out(context, of, key);
     }
 
     /// Takes a message, a status or an answer from an origin of a stream.
     pub(super) fn hear_origin(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
-        let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) else { return };
-        if let Some(delivery) = Delivery::parse(mail) {
-            if !entry.intake.backlog.is_empty() || self.take_copy(context, of, &delivery).is_err() {
-                self.keep_waiting(context, of, &Publish::from(&delivery.mail), true);
-            }
-            return;
-        }
-        let Some(sourcer) = entry.intake.sourcers.listening_to(mail.subject) else { return };
-        let Leader { answers, timers, .. } = &mut self.leader;
-        if !mail.headers.is_empty() {
-            sourcer.take_status(context, answers, timers, mail);
-        } else if let Some(seq) = sourcer.take_answer(context, timers, &entry.config, mail.payload) {
-            // A mirror does not give numbers that its origin had and has no message for any more.
-            self.skip_to(context, of, Stamp { seq, time: context.now.time() });
+        let Some(entry) = self.streams.get(&of) else { return };
+        let shown = mail.shown.map_or(mail.subject, |shown| shown.0);
+        // Heartbeats and answers wait too: a copier concludes from their order what is lost.
+        if !entry.intake.backlog.is_empty() || self.take_mail(context, of, mail, shown).is_err() {
+            let subject = &[mail.subject, shown].join(&b' ');
+            self.keep_waiting(context, of, &Publish::from(&ServiceMessage { subject, ..*mail }), true);
         }
     }
 
-    /// Takes a message that has waited for something to be read.
+    /// Takes mail that has waited for something to be read. Its subject is that of the subscription, a space, and the one
+    /// that was shown.
     pub(super) fn copy_again(
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
         mail: &ServiceMessage<'_>,
     ) -> Result<(), Undecided> {
-        self.take_copy(context, of, &Delivery::parse(mail).expect("only deliveries wait as copies"))
+        let space = memchr::memchr(b' ', mail.subject).expect("it has waited with both subjects");
+        let (subject, shown) = (&mail.subject[..space], &mail.subject[space + 1..]);
+        self.take_mail(context, of, &ServiceMessage { subject, ..*mail }, shown)
     }
 
-    fn take_copy(
+    fn take_mail(
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
-        delivery: &Delivery<'_>,
+        mail: &ServiceMessage<'_>,
+        shown: &[u8],
     ) -> Result<(), Undecided> {
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        let Some((place, sourcer)) = entry.intake.sourcers.receiver_of(delivery) else { return Ok(()) };
-        if !sourcer.accept(context, &mut self.leader.timers, &delivery.numbers) {
+        let now = context.now.tick();
+        let sourcers = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.sourcers;
+        let Some(key) = sourcers.routes.get(mail.subject).copied() else { return Ok(()) };
+        let copier = &mut sourcers.by_key.get_mut(&key).expect("routes end with their sourcers").copier;
+        let Some(delivery) = Delivery::parse(mail, shown) else {
+            let ServiceMessage { subject, reply, headers, payload, .. } = *mail;
+            copier.hear(now, &Mail { subject, reply, headers, payload }, &mut sourcers.actions);
+            self.carry_out(context, of, key);
+            return Ok(());
+        };
+        if !copier.offer(now, mail.reply, &delivery.ack, &delivery.numbers, &mut sourcers.actions) {
+            self.carry_out(context, of, key);
             return Ok(());
         }
-        let copied = match sourcer.earlier_copy(context, delivery.numbers.seq) {
-            Some(after) => Ok(after),
-            None => self.store_copy(context, of, place, delivery),
-        };
-        let sourcer = self.streams.get_mut(&of).and_then(|entry| entry.intake.sourcers.get_mut(place));
-        let Leader { answers, timers, .. } = &mut self.leader;
-        sourcer.expect("no copy ends its sourcer").settle(context, answers, timers, delivery, copied)
+        let stored = self.store_copy(context, of, key, &delivery);
+        let Sourcers { by_key, actions, .. } =
+            &mut self.streams.get_mut(&of).expect("no copy ends its stream").intake.sourcers;
+        let copier = &mut by_key.get_mut(&key).expect("no copy ends its sourcer").copier;
+        match &stored {
+            Ok(after) => copier.copied(mail.reply, &delivery.numbers, *after, actions),
+            Err(Objection::Refused(why, _)) => copier.refused(now, &delivery.numbers, why, actions),
+            Err(Objection::Later) => {}
+            Err(Objection::Answered) => unreachable!("nobody waits for an answer to a copy"),
+        }
+        if !actions.is_empty() {
+            self.carry_out(context, of, key);
+        }
+        if matches!(stored, Err(Objection::Later)) { Err(Undecided) } else { Ok(()) }
     }
 
     /// Stores a message of an origin; gives what its acknowledgement waits for.
@@ -123,28 +138,62 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
-        place: usize,
+        key: u64,
         delivery: &Delivery<'_>,
     ) -> Result<Pending, Objection> {
         let entry = &self.streams[&of];
-        let sourcer = entry.intake.sourcers.get(place).expect("the caller has found the sourcer");
-        let mut copy = MessageCopy::new(context, of, entry, &sourcer.provenance(), delivery)?;
-        let (source, counter, message) = (copy.source.take(), copy.counter.take(), copy.inbound());
-        let origin = source.as_ref().map_or(Origin::Mirror, |(name, position)| Origin::Source { name, position });
+        let mut copy = MessageCopy::new(context, of, entry, &entry.intake.sourcers.by_key[&key], delivery)?;
+        let (position, counter, message) = (copy.position.take(), copy.counter.take(), copy.inbound());
+        let origin = position.as_ref().map_or(Origin::Mirror, |position| Origin::Source { key, position });
         match self.append(context, of, Messages::One(&message), origin) {
             Ok(admitted) => {
                 if !admitted.duplicate {
                     self.note_counter(context, of, message.subject, admitted.seq, counter);
-                } else if let Some((name, position)) = source {
-                    // It has taken no number here.
-                    self.positions.advance(context, of, &name, &Position { stored: position.stored - 1, ..position });
+                } else if let Some(position) = &position {
+                    self.positions.set(context, of, key, position);
                 }
                 Ok(admitted.after)
             }
             Err(Rejection::Later) => Err(Objection::Later),
             Err(Rejection::Quota(error)) => Err(error.into()),
-            Err(Rejection::Refused { why: RefusalReason::LastSeq { .. }, after, .. }) if source.is_none() => Ok(after),
+            Err(Rejection::Refused { why: RefusalReason::LastSeq { .. }, after, .. }) if position.is_none() => {
+                Ok(after)
+            }
             Err(Rejection::Refused { why, .. }) => Err(refusal_of(why).into()),
         }
+    }
+
+    /// Carries out what a copier has asked for.
+    fn carry_out(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
+        let (sourcers, mut home) = self.sourcers(of).expect("only streams that are served have sourcers");
+        let sourcer = sourcers.by_key.get_mut(&key).expect("the caller has found the sourcer");
+        if let Some(seq) = sourcer.carry_out(context, &mut home, &mut sourcers.routes, &mut sourcers.actions) {
+            self.skip_to(context, of, Stamp { seq, time: context.now.time() });
+        }
+    }
+
+    /// The sourcers of a stream and what they need, if it is served.
+    fn sourcers(&mut self, of: Incarnation) -> Option<(&mut Sourcers, Surroundings<'_>)> {
+        let tag = self.copies_tag(of);
+        let entry = self.streams.get_mut(&of)?;
+        let Leader { answers, timers, .. } = &mut self.leader;
+        let home = Surroundings { of, account: entry.account?, tag, answers, timers, positions: &mut self.positions };
+        Some((&mut entry.intake.sourcers, home))
+    }
+
+    /// Takes over where nats-server was with a source, before the stream is served. `index_name` is its name for that.
+    #[expect(dead_code, reason = "the import of positions calls it")]
+    pub(super) fn adopt_position(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        index_name: &str,
+        seq: u64,
+        identity: &str,
+    ) {
+        let config = &self.streams[&of].config;
+        let Some(place) = config.sources.iter().position(|source| source.index_name() == index_name) else { return };
+        let position = Position { last: seq, identity: identity.to_owned(), ..Position::default() };
+        self.positions.set(context, of, sourcers::keys_of(config)[place], &position);
     }
 }

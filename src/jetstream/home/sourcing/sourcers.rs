@@ -1,61 +1,127 @@
-//! The sourcers of one stream: their start and end, and which of them a message is for.
+//! The sourcers of one stream: which there are as its configuration changes, and which of them a message is for.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-use super::client::OriginClient;
-use super::copy::Delivery;
-use super::sourcer::Sourcer;
-use crate::auth::AccountNo;
+use foldhash::fast::RandomState;
+
+use super::copier::{Action, Copier, Owner, Requests, Saved};
+use super::sourcer::{Routes, Sourcer, Surroundings};
 use crate::base::clock::Tick;
-use crate::jetstream::api::config::origins::StreamSourceInfo;
+use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::home::positions::Positions;
-use crate::jetstream::home::{Context, Timers};
-use crate::shard::service::{Outbox, Subscription};
-use crate::storage::log::Incarnation;
+use crate::jetstream::home::Context;
+use crate::jetstream::home::positions::Position;
+use crate::storage::log::Pending;
 
-/// One sourcer for each origin of a stream, in the order of its configuration; none while it does not copy.
+/// One sourcer for each origin of a stream; none while it does not copy.
 #[derive(Debug, Default)]
-pub(in crate::jetstream::home) struct Sourcers(Vec<Sourcer>);
+pub(in crate::jetstream::home) struct Sourcers {
+    pub(super) by_key: HashMap<u64, Box<Sourcer>, RandomState>,
+    /// In the order of the configuration.
+    keys: Vec<u64>,
+    pub(super) routes: Routes,
+    /// What a copier has just asked for.
+    pub(super) actions: Vec<Action>,
+}
+
+/// Why the sourcers of a stream are set up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::jetstream::home) enum Occasion {
+    /// The stream was there before, perhaps under other software.
+    Found,
+    /// Its creation, update or deletion is decided, and this commits it.
+    Configured(Pending),
+}
+
+/// The keys of the origins of a stream, in their order. All that decides which copies an origin yields is in its key.
+pub(super) fn keys_of(config: &StreamConfig) -> Vec<u64> {
+    let mut taken = HashSet::new();
+    let key_of = |origin: &StreamSource| {
+        let text = format!("{} {}", config.mirror.is_some(), origin.index_name());
+        // A stored configuration may spell one source in two ways.
+        let mut keys = (0..).map(|seed| xxhash_rust::xxh3::xxh3_64_with_seed(text.as_bytes(), seed));
+        keys.find(|key| taken.insert(*key)).expect("the seeds do not end")
+    };
+    config.origins().map(key_of).collect()
+}
 
 impl Sourcers {
-    /// Sourcers that go on from their positions. The positions of other sources are forgotten.
-    pub(super) fn new(
+    /// Brings the sourcers in line with the configuration of `owner`. Those whose origins are unchanged notice nothing.
+    pub(super) fn configure(
+        &mut self,
         context: &mut Context<'_>,
-        positions: &Positions,
-        account: AccountNo,
-        of: Incarnation,
-        config: &StreamConfig,
-    ) -> Self {
-        let last = context.draft(of).last_seq();
-        let sourcers = config.origins().enumerate().map(|(place, origin)| {
-            let client = OriginClient::new(account, config, origin);
-            let noted = positions.get(&context.store, of, client.inbox()).unwrap_or_default();
-            Sourcer::new(of, place, config, client, last, noted)
-        });
-        let sourcers: Vec<Sourcer> = sourcers.collect();
-        let names: HashSet<&[u8]> = sourcers.iter().map(|sourcer| sourcer.client().inbox()).collect();
-        positions.retain(context, of, |source| names.contains(source));
-        Self(sourcers)
+        home: &mut Surroundings<'_>,
+        owner: &Owner<'_>,
+        occasion: Occasion,
+    ) {
+        // What is sealed does not change any more.
+        let keys = if owner.config.sealed { Vec::new() } else { keys_of(owner.config) };
+        let origins: HashMap<u64, &StreamSource> = keys.iter().copied().zip(owner.config.origins()).collect();
+        let is_changed = |key: &u64, by_key: &HashMap<u64, Box<Sourcer>, RandomState>| {
+            origins.get(key).is_none_or(|origin| by_key[key].copier.origin() != *origin)
+        };
+        // By the stream that they copy.
+        let mut leaving: HashMap<String, Vec<Box<Sourcer>>> = HashMap::new();
+        for key in std::mem::replace(&mut self.keys, keys) {
+            if is_changed(&key, &self.by_key) {
+                let sourcer = self.by_key.remove(&key).expect("each key has its sourcer");
+                leaving.entry(sourcer.copier.origin().full_name().into_owned()).or_default().push(sourcer);
+            }
+        }
+        let after = match occasion {
+            Occasion::Found => context.store.pending_of(home.of, context.draft(home.of).last_seq()),
+            Occasion::Configured(after) => after,
+        };
+        let counts = Counts::of(owner, occasion);
+        for key in self.keys.clone() {
+            if self.by_key.contains_key(&key) {
+                continue;
+            }
+            let origin = origins[&key];
+            let predecessor = leaving.get_mut(&*origin.full_name()).and_then(|of_stream| {
+                // One with a key that stays waits for its own successor.
+                let is_free = |old: &Sourcer| old.key == key || !origins.contains_key(&old.key);
+                let likeness = |old: &Sourcer| (old.key == key, old.copier.origin().filters() == origin.filters());
+                let free = of_stream.iter().enumerate().filter(|(_, old)| is_free(old)).take(CANDIDATES_MAX);
+                let place = free.max_by_key(|(_, old)| likeness(old))?.0;
+                Some(of_stream.remove(place))
+            });
+            let mut saved = match predecessor {
+                Some(predecessor) => self.inherit(context, home, predecessor, origin),
+                None => recall(context, home, owner, origin, key, counts.as_ref()),
+            };
+            let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
+            if is_mirror {
+                let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
+                saved.position = Position { last, time, searched: None, ..saved.position };
+            }
+            if home.positions.consumers(&context.store, home.of, key).as_ref() != Some(&saved.consumers) {
+                self.actions.extend([Action::SavePosition, Action::SaveConsumers]);
+            }
+            let requests = Requests::new(owner, origin, key);
+            let copier = Copier::new(context.now.tick(), requests, saved, after, context.random.u64(..));
+            let mut sourcer = Box::new(Sourcer::new(key, copier, is_mirror, last));
+            sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
+            self.by_key.insert(key, sourcer);
+        }
+        leaving.into_values().flatten().for_each(|sourcer| self.end(context, home, sourcer, after));
+        home.positions.retain(context, home.of, &self.keys.iter().copied().collect());
     }
 
-    /// Subscribes with this tag, and has each sourcer looked after at once.
-    pub(super) fn start(&self, context: &mut Context<'_>, timers: &mut Timers, tag: u64) {
-        for sourcer in &self.0 {
-            let account = sourcer.client().account();
-            for subject in sourcer.client().subjects() {
-                context.out.subscribe(&Subscription { account, pattern: subject.to_vec(), tag, of_own_shard: false });
-            }
-            sourcer.wake_at(timers, context.now.tick());
+    /// Ends all sourcers, and their consumers when `after` is committed.
+    pub(super) fn end_all(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, after: Pending) {
+        for key in std::mem::take(&mut self.keys) {
+            let sourcer = self.by_key.remove(&key).expect("each key has its sourcer");
+            self.end(context, home, sourcer, after);
         }
     }
 
-    /// Ends the sourcers, their subscriptions with this tag, and their consumers.
-    pub(super) fn stop(&mut self, out: &mut Outbox, tag: u64) {
-        for sourcer in std::mem::take(&mut self.0) {
-            let client = sourcer.client();
-            client.subjects().for_each(|subject| out.unsubscribe(client.account(), tag, subject));
-            sourcer.stop(out);
+    /// Ends all sourcers of a stream that stays. Their origins go on holding messages for it.
+    pub(super) fn suspend_all(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>) {
+        for key in std::mem::take(&mut self.keys) {
+            let mut sourcer = self.by_key.remove(&key).expect("each key has its sourcer");
+            sourcer.copier.suspend(&mut self.actions);
+            self.dismiss(context, home, sourcer);
         }
     }
 
@@ -65,25 +131,92 @@ impl Sourcers {
         now: Tick,
         config: &StreamConfig,
     ) -> (Option<StreamSourceInfo>, Vec<StreamSourceInfo>) {
-        let mut all: Vec<_> = self.0.iter().map(|sourcer| sourcer.info(now, config)).collect();
+        let mut all: Vec<_> = self.keys.iter().map(|key| self.by_key[key].copier.info(now)).collect();
         if config.mirror.is_some() { (all.pop(), Vec::new()) } else { (None, all) }
     }
 
-    pub(super) fn get(&self, place: usize) -> Option<&Sourcer> {
-        self.0.get(place)
+    /// Ends a sourcer whose place another takes. That one deletes its consumers once it has its own, so an interest stream
+    /// lets nothing go in between. With the same filters it also goes on where this one was.
+    fn inherit(
+        &mut self,
+        context: &mut Context<'_>,
+        home: &mut Surroundings<'_>,
+        mut predecessor: Box<Sourcer>,
+        origin: &StreamSource,
+    ) -> Saved {
+        let mut saved = predecessor.copier.suspend(&mut self.actions);
+        if predecessor.copier.origin().filters() != origin.filters() {
+            saved.position = unknown();
+        }
+        self.dismiss(context, home, predecessor);
+        saved
     }
 
-    pub(super) fn get_mut(&mut self, place: usize) -> Option<&mut Sourcer> {
-        self.0.get_mut(place)
+    fn end(
+        &mut self,
+        context: &mut Context<'_>,
+        home: &mut Surroundings<'_>,
+        mut sourcer: Box<Sourcer>,
+        after: Pending,
+    ) {
+        sourcer.copier.end(after, &mut self.actions);
+        self.dismiss(context, home, sourcer);
     }
 
-    /// The sourcer that gets statuses and answers on this subject.
-    pub(super) fn listening_to(&mut self, subject: &[u8]) -> Option<&mut Sourcer> {
-        self.0.iter_mut().find(|sourcer| sourcer.client().subjects().any(|own| own == subject))
+    fn dismiss(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, mut sourcer: Box<Sourcer>) {
+        sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
+        sourcer.arm(home, None);
     }
+}
 
-    /// The sourcer that a delivery is for, and its place.
-    pub(super) fn receiver_of(&mut self, delivery: &Delivery<'_>) -> Option<(usize, &mut Sourcer)> {
-        self.0.iter_mut().enumerate().find(|(_, sourcer)| sourcer.client().has_ordered(&delivery.ack))
+/// A new source looks for its predecessor among so many that leave, so that an update does not take quadratic time.
+const CANDIDATES_MAX: usize = 16;
+
+/// How many sources of a stream that was found share a name, and how many the name of a position of an earlier Leat.
+struct Counts<'a> {
+    names: HashMap<&'a str, usize>,
+    earlier_keys: HashMap<String, usize>,
+}
+
+impl<'a> Counts<'a> {
+    fn of(owner: &Owner<'a>, occasion: Occasion) -> Option<Self> {
+        let mut counts =
+            (occasion == Occasion::Found).then(|| Self { names: HashMap::new(), earlier_keys: HashMap::new() })?;
+        for origin in owner.config.origins() {
+            *counts.names.entry(&origin.name).or_default() += 1;
+            *counts.earlier_keys.entry(owner.earlier_key(origin)).or_default() += 1;
+        }
+        Some(counts)
     }
+}
+
+/// What the store has of a copier. With `counts`, earlier software may have left something.
+fn recall(
+    context: &Context<'_>,
+    home: &Surroundings<'_>,
+    owner: &Owner<'_>,
+    origin: &StreamSource,
+    key: u64,
+    counts: Option<&Counts<'_>>,
+) -> Saved {
+    let earlier_position = || {
+        // A position that several sources have shared is that of none.
+        let name =
+            Some(owner.earlier_key(origin)).filter(|name| counts.is_some_and(|all| all.earlier_keys[name] == 1))?;
+        home.positions.get_earlier(&context.store, home.of, &name)
+    };
+    let earlier_consumers = || Some(owner.earlier_consumers(origin, counts?.names[&*origin.name] > 1));
+    Saved {
+        position: home.positions.get(&context.store, home.of, key).or_else(earlier_position).unwrap_or_else(unknown),
+        consumers: home
+            .positions
+            .consumers(&context.store, home.of, key)
+            .or_else(earlier_consumers)
+            .unwrap_or_default(),
+    }
+}
+
+/// The position of a source that may have copies anywhere in the stream.
+fn unknown() -> Position {
+    Position { searched: Some(0), ..Position::default() }
 }

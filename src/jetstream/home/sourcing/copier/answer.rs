@@ -1,0 +1,84 @@
+//! The answers of an origin's API, as far as a copier reads them.
+
+use serde::Deserialize;
+
+use super::Mail;
+use super::requests::IDENTITY_HEADER;
+use crate::jetstream::api::config::stream::RetentionPolicy;
+use crate::jetstream::api::config::stream_rules::is_valid_name;
+use crate::jetstream::api::errors::ApiError;
+use crate::wire::headers::header_value;
+
+/// An answer about a stream or a consumer.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Answer {
+    error: Option<Refusal>,
+    pub(super) config: Config,
+    /// When the stream was created.
+    pub(super) created: String,
+    pub(super) state: State,
+    /// The name of the consumer.
+    pub(super) name: String,
+    delivered: Delivered,
+    pub(super) num_pending: u64,
+    /// The identity of the consumer's stream, from a header; empty if the origin does not tell it.
+    #[serde(skip)]
+    pub(super) identity: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Config {
+    pub(super) retention: RetentionPolicy,
+    pub(super) ack_policy: String,
+    pub(super) sourcing: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    pub(super) first_seq: u64,
+    pub(super) last_seq: u64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Delivered {
+    consumer_seq: u64,
+    stream_seq: u64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Refusal {
+    code: u16,
+    err_code: u16,
+    description: String,
+}
+
+impl Answer {
+    /// `None` for what is no answer.
+    pub(super) fn parse(mail: &Mail<'_>) -> Option<Self> {
+        /// An identity goes into the header of each copy.
+        const IDENTITY_BYTES_MAX: usize = 64;
+        let answer: Self = serde_json::from_slice(mail.payload).ok()?;
+        // The name goes into subjects.
+        if !answer.name.is_empty() && !is_valid_name(&answer.name) {
+            return None;
+        }
+        let is_word = |text: &&[u8]| text.len() <= IDENTITY_BYTES_MAX && text.iter().all(u8::is_ascii_graphic);
+        let identity = header_value(mail.headers, IDENTITY_HEADER).filter(is_word).unwrap_or_default();
+        Some(Self { identity: String::from_utf8_lossy(identity).into_owned(), ..answer })
+    }
+
+    pub(super) fn error(&self) -> Option<ApiError> {
+        let Refusal { code, err_code, ref description } = *self.error.as_ref()?;
+        Some(ApiError { code, err_code, description: description.clone().into() })
+    }
+
+    /// The message behind which the consumer begins; `None` if it has begun already.
+    pub(super) fn floor(&self) -> Option<u64> {
+        (self.delivered.consumer_seq == 0).then_some(self.delivered.stream_seq)
+    }
+}
