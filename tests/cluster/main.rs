@@ -3,6 +3,7 @@
 #[path = "../support/c_programs.rs"]
 mod c_programs;
 mod certificate_policies;
+mod copies;
 mod failures;
 mod gateways;
 mod jetstream;

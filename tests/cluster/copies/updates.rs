@@ -1,0 +1,92 @@
+//! Streams are updated, deleted and created again while they copy or are copied.
+
+use super::*;
+
+#[test]
+fn sources_come_and_go_without_harm_to_the_others() {
+    three_ways(|way| {
+        let mut pair = Pair::start(way);
+        pair.origin.create("O", "interest");
+        pair.origin.create("P", "workqueue");
+        let config = |names: &[&str]| json!({"name": "C", "sources": names.iter().map(|name| external(name, &Value::Null)).collect::<Vec<_>>()});
+        pair.copier.copy("C", config(&["O"]));
+        pair.copier.await_joined("C");
+        for (round, names) in (0..).zip([&["O", "P"][..], &["O"], &["O", "P"]]) {
+            pair.origin.publish(&numbered("O", round * 20 + 1..=round * 20 + 10));
+            pair.copier.api.expect("STREAM.UPDATE.C", &config(names));
+            pair.origin.publish(&numbered("O", round * 20 + 11..=round * 20 + 20));
+        }
+        pair.copier.await_subjects("C", &numbered("O", 1..=60));
+        pair.origin.await_messages("O", 0);
+    });
+}
+
+/// A source begins anew. A mirror has used the numbers of the new jobs, so the queue must keep them.
+fn the_queue_is_created_again(way: Way) {
+    let mut pair = Pair::start(way);
+    let streams = Streams::joined(&mut pair, &["workqueue"]);
+    streams.publish(&mut pair.origin, 1..=5);
+    streams.await_copied(&mut pair, 5);
+    pair.disconnect();
+    for name in streams.names() {
+        pair.origin.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+        pair.origin.create(name, "workqueue");
+    }
+    streams.publish(&mut pair.origin, 6..=8);
+    pair.reconnect();
+    pair.copier.await_subjects("S-workqueue", &numbered("S-workqueue", 1..=8));
+    pair.origin.await_messages("S-workqueue", 0);
+
+    let (name, Pair { origin, copier, .. }) = ("M-workqueue", &mut pair);
+    copier.await_that(name, "has met the new queue", |copier| {
+        let is_done = |consumer: &Value| consumer["num_pending"] == 0 && consumer["num_ack_pending"] == 0;
+        let refuses = copier.origins(name)[0]["error"].to_string().contains("again");
+        refuses || origin.consumers(name).iter().any(is_done)
+    });
+    let jobs = [origin.subjects(name), copier.subjects(name)].concat();
+    assert!(numbered(name, 6..=8).iter().all(|job| jobs.contains(job)), "{jobs:?}");
+}
+
+#[test]
+fn leat_loses_no_job_of_a_queue_that_is_created_again() {
+    where_leat_copies(the_queue_is_created_again);
+}
+
+#[test]
+#[ignore = "waits for timeouts of the reference"]
+fn the_reference_loses_no_job_of_a_queue_that_is_created_again() {
+    // Older sources do not notice it.
+    if crate::nodes::reference_version() >= (2, 15) {
+        the_queue_is_created_again(REFERENCE_FROM_LEAT);
+    }
+}
+
+#[test]
+fn the_consumer_of_a_copy_is_listed_and_can_be_removed() {
+    three_ways(|way| {
+        if !way.acknowledges() {
+            return;
+        }
+        let mut pair = Pair::start(way);
+        let streams = Streams::joined(&mut pair, &RETENTIONS);
+        for (name, retention) in &streams.0 {
+            let count = usize::from(*retention != "limits");
+            pair.origin.await_that(name, &format!("lists {count}"), |origin| origin.consumers(name).len() == count);
+        }
+        // A copy that is deleted takes its consumer along.
+        for name in ["M-workqueue", "S-workqueue"] {
+            pair.copier.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+            pair.origin.await_that(name, "has no consumer", |origin| origin.consumers(name).is_empty());
+        }
+        // That of a server that has gone for good holds messages until an operator removes it.
+        pair.disconnect();
+        for name in ["M-interest", "S-interest"] {
+            pair.origin.publish(&numbered(name, 1..=3));
+            let consumer = pair.origin.consumers(name).remove(0);
+            assert_eq!((pair.origin.api.messages(name), &consumer["num_pending"]), (3, &json!(3)), "{consumer}");
+            let call = format!("CONSUMER.DELETE.{name}.{}", consumer["name"].as_str().expect("a name"));
+            pair.origin.api.expect(&call, &Value::Null);
+            pair.origin.await_messages(name, 0);
+        }
+    });
+}
