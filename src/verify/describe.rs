@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::history::{Answer, Filter, History, OpId, Publish, Query, Request, Restart, Rollup, Seen, Time};
+use super::history::{Answer, CopyKind, Filter, History, OpId, Publish, Query, Request, Restart, Rollup, Seen, Time};
 
 /// Messages of an answer that are shown at its start, and as many at its end.
 const SHOWN: usize = 5;
@@ -55,6 +55,7 @@ impl fmt::Display for Request {
             Self::Fetch(consumer) => write!(f, "fetch from consumer {consumer}"),
             Self::Ack(consumer, seq) => write!(f, "acknowledge seq {seq} to consumer {consumer}"),
             Self::Drain(consumer) => write!(f, "wait until consumer {consumer} has nothing left"),
+            Self::ReadCopy(kind) => write!(f, "read all of the {kind}"),
             Self::Restart(Restart::Stop) => write!(f, "stop and start"),
             Self::Restart(Restart::Kill) => write!(f, "kill and start"),
         }
@@ -79,6 +80,15 @@ impl fmt::Display for Publish {
             None => {}
         }
         self.batch.map_or(Ok(()), |part| write!(f, ", part {} of {} of a batch", part.index + 1, part.count))
+    }
+}
+
+impl fmt::Display for CopyKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Mirror => "mirror",
+            Self::Source => "source",
+        })
     }
 }
 

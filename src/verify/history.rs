@@ -87,6 +87,8 @@ pub enum Request {
     Ack(ConsumerId, u64),
     /// Is answered if the consumer has nothing left to deliver.
     Drain(ConsumerId),
+    /// Reads all of a copy once that has caught up. The messages have the numbers that this stream gave them.
+    ReadCopy(CopyKind),
     /// Ends the server. Is answered when it runs again.
     Restart(Restart),
 }
@@ -150,6 +152,15 @@ pub enum Filter {
     All,
     /// These.
     Only(Vec<Subject>),
+}
+
+/// How another stream copies this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyKind {
+    /// Under the same numbers.
+    Mirror,
+    /// Under numbers of its own.
+    Source,
 }
 
 /// How a server is ended.

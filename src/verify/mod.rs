@@ -5,7 +5,7 @@
 //! records histories on real connections, the simulator on simulated ones.
 //!
 //! No search for a linearization is needed, because sequence numbers give the order of all writes and every payload
-//! names the request that published it. The check has four steps:
+//! names the request that published it. The check has five steps:
 //!
 //! | Module | Question |
 //! |---|---|
@@ -13,6 +13,7 @@
 //! | `lifetimes` | From when may it be gone, and by when must it be? |
 //! | `reads` | Does every read, and every compare-and-set, fit these bounds? |
 //! | `consumers` | Did consumers deliver what they had to, and nothing else? |
+//! | `copies` | Do mirrors and sources have every message, once and in order? |
 //!
 //! The checks are sound: a violation is reported only if no order of events explains the answers. A request without an
 //! answer may take effect at any time until the server's next restart, or never.
@@ -20,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 mod consumers;
+mod copies;
 mod describe;
 mod history;
 mod ledger;
@@ -31,8 +33,8 @@ mod tests;
 mod violation;
 
 pub use history::{
-    Answer, BatchPart, Config, ConsumerId, Filter, History, OpId, Publish, Query, Request, Restart, Retention, Rollup,
-    Seen, Subject, Time,
+    Answer, BatchPart, Config, ConsumerId, CopyKind, Filter, History, OpId, Publish, Query, Request, Restart,
+    Retention, Rollup, Seen, Subject, Time,
 };
 pub use message::header;
 pub use violation::{Promise, Violation};
@@ -62,6 +64,7 @@ pub fn check(history: &History, level: Level) -> Vec<Violation> {
         let lifetimes = lifetimes::of(&ledger, &consumers);
         reads::check(&ledger, &lifetimes, &mut findings);
         consumers.check(&ledger, &lifetimes, &mut findings);
+        copies::check(&ledger, &mut findings);
     }
     findings.into_violations()
 }

@@ -599,3 +599,18 @@ broken promise: a get finds the latest value (2 times)
   #3        0.000007 .. 0.000008    client 4    get the last of subject 0 -> nothing";
     assert_eq!(check(&s.history, Level::Standard)[0].to_string(), expected);
 }
+
+#[test]
+fn a_copy_has_each_acknowledged_message_once_and_in_order() {
+    let broken = |copied: &[usize]| {
+        let mut script = Script::with(Retention::WorkQueue, None);
+        let messages = [script.put(0, 1), script.put(1, 2), (3, script.ask(Request::Publish(to(0))))];
+        let found: Vec<_> = copied.iter().map(|index| messages[*index]).collect();
+        script.receive(Request::ReadCopy(CopyKind::Source), &found);
+        script.broken(Level::Standard)
+    };
+    assert_eq!([broken(&[0, 1]), broken(&[0, 1, 2])], [[]; 2]);
+    for copied in [&[0][..], &[1], &[1, 0], &[0, 1, 1], &[0, 1, 0, 1]] {
+        assert_eq!(broken(copied), [Copied], "{copied:?}");
+    }
+}

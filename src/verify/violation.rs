@@ -25,6 +25,7 @@ pub enum Promise {
     CompareAndSet,
     Delivered,
     FinalAck,
+    Copied,
 }
 
 impl Promise {
@@ -45,6 +46,7 @@ impl Promise {
             Self::CompareAndSet => "a conditional publish is stored exactly if its condition holds",
             Self::Delivered => "a consumer delivers every message",
             Self::FinalAck => "a confirmed acknowledgement is final",
+            Self::Copied => "a copy has every message, once and in order",
         }
     }
 }

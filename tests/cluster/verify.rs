@@ -71,6 +71,27 @@ fn nats_server_passes_while_it_is_killed() {
     assert_eq!(report["workloads"].as_object().map(serde_json::Map::len), Some(7), "{report:#}");
 }
 
+/// Copies in rounds with faults, one for each seed.
+fn copies_pass(binary: &str, seeds: &[&str], more: &[&str]) {
+    for seed in seeds {
+        let report =
+            passed(&[&["--binary", binary, "--only", "copies", "--seed", seed, "--duration", "3s"], more].concat());
+        let count = |key: &str| report[key].as_u64().expect("a count");
+        assert!(count("kills") + count("stops") > 0, "{report:#}");
+    }
+}
+
+#[test]
+fn copies_of_leat_pass_while_both_servers_are_killed() {
+    copies_pass(env!("CARGO_BIN_EXE_leat"), &["1"], &["--strict"]);
+}
+
+#[test]
+#[ignore = "waits for timeouts of the reference"]
+fn copies_of_nats_server_pass_while_both_servers_are_killed() {
+    copies_pass(&reference().to_string_lossy(), &["1", "2", "3"], &[]);
+}
+
 #[test]
 fn a_running_server_keeps_its_own_streams_and_no_others() {
     let store = tempfile::tempdir().expect("a temporary folder");
@@ -107,7 +128,8 @@ fn what_cannot_be_verified_is_a_failure() {
     let without_jetstream = Server::start(1);
     let url = without_jetstream.url();
     let leat = env!("CARGO_BIN_EXE_leat");
-    let cases: [(&[&str], &str); 3] = [
+    let cases: [(&[&str], &str); 4] = [
+        (&[&url, "--only", "copies"], "needs --binary"),
         (&[&url], "has no JetStream"),
         (&["--binary", "/no/such/file"], "cannot start /no/such/file"),
         (&["--binary", leat, "--binary-args", "--no_such_flag"], "the server does not start"),

@@ -28,7 +28,7 @@ pub(crate) struct Verify {
     /// seen whole or not at all, removals and acknowledgements that outlast a kill
     #[arg(long)]
     pub(crate) strict: bool,
-    /// Only these workloads, separated by commas [default: all]
+    /// Only these workloads, separated by commas [default: all but copies]
     #[arg(long, value_name = "NAMES", value_enum, value_delimiter = ',')]
     pub(crate) only: Vec<Workload>,
     /// Go on after a violation, and report the first of each kind
@@ -53,6 +53,8 @@ pub(crate) enum Workload {
     Queue,
     /// An interest stream with changing consumers and filters
     Interest,
+    /// A stream of any retention with a mirror and a source on a second server; needs --binary
+    Copies,
 }
 
 impl Workload {
@@ -66,6 +68,7 @@ impl Verify {
     /// The workloads to run, each once.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let all = Workload::value_variants().iter().copied();
-        all.filter(|workload| self.only.is_empty() || self.only.contains(workload)).collect()
+        let is_default = |workload: &Workload| self.only.is_empty() && *workload != Workload::Copies;
+        all.filter(|workload| is_default(workload) || self.only.contains(workload)).collect()
     }
 }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use leat::verify::{Level, check};
 
-use self::args::Verify;
+use self::args::{Verify, Workload};
 use self::connection::Connection;
 use self::process::{Installation, Segments};
 use self::report::Report;
@@ -57,17 +57,24 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
         return Err(Failure::new("verify takes URLs or --binary, not --embedded or --compare"));
     }
     let level = if verify.strict { Level::Strict } else { Level::Standard };
-    let installation = verify.binary.as_ref().map(|binary| Installation::new(binary, verify)).transpose()?;
+    let has_copies = verify.workloads().contains(&Workload::Copies);
+    if has_copies && verify.binary.is_none() {
+        return Err(Failure::new("the workload `copies` starts two servers, and needs --binary"));
+    }
+    let mut installation = verify.binary.as_ref().map(|binary| Installation::new(binary, verify)).transpose()?;
     let urls = match (&installation, &verify.urls[..]) {
         (Some(_), _) => Vec::new(),
         (None, []) => vec![options.url.clone()],
         (None, urls) => urls.to_vec(),
     };
+    let leafnode = installation.as_mut().filter(|_| has_copies).map(Installation::add_leafnode).transpose()?;
+    let mut target = Target::new(urls, installation, level);
+    target.copier = leafnode.map(|leafnode| Box::new(Target::new(Vec::new(), Some(leafnode), level)));
     let seed = verify.seed.unwrap_or_else(|| fastrand::u32(..1_000_000));
     let run = Run {
         options,
         verify,
-        target: Rc::new(Target::new(urls, installation, level)),
+        target: Rc::new(target),
         seed,
         duration: options.duration.unwrap_or(DURATION_DEFAULT),
         streams: RefCell::default(),
@@ -92,6 +99,9 @@ struct Run<'a> {
 impl Run<'_> {
     async fn execute(&self) -> Outcome<()> {
         self.target.start(2, Segments::of_round(self.seed)).await?;
+        if let Some(copier) = &self.target.copier {
+            copier.start(2, Segments::of_round(self.seed)).await?;
+        }
         for url in self.target.urls() {
             ensure_jetstream(&url).await?;
         }
@@ -142,6 +152,10 @@ impl Run<'_> {
         for outage in self.target.take_outages() {
             self.report.borrow_mut().count_outage(outage);
             streams.iter().for_each(|stream| stream.record_outage(outage));
+        }
+        // Those of the copier settle no request, so the histories lack them.
+        for outage in self.target.copier.iter().flat_map(|copier| copier.take_outages()) {
+            self.report.borrow_mut().count_outage(outage);
         }
         self.report.borrow_mut().rounds += 1;
         round.streams.iter().for_each(|stream| self.report.borrow_mut().count_operations(stream));

@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tokio::net::TcpSocket;
 
 use super::args::Verify;
 use crate::failure::{Failure, Outcome};
@@ -18,6 +19,9 @@ use crate::units::ServerUrl;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// What requests to the first server begin with at its leafnode.
+pub(super) const ORIGIN_API: &str = "$JS.origin.API";
 
 /// The size of Leat's segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +47,8 @@ pub(super) struct Installation {
     is_leat: bool,
     shards: Option<u8>,
     pub(super) folder: PathBuf,
+    /// Bound to its port for leafnodes without listening, so that nobody takes the port while the server is down.
+    _leafnode_port: Option<TcpSocket>,
 }
 
 /// A running server, which is killed when this is dropped.
@@ -63,14 +69,45 @@ impl Installation {
         let help = if is_leat { output_of("--help")? } else { String::new() };
         let folder = std::env::temp_dir().join(format!("leat-verify-{:08x}", fastrand::u32(..)));
         fs::create_dir(&folder).map_err(Failure::during(format_args!("cannot make {}", folder.display())))?;
-        let mut args = ["-a", "127.0.0.1", "-p", "-1", "-js", "-sd"].map(OsString::from).to_vec();
-        args.extend([folder.join("store").into(), "--ports_file_dir".into(), folder.clone().into()]);
+        let mut args = ["-a", "127.0.0.1", "-p", "-1", "-js"].map(OsString::from).to_vec();
         // Reads go to the disk all the time. Early versions of Leat lack the flag.
         if help.contains("--cache_size") {
             args.extend(["--cache_size".into(), "1MiB".into()]);
         }
         args.extend(options.binary_args.iter().flat_map(|args| args.split_ascii_whitespace()).map(OsString::from));
-        Ok(Installation { binary: binary.to_owned(), args, is_leat, shards: options.shards, folder })
+        Ok(Installation {
+            binary: binary.to_owned(),
+            args,
+            is_leat,
+            shards: options.shards,
+            folder,
+            _leafnode_port: None,
+        })
+    }
+
+    /// Makes this server a hub, and returns its leafnode: the same program, in a folder below. Each has its own domain.
+    pub(super) fn add_leafnode(&mut self) -> Outcome<Installation> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, 1], 0).into())?;
+        socket.set_reuseaddr(true)?;
+        let address = socket.local_addr()?;
+        let (binary, args, folder) = (self.binary.clone(), self.args.clone(), self.folder.join("copier"));
+        fs::create_dir(&folder)?;
+        let mut leaf = Installation { binary, args, folder, _leafnode_port: None, ..*self };
+        leaf.configure("copier", &format!("reconnect: \"100ms\", remotes: [{{ url: \"nats-leaf://{address}\" }}]"))?;
+        self.configure("origin", &format!("listen: \"{address}\""))?;
+        self._leafnode_port = Some(socket);
+        Ok(leaf)
+    }
+
+    fn configure(&mut self, domain: &str, leafnodes: &str) -> Outcome<()> {
+        let file = self.folder.join("server.conf");
+        fs::write(
+            &file,
+            format!("server_name: {domain}\njetstream {{ domain: {domain} }}\nleafnodes {{ {leafnodes} }}\n"),
+        )?;
+        self.args.extend(["-c".into(), file.into()]);
+        Ok(())
     }
 
     /// Starts the server and waits until it listens. `shards` applies unless the user has chosen a number.
@@ -85,7 +122,7 @@ impl Installation {
             let cores = sys::allowed_cpus().into_iter().cycle().take(self.shards.unwrap_or(shards).into());
             command.arg("--cores").arg(cores.map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(","));
         }
-        command.args(&self.args);
+        command.arg("-sd").arg(self.folder.join("store")).arg("--ports_file_dir").arg(&self.folder).args(&self.args);
         sys::tie_to_this_thread(&mut command);
         let child = command.spawn().map_err(Failure::during(format_args!("cannot start {}", self.binary.display())))?;
         let mut process = Process(child);

@@ -59,6 +59,11 @@ impl Round {
             if answer != Answer::Done {
                 return Err(Failure::new(format!("cannot create the stream {}: {answer}", stream.config())));
             }
+            if stream.workload == Workload::Copies {
+                let created = Client::new(stream, &mut self.rng).insist(Client::create_copies).await;
+                created
+                    .map_err(|failure| Failure::new(format!("cannot copy the stream {}: {failure}", stream.name)))?;
+            }
         }
         let mut tasks = JoinSet::new();
         for stream in &self.streams {
@@ -92,21 +97,32 @@ impl Round {
                 return Ok(());
             }
             if self.has_faults {
-                self.target.deal_fault(&mut self.rng, &ambushes, Segments::of_round(self.seed)).await?;
+                let copier = self.target.copier.as_deref().filter(|_| self.rng.bool());
+                let (target, ambushes) = copier.map_or((&*self.target, &ambushes[..]), |copier| (copier, &[]));
+                target.deal_fault(&mut self.rng, ambushes, Segments::of_round(self.seed)).await?;
             }
         }
     }
 }
 
-/// Reads all of a stream, so that the history shows whatever is missing, changed or back.
+/// Reads all of a stream or of its copies, so that the history shows whatever is missing, changed or back.
 pub(super) async fn audit(stream: &Rc<Stream>) -> Outcome<()> {
-    let read_all = async |client: &mut Client| client.scan(Filter::All).await;
+    let read_all = async |client: &mut Client| match stream.workload {
+        Workload::Copies => client.read_copies().await,
+        _ => client.scan(Filter::All).await,
+    };
     let outcome = Client::new(stream, &mut Rng::new()).insist(read_all).await;
     outcome.map_err(|failure| Failure::new(format!("cannot read the stream {}: {failure}", stream.name)))
 }
 
-/// Deletes a stream.
+/// Deletes a stream, and its copies.
 pub(super) async fn delete(stream: &Rc<Stream>) -> Outcome<()> {
-    let outcome = Client::new(stream, &mut Rng::new()).insist(Client::delete_stream).await;
+    let delete_all = async |client: &mut Client| {
+        if stream.workload == Workload::Copies {
+            client.delete_copies().await?;
+        }
+        client.delete_stream().await
+    };
+    let outcome = Client::new(stream, &mut Rng::new()).insist(delete_all).await;
     outcome.map_err(|failure| Failure::new(format!("cannot delete the stream {}: {failure}", stream.name)))
 }

@@ -45,6 +45,8 @@ pub(super) struct Target {
     /// Shared by the clients that are changing a configuration. At the standard level a fault waits for them, because
     /// nats-server loses a whole stream if it is killed between writing its configuration and the checksum of that.
     pub(super) settings: RwLock<()>,
+    /// A leafnode of our own server, which copies its streams.
+    pub(super) copier: Option<Box<Target>>,
     /// Empty while the server is down.
     urls: RefCell<Vec<ServerUrl>>,
     installation: Option<Installation>,
@@ -69,6 +71,7 @@ impl Target {
         Target {
             level,
             settings: RwLock::new(()),
+            copier: None,
             urls: RefCell::new(urls),
             installation,
             process: RefCell::default(),
@@ -157,13 +160,15 @@ impl Target {
         Ok(())
     }
 
-    /// Ends a server of our own for good.
+    /// Ends the servers of our own for good.
     pub(super) fn shut_down(&self) {
+        self.copier.iter().for_each(|copier| copier.shut_down());
         self.process.take();
     }
 
     /// Fails if a server of our own has ended by itself.
     pub(super) fn ensure_running(&self) -> Outcome<()> {
+        self.copier.iter().try_for_each(|copier| copier.ensure_running())?;
         let status = self.process.borrow_mut().as_mut().and_then(Process::exit_status);
         match (&self.installation, status) {
             (Some(installation), Some(status)) if self.down.get().is_none() => {

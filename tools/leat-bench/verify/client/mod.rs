@@ -4,6 +4,7 @@
 //! and [`Client::repeat`] or [`Client::insist`] go on with a new connection.
 
 mod consumers;
+mod copies;
 mod reads;
 mod writes;
 

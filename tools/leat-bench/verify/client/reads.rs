@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 
 use super::{Client, unexpected};
 use crate::failure::{Failure, Outcome};
-use crate::verify::connection::{Inbox, Message, TIMEOUT};
+use crate::verify::connection::{Connection, Inbox, Message, TIMEOUT};
 
 const NO_MESSAGE_FOUND: u64 = 10037;
 const STATUS_END_OF_BATCH: u16 = 204;
 const STATUS_NOT_FOUND: u16 = 404;
 
 /// The most that one request of a scan asks for.
-const SCAN_MESSAGES: u64 = 500;
-const SCAN_BYTES: u64 = 4 << 20;
+pub(super) const SCAN_MESSAGES: u64 = 500;
+pub(super) const SCAN_BYTES: u64 = 4 << 20;
 
 /// A consumer as key-value and object clients make it: ephemeral, pushed, without acknowledgements.
 struct Watcher {
@@ -162,22 +162,14 @@ impl Client {
     }
 
     async fn get_several(&mut self, query: Query, body: &Value) -> Outcome<Vec<Seen>> {
-        let (op, subject) = (self.begin(Request::Read(query)), format!("$JS.API.DIRECT.GET.{}", self.stream.name));
-        let inbox = self.connection().reply_inbox();
-        self.connection().publish(&subject, Some(&inbox), "", body.to_string().as_bytes());
-        let mut found = Vec::new();
-        loop {
-            let message = self.connection().receive(&inbox, TIMEOUT).await?;
-            let message = message.ok_or_else(|| Failure::new("a batch of messages does not end"))?;
-            if matches!(message.status(), Some(STATUS_END_OF_BATCH | STATUS_NOT_FOUND)) {
-                return Ok(self.record_found(op, found));
-            }
-            found.push(self.direct(&message)?);
-        }
+        let (op, name) = (self.begin(Request::Read(query)), self.stream.name.clone());
+        let batch = get_batch(self.connection(), &name, body).await?;
+        let found = batch.iter().map(|message| self.direct(message)).collect::<Outcome<_>>()?;
+        Ok(self.record_found(op, found))
     }
 
     /// The message in the answer to a direct get.
-    fn direct(&self, message: &Message) -> Outcome<Seen> {
+    pub(super) fn direct(&self, message: &Message) -> Outcome<Seen> {
         let seq = header(&message.headers, "Nats-Sequence").and_then(|seq| seq.parse().ok());
         let (seq, subject) = seq.zip(header(&message.headers, "Nats-Subject")).ok_or_else(|| message.unexpected())?;
         Ok(self.stream.history.borrow().recognise(seq, subject, &message.headers, &message.payload))
@@ -226,5 +218,21 @@ impl Client {
     fn record_since(&mut self, begin: Time, query: Query, found: Vec<Seen>) {
         let op = self.stream.history.borrow_mut().begin(self.number(), begin, Request::Read(query));
         self.record_found(op, found);
+    }
+}
+
+/// The answers to a direct get of several messages. A status that ends no batch is a failure.
+pub(super) async fn get_batch(connection: &mut Connection, stream: &str, body: &Value) -> Outcome<Vec<Message>> {
+    let inbox = connection.reply_inbox();
+    connection.publish(&format!("$JS.API.DIRECT.GET.{stream}"), Some(&inbox), "", body.to_string().as_bytes());
+    let mut batch = Vec::new();
+    loop {
+        let message = connection.receive(&inbox, TIMEOUT).await?;
+        let message = message.ok_or_else(|| Failure::new("a batch of messages does not end"))?;
+        match message.status() {
+            Some(STATUS_END_OF_BATCH | STATUS_NOT_FOUND) => return Ok(batch),
+            Some(_) => return Err(message.unexpected()),
+            None => batch.push(message),
+        }
     }
 }

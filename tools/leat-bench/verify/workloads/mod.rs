@@ -36,6 +36,7 @@ impl Workload {
             Workload::Rollups => json!({"allow_rollup_hdrs": true}),
             Workload::Queue => json!({"retention": "workqueue"}),
             Workload::Interest => json!({"retention": "interest"}),
+            Workload::Copies => json!({"retention": rng.choice(["limits", "workqueue", "interest"])}),
         }
     }
 
@@ -60,6 +61,7 @@ pub(super) fn start(stream: &Rc<Stream>, rng: &mut Rng, tasks: &mut JoinSet<()>)
         Workload::Rollups => rollups::start(crew),
         Workload::Queue => consumers::start(crew, consumers::Filters::Disjoint),
         Workload::Interest => consumers::start(crew, consumers::Filters::Overlapping),
+        Workload::Copies => crew.add(3, 20, publish_several),
     }
 }
 
