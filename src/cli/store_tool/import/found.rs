@@ -14,16 +14,20 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::config::Secret;
+
 /// The folder below `store_dir` in which nats-server has its streams.
 const FOLDER: &str = "jetstream";
 const STREAMS: &str = "streams";
 
 /// A stream of nats-server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Found {
     pub(super) account: String,
     pub(super) name: String,
     pub(super) path: PathBuf,
+    /// The keys that it may be encrypted with.
+    pub(super) keys: Vec<Secret>,
 }
 
 impl fmt::Display for Found {
@@ -44,7 +48,7 @@ pub(super) fn streams(directory: &Path) -> io::Result<Vec<Found>> {
         let streams = path.join(STREAMS);
         if streams.is_dir() {
             let streams = folders(&streams)?.into_iter();
-            found.extend(streams.map(|(name, path)| Found { account: account.clone(), name, path }));
+            found.extend(streams.map(|(name, path)| Found { account: account.clone(), name, path, keys: Vec::new() }));
         }
     }
     Ok(found)

@@ -62,6 +62,14 @@ impl Damages {
     }
 }
 
+/// Whether a stream can be decrypted, if it is encrypted.
+///
+/// # Errors
+/// It cannot.
+pub(super) fn check_key(found: &Found) -> Result<(), String> {
+    if found.path.join(META_KEY).exists() { Err("it is encrypted".to_owned()) } else { Ok(()) }
+}
+
 /// The configuration in a folder of a stream or consumer, without what nats-server keeps beside it.
 ///
 /// # Errors

@@ -46,7 +46,7 @@ fn import_jetstream() {
 
 fn import(files: &Files) -> Option<Imported> {
     let directory = files.write();
-    let found = Found { account: "A".into(), name: "S".into(), path: directory.path().to_owned() };
+    let found = Found { account: "A".into(), name: "S".into(), path: directory.path().to_owned(), keys: Vec::new() };
     let (mut damages, mut archive) = (Damages::default(), Vec::new());
     let mut stored = Stored::open(&found, &mut damages).ok()?;
     stored.single_replica();
