@@ -6,6 +6,7 @@ pub(crate) mod config;
 mod cron;
 pub(crate) mod document;
 pub(crate) mod errors;
+pub(crate) mod filestore;
 pub(crate) mod headers;
 pub(crate) mod limits;
 pub(crate) mod requests;

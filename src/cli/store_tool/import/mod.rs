@@ -13,7 +13,6 @@
 //! So a stream comes in as it does from a client with a snapshot, and is checked in the same way. Nothing is ever
 //! written to the directory of nats-server. What is damaged there is told with its place, and the rest is taken.
 
-mod blocks;
 mod broker;
 mod channel_files;
 mod channels;
@@ -22,8 +21,8 @@ mod consumers;
 mod found;
 #[cfg(test)]
 mod fuzz;
-mod index;
 mod lock;
+mod packed;
 mod stream;
 #[cfg(test)]
 mod tests;

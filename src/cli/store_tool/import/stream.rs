@@ -10,15 +10,16 @@ use data_encoding::HEXLOWER;
 use roaring::RoaringTreemap;
 use serde_json::{Map, Value, json};
 
-use super::blocks::{BLOCK_BYTES_MAX, Content, Record, Records, checksum, key_of};
 use super::consumers::{self, Consumer};
 use super::found::Found;
-use super::index::{self, Index};
+use super::packed::{BLOCK_BYTES_MAX, Content};
 use crate::base::clock::Time;
 use crate::base::subject::is_valid_literal;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
 use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::filestore::index::{self, Index};
+use crate::jetstream::api::filestore::records::{Record, Records, checksum, key_of};
 use crate::jetstream::api::time::WireTime;
 
 const META: &str = "meta.inf";

@@ -14,9 +14,9 @@ use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 
 use super::Files;
-use crate::cli::store_tool::import::blocks::{checksum, key_of};
 use crate::cli::store_tool::import::found::Found;
 use crate::cli::store_tool::import::stream::{Damages, Stored};
+use crate::jetstream::api::filestore::records::{checksum, key_of};
 use crate::sim::fuzz::notation::{bytes, message, number, words};
 use crate::sim::fuzz::{archive, fuzz};
 use crate::storage::log::format::varint;

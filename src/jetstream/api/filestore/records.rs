@@ -1,4 +1,4 @@
-//! Blocks of messages of nats-server: records one behind the other, as a whole in S2 or not.
+//! Blocks of messages of nats-server: records one behind the other.
 //!
 //! ```text
 //! 0   4     length of the record; the top bit is set if there are headers
@@ -9,8 +9,7 @@
 //! end 8     checksum of all that but the lengths: HighwayHash with a key of stream and block
 //! ```
 //!
-//! Numbers are little-endian. A packed block begins with `cmp`, the number of the method and the length that it had
-//! (LEB128), and ends with the last checksum, which is not packed.
+//! Numbers are little-endian.
 
 use std::ops::Range;
 
@@ -19,40 +18,34 @@ use sha2::{Digest as _, Sha256};
 
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::Reader;
-use crate::wire::s2;
 
 const HEAD_BYTES: usize = 22;
-const CHECKSUM_BYTES: usize = 8;
+pub(crate) const CHECKSUM_BYTES: usize = 8;
 const HAS_HEADERS: u32 = 1 << 31;
 const ERASED: u64 = 1 << 63;
 const DELETION: u64 = 1 << 62;
 
-const PACKED: &[u8] = b"cmp";
-const PACKED_BY_S2: u8 = 1;
-
-/// The largest block that is believed. The server begins another one at 8 MiB, and messages have 64 MiB at most.
-pub(super) const BLOCK_BYTES_MAX: usize = 256 << 20;
 /// How far numbers may jump where a sound record is looked for behind damage.
 const JUMP_MAX: u64 = 1 << 24;
 /// How much may be read to find one, in lengths of the block.
 const SEARCH_LENGTHS: usize = 8;
 
 /// The key for checksums of what has this name.
-pub(super) fn key_of(name: &str) -> Key {
+pub(crate) fn key_of(name: &str) -> Key {
     let digest: [u8; 32] = Sha256::digest(name.as_bytes()).into();
     let (words, _) = digest.as_chunks::<8>();
     Key([0, 1, 2, 3].map(|word| u64::from_le_bytes(words[word])))
 }
 
 /// A checksum as it stands in files.
-pub(super) fn checksum(key: Key, parts: &[&[u8]]) -> [u8; CHECKSUM_BYTES] {
+pub(crate) fn checksum(key: Key, parts: &[&[u8]]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = HighwayHasher::new(key);
     parts.iter().for_each(|part| hasher.append(part));
     hasher.finalize64().to_le_bytes()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Record<'a> {
+pub(crate) enum Record<'a> {
     Message {
         seq: u64,
         time: Time,
@@ -73,65 +66,15 @@ pub(super) enum Record<'a> {
 }
 
 impl Record<'_> {
-    pub(super) fn seq_and_time(&self) -> (u64, Time) {
+    pub(crate) fn seq_and_time(&self) -> (u64, Time) {
         match *self {
             Self::Message { seq, time, .. } | Self::Erased { seq, time } | Self::Deletion { seq, time } => (seq, time),
         }
     }
 }
 
-/// The content of a block.
-#[derive(Debug, Default)]
-pub(super) struct Content {
-    pub(super) bytes: Vec<u8>,
-    /// It is other than that of the file.
-    pub(super) is_packed: bool,
-    /// Where the file cannot be unpacked. What was there is missing.
-    pub(super) damaged: Vec<Range<usize>>,
-}
-
-impl Content {
-    pub(super) fn of(file: Vec<u8>) -> Self {
-        let Some((&[method], rest)) = file.strip_prefix(PACKED).and_then(|rest| rest.split_first_chunk()) else {
-            return Self { bytes: file, ..Self::default() };
-        };
-        let mut content = Self { is_packed: true, ..Self::default() };
-        let mut reader = Reader::new(rest);
-        let length = reader.number().unwrap_or(0);
-        let Some((packed, checksum)) = reader.rest().split_last_chunk::<CHECKSUM_BYTES>() else {
-            content.damaged.push(0..file.len());
-            return content;
-        };
-        content.bytes.reserve((length as usize).min(BLOCK_BYTES_MAX));
-        if method == PACKED_BY_S2 {
-            content.unpack(packed, file.len() - CHECKSUM_BYTES - packed.len());
-        } else {
-            content.bytes.extend_from_slice(packed);
-        }
-        content.bytes.extend_from_slice(checksum);
-        content
-    }
-
-    /// Each frame by itself, so that damage costs no more than that. The first one begins at `at` of the file.
-    fn unpack(&mut self, mut packed: &[u8], mut at: usize) {
-        while let Some(bytes) = s2::frame_bytes(packed)
-            && self.bytes.len() < BLOCK_BYTES_MAX
-        {
-            let bytes = bytes.min(packed.len());
-            let (frame, rest) = packed.split_at(bytes);
-            if s2::unpack(frame, &mut self.bytes).is_err() {
-                self.damaged.push(at..at + bytes);
-            }
-            (packed, at) = (rest, at + bytes);
-        }
-        if !packed.is_empty() {
-            self.damaged.push(at..at + packed.len());
-        }
-    }
-}
-
 /// The records of a block. What is damaged is passed over.
-pub(super) struct Records<'a> {
+pub(crate) struct Records<'a> {
     key: Key,
     block: &'a [u8],
     at: usize,
@@ -139,17 +82,17 @@ pub(super) struct Records<'a> {
     /// Bytes that may still be read to find sound records.
     budget: usize,
     /// Where there are none.
-    pub(super) damaged: Vec<Range<usize>>,
+    pub(crate) damaged: Vec<Range<usize>>,
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn new(stream: &str, number: u32, block: &'a [u8]) -> Self {
+    pub(crate) fn new(stream: &str, number: u32, block: &'a [u8]) -> Self {
         let key = key_of(&format!("{stream}-{number}"));
         let budget = block.len().saturating_mul(SEARCH_LENGTHS);
         Self { key, block, at: 0, last: 0, budget, damaged: Vec::new() }
     }
 
-    pub(super) fn next(&mut self) -> Option<Record<'a>> {
+    pub(crate) fn next(&mut self) -> Option<Record<'a>> {
         let begin = self.at;
         while self.at < self.block.len() {
             if let Some((record, bytes)) = self.record(begin != self.at) {

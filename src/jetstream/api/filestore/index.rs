@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use roaring::RoaringTreemap;
 
-use super::blocks::{checksum, key_of};
+use super::records::{checksum, key_of};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader};
 
@@ -29,19 +29,19 @@ const SET_MAGIC: u8 = 22;
 
 /// What there is in a block.
 #[derive(Debug)]
-pub(super) struct Extent {
+pub(crate) struct Extent {
     first: u64,
     last: u64,
     deleted: RoaringTreemap,
 }
 
 impl Extent {
-    pub(super) fn has(&self, seq: u64) -> bool {
+    pub(crate) fn has(&self, seq: u64) -> bool {
         (self.first..=self.last).contains(&seq) && !self.deleted.contains(seq)
     }
 
     /// How many messages it has after `seq`, without those that were `deleted_since`.
-    pub(super) fn count_after(&self, seq: u64, deleted_since: &RoaringTreemap) -> u64 {
+    pub(crate) fn count_after(&self, seq: u64, deleted_since: &RoaringTreemap) -> u64 {
         let seq = seq.max(self.first.saturating_sub(1));
         if seq >= self.last {
             return 0;
@@ -51,22 +51,22 @@ impl Extent {
     }
 
     /// First and last number, if there are messages.
-    pub(super) fn ends(&self) -> Option<(u64, u64)> {
+    pub(crate) fn ends(&self) -> Option<(u64, u64)> {
         let numbers = (self.last + 1).saturating_sub(self.first);
         (numbers > self.deleted.len()).then_some((self.first, self.last))
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Index {
-    pub(super) last: (u64, Time),
-    pub(super) blocks: BTreeMap<u32, Extent>,
+pub(crate) struct Index {
+    pub(crate) last: (u64, Time),
+    pub(crate) blocks: BTreeMap<u32, Extent>,
     /// The number of the last block, and how it ended.
-    pub(super) end: (u32, [u8; 8]),
+    pub(crate) end: (u32, [u8; 8]),
 }
 
 /// Reads the file; `None` if it makes no sense.
-pub(super) fn read(stream: &str, file: &[u8]) -> Option<Index> {
+pub(crate) fn read(stream: &str, file: &[u8]) -> Option<Index> {
     let (content, sum) = file.split_last_chunk::<8>()?;
     if checksum(key_of(stream), &[content]) != *sum {
         return None;

@@ -1,0 +1,4 @@
+//! The files in which nats-server keeps a stream.
+
+pub(crate) mod index;
+pub(crate) mod records;
