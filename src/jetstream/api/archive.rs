@@ -4,8 +4,12 @@
 //! headers and payload. Numbers are LEB128, the time is zigzag. First comes the state of the stream, then its consumers,
 //! then its messages, whose names are their subjects; an entry without a name is the last one.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
+use super::time::WireTime;
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_signed};
 use crate::wire::s2;
@@ -33,6 +37,47 @@ pub(crate) struct ArchiveEntry<'a> {
     pub(crate) seq: u64,
     pub(crate) headers: &'a [u8],
     pub(crate) payload: &'a [u8],
+}
+
+/// A consumer as its entry has it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ArchivedConsumer<C> {
+    pub(crate) config: C,
+    pub(crate) state: ConsumerState,
+    /// The archives of nats-server lack it.
+    #[serde(default)]
+    pub(crate) created: WireTime,
+}
+
+/// How far a consumer is.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ConsumerState {
+    pub(crate) delivered: Place,
+    pub(crate) ack_floor: Place,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) pending: BTreeMap<u64, Held>,
+    /// How often messages came again. Those that are not pending have reached `max_deliver`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) redelivered: BTreeMap<u64, u64>,
+}
+
+/// The numbers of a delivery and of a message.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Place {
+    pub(crate) consumer_seq: u64,
+    pub(crate) stream_seq: u64,
+}
+
+/// A message that waits for its acknowledgement.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct Held {
+    /// The number of the delivery.
+    pub(crate) sequence: u64,
+    /// When its wait begins. The delay of a NAK moves that, also into the future.
+    pub(crate) timestamp: Time,
 }
 
 /// Packs entries.
@@ -103,7 +148,7 @@ pub(crate) struct ArchiveReader {
 }
 
 /// Where the parts of an entry are.
-struct Place {
+struct Parts {
     time: Time,
     seq: u64,
     name: Range<usize>,
@@ -173,7 +218,7 @@ impl ArchiveReader {
         self.used = self.next;
     }
 
-    fn locate(&mut self) -> Result<Option<Place>, Damage> {
+    fn locate(&mut self) -> Result<Option<Parts>, Damage> {
         if !self.has_begun {
             if self.plain.len() < MAGIC.len() {
                 return Ok(None);
@@ -204,7 +249,7 @@ impl ArchiveReader {
             return Ok(None);
         }
         self.next = payload.end;
-        Ok(Some(Place { time, seq, name, headers, payload }))
+        Ok(Some(Parts { time, seq, name, headers, payload }))
     }
 
     /// Unpacks one frame. `false` if it is not there as a whole.

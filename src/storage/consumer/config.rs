@@ -336,7 +336,7 @@ impl Config {
     }
 
     /// How long an acknowledgement may take after that many deliveries.
-    pub(super) fn wait_ns(&self, deliveries: u32) -> i64 {
+    pub(crate) fn wait_ns(&self, deliveries: u32) -> i64 {
         let index = (deliveries.saturating_sub(1) as usize).min(self.backoff_ns.len().saturating_sub(1));
         self.backoff_ns.get(index).copied().unwrap_or(self.ack_wait_ns)
     }

@@ -3,8 +3,9 @@
 use super::config::{AckPolicy, Config, Invalid};
 use super::ledger::{NOBODY, PendingAck};
 use super::records::persist::{NUMBER_MAX, RESERVED_BLOCK};
+use super::redelivery::Delay;
 use super::state::{Consumer, Origin, Pair};
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Time};
 
 /// How far a consumer is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub(crate) struct Unacknowledged {
     pub(crate) consumer_seq: u64,
     /// How often it was delivered.
     pub(crate) deliveries: u32,
+    /// When it comes again; `None` if it has the whole time for its acknowledgement.
+    pub(crate) due: Option<Time>,
 }
 
 impl Consumer {
@@ -38,13 +41,13 @@ impl Consumer {
             seq: entry.seq,
             consumer_seq: entry.consumer_seq,
             deliveries: entry.deliveries,
+            due: self.delays.get(&entry.seq).map(|delay| delay.since.saturating_add(delay.duration_ns)),
         });
         let exhausted = self.exhausted.iter().collect();
         Progress { delivered: self.delivered, ack_floor: self.floor, pending: pending.collect(), exhausted }
     }
 
-    /// A consumer that goes on where another one was. What waits for its acknowledgement has the whole time for it
-    /// again. Then the caller does as after [`Consumer::new`].
+    /// A consumer that goes on where another one was. Then the caller does as after [`Consumer::new`].
     ///
     /// # Errors
     /// The configuration is not valid.
@@ -66,7 +69,10 @@ impl Consumer {
             let is_next = held.seq > consumer.ledger.last_seq().unwrap_or(floor.stream_seq);
             if is_next && held.seq <= delivered.stream_seq && consumer.config.ack != AckPolicy::None {
                 let consumer_seq = held.consumer_seq.min(delivered.consumer_seq).max(1);
-                let due = now.tick() + consumer.config.wait_ns(held.deliveries);
+                // As the delay of a NAK, a deadline is recorded and outlasts a restart.
+                let left = held.due.map(|due| due.saturating_sub(now.time()).max(1));
+                consumer.delays.extend(left.map(|duration_ns| (held.seq, Delay { since: now.time(), duration_ns })));
+                let due = now.tick() + left.unwrap_or_else(|| consumer.config.wait_ns(held.deliveries));
                 let entry = PendingAck::new(held.seq, consumer_seq, due, held.deliveries, NOBODY);
                 consumer.ledger.push(entry);
                 consumer.repeated += u64::from(held.deliveries > 1);

@@ -116,7 +116,7 @@ impl Importer {
         let last_sent = store.draft(of).map_or(0, |draft| draft.last_seq().min(*last_sent));
         let pending = pending.iter().filter(|seq| (1..=last_sent).contains(*seq));
         let floor = pending.clone().next().map_or(last_sent, |first| first - 1);
-        let held = pending.map(|seq| Unacknowledged { seq: *seq, consumer_seq: *seq, deliveries: 1 });
+        let held = pending.map(|seq| Unacknowledged { seq: *seq, consumer_seq: *seq, deliveries: 1, due: None });
         let progress = Progress {
             delivered: pair(last_sent),
             ack_floor: pair(floor),

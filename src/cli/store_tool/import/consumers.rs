@@ -1,35 +1,22 @@
 //! Consumers of nats-server, as they stand in archives.
-//!
-//! Where one is, `o.dat` tells:
-//!
-//! ```text
-//! 0   2    22, and the version, 2
-//! 2        acknowledged without gaps: number of the delivery, number of the message; delivered: the same two
-//!          count of messages that are not acknowledged, and if there are any, a time
-//!            each: its number, and that of its delivery, both behind what is acknowledged; seconds before that time
-//!          count of messages that were delivered again
-//!            each: its number behind what is acknowledged; how often
-//! ```
-//!
-//! Numbers are LEB128, times zigzag.
 
 use std::path::Path;
 
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use super::found::folders;
 use super::stream::{Damages, meta};
 use crate::io::disk::regular_file;
+use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::consumer_rules::ConsumerCeilings;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::storage::log::format::varint::{ReadError, Reader};
+use crate::jetstream::api::filestore;
+use crate::jetstream::api::time::WireTime;
 
 const FOLDER: &str = "obs";
 const STATE: &str = "o.dat";
 const STATE_BYTES_MAX: usize = 256 << 20;
-const MAGIC_AND_VERSION: [u8; 2] = [22, 2];
-const SECOND: i64 = 1_000_000_000;
 
 /// A consumer of nats-server.
 #[derive(Debug)]
@@ -37,35 +24,12 @@ pub(super) struct Consumer {
     pub(super) name: String,
     pub(super) config: ConsumerConfig,
     /// Where it is; `None` if it has yet to find where to begin.
-    pub(super) state: Option<State>,
-}
-
-/// Where a consumer is: numbers of deliveries and of messages.
-#[derive(Debug)]
-pub(super) struct State {
-    delivered: (u64, u64),
-    ack_floor: (u64, u64),
-    /// By the numbers of messages, as archives have them.
-    pending: Map<String, Value>,
-    redelivered: Map<String, Value>,
-}
-
-impl State {
-    /// In the words of archives. Messages behind the last one of the stream are lost, and their numbers will be given
-    /// again: so the consumer has not seen them.
-    pub(super) fn archived(&self, last_seq: u64) -> Value {
-        let place = |(delivery, seq): (u64, u64)| json!({ "consumer_seq": delivery, "stream_seq": seq.min(last_seq) });
-        json!({
-            "delivered": place(self.delivered),
-            "ack_floor": place(self.ack_floor),
-            "pending": self.pending,
-            "redelivered": self.redelivered,
-        })
-    }
+    pub(super) state: Option<ConsumerState>,
+    pub(super) created: WireTime,
 }
 
 /// The consumers of a stream.
-pub(super) fn read(stream: &StreamConfig, path: &Path, damages: &mut Damages) -> Vec<Consumer> {
+pub(super) fn read(stream: &StreamConfig, path: &Path, last_seq: u64, damages: &mut Damages) -> Vec<Consumer> {
     let path = path.join(FOLDER);
     if !path.exists() {
         return Vec::new();
@@ -76,7 +40,7 @@ pub(super) fn read(stream: &StreamConfig, path: &Path, damages: &mut Damages) ->
     });
     let mut consumers = Vec::new();
     for (name, path) in folders {
-        match consumer(stream, name, &path, damages) {
+        match consumer(stream, name, &path, last_seq, damages) {
             Ok(consumer) => consumers.extend(consumer),
             Err(why) => damages.add(&path, format_args!("{why}; the consumer is left out")),
         }
@@ -89,10 +53,11 @@ fn consumer(
     stream: &StreamConfig,
     name: String,
     path: &Path,
+    last_seq: u64,
     damages: &mut Damages,
 ) -> Result<Option<Consumer>, String> {
     let mut config = meta(path, &format!("{}/{name}", stream.name), damages)?;
-    config.remove("Created");
+    let created = config.remove("Created").and_then(|time| serde_json::from_value(time).ok()).unwrap_or_default();
     if config.get("direct") == Some(&Value::Bool(true)) {
         return Ok(None);
     }
@@ -105,36 +70,14 @@ fn consumer(
     let file = path.join(STATE);
     // Versions before 2.11 write it when something has been delivered.
     let state = match regular_file::read(&file, STATE_BYTES_MAX) {
-        Ok(state) => state.map(|state| decode(&state).map_err(|_| "it makes no sense".to_owned())).transpose(),
+        Ok(state) => state
+            .map(|state| filestore::consumer::read(&state, last_seq).map_err(|_| "it makes no sense".to_owned()))
+            .transpose(),
         Err(error) => Err(error.to_string()),
     };
     let state = state.unwrap_or_else(|why| {
         damages.add(&file, format_args!("{why}; the consumer begins anew"));
         None
     });
-    Ok(Some(Consumer { name, config, state }))
-}
-
-fn decode(state: &[u8]) -> Result<State, ReadError> {
-    let mut reader = Reader::new(state);
-    if reader.array()? != MAGIC_AND_VERSION {
-        return Err(ReadError::TooLarge);
-    }
-    let (floor_delivery, floor) = (reader.number()?, reader.number()?);
-    let delivered = (reader.number()?, reader.number()?);
-    let mut pending = Map::new();
-    let count = reader.count()?;
-    let time = if count > 0 { reader.signed()? } else { 0 };
-    for _ in 0..count {
-        let seq = reader.number()?.saturating_add(floor);
-        let delivery = reader.number()?.saturating_add(floor_delivery);
-        let time = time.saturating_sub(reader.signed()?).saturating_mul(SECOND);
-        pending.insert(seq.to_string(), json!({ "Sequence": delivery, "Timestamp": time }));
-    }
-    let mut redelivered = Map::new();
-    for _ in 0..reader.count()? {
-        let seq = reader.number()?.saturating_add(floor);
-        redelivered.insert(seq.to_string(), reader.number()?.into());
-    }
-    Ok(State { delivered, ack_floor: (floor_delivery, floor), pending, redelivered })
+    Ok(Some(Consumer { name, config, state, created }))
 }

@@ -138,7 +138,7 @@ impl Stored {
         } else {
             messages = after_purge;
         }
-        let consumers = consumers::read(&config, &found.path, damages);
+        let consumers = Vec::new();
         let live = Live::AllBut(RoaringTreemap::new());
         let mut stored = Self { config, created, consumers, messages, blocks, live, last: (0, 0) };
         let mut index = stored.index();
@@ -154,6 +154,7 @@ impl Stored {
             Some(index) => stored.live = Live::Indexed(index),
             None => stored.find_deletions(index.as_ref(), damages),
         }
+        stored.consumers = consumers::read(&stored.config, &found.path, stored.last.0, damages);
         Ok(stored)
     }
 
@@ -238,10 +239,10 @@ impl Stored {
         }
         let state = state.to_string();
         writer.add(&ArchiveEntry { name: STATE, payload: state.as_bytes(), ..ArchiveEntry::default() });
-        for Consumer { name, config, state } in &self.consumers {
+        for Consumer { name, config, state, created } in &self.consumers {
             let Some(state) = state else { continue };
             let name = [CONSUMERS, name.as_bytes()].concat();
-            let json = json!({ "config": config, "state": state.archived(self.last.0) }).to_string();
+            let json = json!({ "config": config, "state": state, "created": created }).to_string();
             writer.add(&ArchiveEntry { name: &name, payload: json.as_bytes(), ..ArchiveEntry::default() });
         }
         let (mut count, mut last) = (0, 0);

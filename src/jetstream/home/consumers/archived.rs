@@ -2,56 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::ceilings;
 use crate::auth::AccountNo;
+use crate::base::clock::Time;
+use crate::jetstream::api::archive::{ArchivedConsumer, ConsumerState, Held, Place};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home};
 use crate::jetstream::records::ConsumerRecord;
-use crate::storage::consumer::Pair;
 use crate::storage::consumer::progress::{Progress, Unacknowledged};
+use crate::storage::consumer::{self, Pair};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
 
 /// Longest configuration, unless `max_payload` is larger. Parsed, it may take many times as much.
 const CONFIG_BYTES_MAX: usize = 2 << 20;
-
-/// A consumer as its entry has it.
-#[derive(Debug, Serialize, Deserialize)]
-struct Archived<C> {
-    config: C,
-    state: State,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct State {
-    delivered: Place,
-    ack_floor: Place,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pending: BTreeMap<u64, Held>,
-    /// How often messages came again. Those that are not pending have reached `max_deliver`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    redelivered: BTreeMap<u64, u64>,
-}
-
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Place {
-    consumer_seq: u64,
-    stream_seq: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Held {
-    /// The number of the delivery.
-    sequence: u64,
-    timestamp: i64,
-}
 
 impl From<Pair> for Place {
     fn from(Pair { consumer_seq, stream_seq }: Pair) -> Self {
@@ -65,24 +33,29 @@ impl Place {
     }
 }
 
-impl State {
-    fn of(progress: &Progress, max_deliver: i64, now: i64) -> Self {
-        let pending = progress.pending.iter();
+impl ConsumerState {
+    fn of(progress: &Progress, config: &ConsumerConfig, now: Time) -> Self {
+        let (pending, engine) = (progress.pending.iter(), config.engine());
         let again = pending.clone().filter(|held| held.deliveries > 1);
-        let exhausted = progress.exhausted.iter().map(|seq| (*seq, max_deliver.max(1).unsigned_abs()));
+        let exhausted = progress.exhausted.iter().map(|seq| (*seq, config.max_deliver.max(1).unsigned_abs()));
+        let pending = pending.map(|held| {
+            let timestamp = held.due.map_or(now, |due| due.saturating_sub(engine.wait_ns(held.deliveries)));
+            (held.seq, Held { sequence: held.consumer_seq, timestamp })
+        });
         Self {
             delivered: progress.delivered.into(),
             ack_floor: progress.ack_floor.into(),
-            pending: pending.map(|held| (held.seq, Held { sequence: held.consumer_seq, timestamp: now })).collect(),
+            pending: pending.collect(),
             redelivered: again.map(|held| (held.seq, u64::from(held.deliveries) - 1)).chain(exhausted).collect(),
         }
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self, engine: &consumer::Config) -> Progress {
         let pending = self.pending.iter().map(|(seq, held)| {
             let again = self.redelivered.get(seq).copied().unwrap_or(0);
             let deliveries = u32::try_from(again).unwrap_or(u32::MAX).saturating_add(1);
-            Unacknowledged { seq: *seq, consumer_seq: held.sequence, deliveries }
+            let due = Some(held.timestamp.saturating_add(engine.wait_ns(deliveries)));
+            Unacknowledged { seq: *seq, consumer_seq: held.sequence, deliveries, due }
         });
         Progress {
             delivered: self.delivered.pair(),
@@ -105,8 +78,8 @@ impl Home {
         let archived = |key: ConsumerKey| {
             let entry = self.consumers.get(&key).filter(|entry| !entry.config.direct)?;
             let progress = progress.remove(&key.number).or_else(|| Some(context.store.consumer(key)?.how_far()))?;
-            let state = State::of(&progress, entry.config.max_deliver, context.now.time());
-            let archived = Archived { config: &*entry.config, state };
+            let state = ConsumerState::of(&progress, &entry.config, context.now.time());
+            let archived = ArchivedConsumer { config: &*entry.config, state, created: WireTime(Some(entry.created)) };
             let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");
             Some((entry.name.to_string(), json))
         };
@@ -127,17 +100,20 @@ impl Home {
     ) -> Result<Pending, String> {
         let failed = |what: String| format!("consumer {name}: {what}");
         let entry = &self.streams[&of];
-        let archived: Archived<&RawValue> = serde_json::from_slice(json).map_err(|error| failed(error.to_string()))?;
+        let archived: ArchivedConsumer<&RawValue> =
+            serde_json::from_slice(json).map_err(|error| failed(error.to_string()))?;
         if archived.config.get().len() > CONFIG_BYTES_MAX.max(context.server.max_payload) {
             return Err(failed("its configuration is too large".to_owned()));
         }
-        let config = serde_json::from_str(archived.config.get()).map_err(|error| failed(error.to_string()))?;
-        let config = ConsumerConfig { name: name.to_owned(), ..config };
+        let config: ConsumerConfig =
+            serde_json::from_str(archived.config.get()).map_err(|error| failed(error.to_string()))?;
+        let config = ConsumerConfig { name: name.to_owned(), num_replicas: config.num_replicas.min(1), ..config };
         let checked = config.checked(&entry.config, None, &ceilings(context.server, account), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
-        let record = ConsumerRecord { name, created: context.now.time(), config: &config }.encode();
-        let progress = archived.state.progress();
-        let operation = Operation::ResumeConsumer { of, config: config.engine(), progress: &progress, meta: &record };
+        let created = archived.created.0.unwrap_or(context.now.time());
+        let (record, engine) = (ConsumerRecord { name, created, config: &config }.encode(), config.engine());
+        let progress = archived.state.progress(&engine);
+        let operation = Operation::ResumeConsumer { of, config: engine, progress: &progress, meta: &record };
         Ok(context.store.apply(context.now, operation).map_err(|denied| failed(denied.of_consumer()))?.after)
     }
 }

@@ -198,7 +198,9 @@ fn a_cut_makes_room_for_other_messages_with_the_same_numbers() {
 fn any_numbers_of_an_archive_can_be_read_back() {
     let now = clock(Tick::default());
     for (last, consumer_seq) in [(0, 0), (5, u64::MAX), (u64::MAX, 0), (u64::MAX, u64::MAX)] {
-        let pending = [1, 2].map(|seq| Unacknowledged { seq, consumer_seq, deliveries: u32::MAX }).to_vec();
+        let pending = [(1, None), (2, Some(i64::MIN)), (3, Some(i64::MAX))]
+            .map(|(seq, due)| Unacknowledged { seq, consumer_seq, deliveries: u32::MAX, due })
+            .to_vec();
         let delivered = Pair { consumer_seq: last, stream_seq: u64::MAX };
         let progress = Progress { delivered, pending, ..Progress::default() };
         let mut consumer = Consumer::resumed(&now, Config::default(), &progress).unwrap();
