@@ -100,7 +100,9 @@ impl Home {
         let config = entry.config.clone();
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
         self.listen(context, number, of, &config.subjects, &[]);
-        self.configure_sourcing(context, of, Occasion::Found);
+        if !context.server.options.is_importing {
+            self.configure_sourcing(context, of, Occasion::Found);
+        }
         self.note_growth(of);
         for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {
             let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);

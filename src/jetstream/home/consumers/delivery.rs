@@ -169,6 +169,7 @@ impl Outlet<'_> {
                 let whose = (entry.account, &*entry.stream, &*entry.name);
                 advisories::terminated(issuer, out, whose, seq, touched, reason);
             }
+            Event::Inactive if self.server.options.is_importing => {}
             Event::Inactive => self.home.leader.inactive.push(consumer),
             // Told where the client says it.
             Event::Terminated { .. } | Event::Acknowledged { .. } | Event::Drained(_) => {}

@@ -174,7 +174,7 @@ impl Home {
     /// Publishes what is due.
     pub(in crate::jetstream::home) fn run_schedules(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let entry = &self.streams[&of];
-        if entry.account.is_none() || entry.config.sealed {
+        if entry.account.is_none() || entry.config.sealed || context.server.options.is_importing {
             return;
         }
         let mut retry_ns = Some(RETRY_NS);
