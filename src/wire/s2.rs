@@ -13,7 +13,7 @@ const FIRST_TO_SKIP: u8 = 0x80;
 const HEAD_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 4;
 /// The first frame of all.
-const IDENTIFIER: &[u8] = b"\xff\x06\0\0S2sTwO";
+pub(crate) const IDENTIFIER: &[u8] = b"\xff\x06\0\0S2sTwO";
 /// Data in a frame: what is put into one, and the most that any may have.
 const DATA_BYTES: usize = 1 << 20;
 const DATA_BYTES_MAX: usize = 4 << 20;
@@ -157,6 +157,21 @@ pub(crate) fn unpack(frame: &[u8], data: &mut Vec<u8>) -> Result<(), Damaged> {
     }
     data.truncate(before);
     Err(Damaged)
+}
+
+/// Whether a frame is of a kind that has data, and long enough for some.
+pub(crate) fn has_data(frame: &[u8]) -> bool {
+    frame.len() > HEAD_BYTES + CHECKSUM_BYTES && matches!(frame[0], PACKED | PLAIN)
+}
+
+/// Appends what can be made of a damaged frame, for data that has checksums of its own. The length in its head does
+/// not count, and a body that fails to unpack gives what is before the failure.
+pub(crate) fn salvage(frame: &[u8], data: &mut Vec<u8>) {
+    let body = frame.get(HEAD_BYTES + CHECKSUM_BYTES..).unwrap_or_default();
+    let bytes = s2::decode_len(body).map_or(0, |(bytes, _)| bytes);
+    let mut unpacked = vec![0; if bytes <= DATA_BYTES_MAX { bytes } else { 0 }];
+    let is_packed = s2::decode_into(&mut unpacked, body).is_ok() || frame.first() == Some(&PACKED);
+    data.extend_from_slice(if is_packed { &unpacked } else { body });
 }
 
 fn checksum(data: &[u8]) -> u32 {

@@ -141,10 +141,15 @@ impl Records {
         let mut version = [0; VERSION_BYTES as usize];
         records.file.read_exact(&mut version).map_err(|_| "it is shorter than its head".to_owned())?;
         records.at = VERSION_BYTES;
-        match u32::from_le_bytes(version) {
-            VERSION => Ok(records),
-            other => Err(format!("version {other} is not known")),
+        let version = u32::from_le_bytes(version);
+        if version != VERSION {
+            // Before a sound record it is a damaged byte, which costs nothing.
+            let is_sound = matches!(records.next(), Ok(Next::Record(_))) && records.seek(VERSION_BYTES).is_ok();
+            if !is_sound {
+                return Err(format!("version {version} is not known"));
+            }
         }
+        Ok(records)
     }
 
     fn next(&mut self) -> io::Result<Next> {
@@ -160,15 +165,39 @@ impl Records {
             return Ok(Next::End);
         }
         let (kind, length) = if self.have_kinds { ((length >> 24) as u8, length & 0xff_ffff) } else { (0, length) };
-        let behind = self.at + HEAD_BYTES + u64::from(length);
-        if length > RECORD_BYTES_MAX || behind > self.end {
-            // The last one may have been cut off; the caller finds out whether there are more.
-            return Ok(Next::Lost(checksum));
+        let begin = self.at + HEAD_BYTES;
+        let room = (self.end - begin).min(RECORD_BYTES_MAX.into()) as u32;
+        if length <= room {
+            self.content.resize(length as usize, 0);
+            self.file.read_exact(&mut self.content)?;
+            if crc32fast::hash(&self.content) == checksum {
+                self.at = begin + u64::from(length);
+                return Ok(Next::Record(kind));
+            }
         }
-        self.content.resize(length as usize, 0);
-        self.file.read_exact(&mut self.content)?;
-        self.at = behind;
-        Ok(if crc32fast::hash(&self.content) == checksum { Next::Record(kind) } else { Next::Damaged })
+        self.file.seek(SeekFrom::Start(begin))?;
+        match self.true_length(length, room, checksum)?.or((length <= room).then_some(length)) {
+            Some(length) => self.seek(begin + u64::from(length)).map(|()| Next::Damaged),
+            // The last one may have been cut off; the caller finds out whether there are more.
+            None => self.file.seek(SeekFrom::Start(begin)).map(|_| Next::Lost(checksum)),
+        }
+    }
+
+    /// The length at which what follows has the checksum, if it differs from `length` in one byte.
+    fn true_length(&mut self, length: u32, room: u32, checksum: u32) -> io::Result<Option<u32>> {
+        let with_byte = |shift: u32| (0..=0xff_u32).map(move |byte| (length & !(0xff << shift)) | (byte << shift));
+        let lengths = [0, 8, 16, 24].into_iter().flat_map(with_byte).filter(|length| (1..=room).contains(length));
+        let (mut hasher, mut read) = (crc32fast::Hasher::new(), 0);
+        for length in lengths.collect::<BTreeSet<u32>>() {
+            self.content.resize((length - read) as usize, 0);
+            self.file.read_exact(&mut self.content)?;
+            hasher.update(&self.content);
+            if hasher.clone().finalize() == checksum {
+                return Ok(Some(length));
+            }
+            read = length;
+        }
+        Ok(None)
     }
 
     /// Follows [`Next::Lost`]. If some beginning of the rest has the checksum, the record was written whole: its length

@@ -1,7 +1,11 @@
 //! Compressed blocks of nats-server.
 //!
-//! A packed block begins with `cmp`, the number of the method and the length that it had (LEB128), and ends with the last
-//! checksum, which is not packed.
+//! ```text
+//! 0   4    `cmp`, and 1 for S2
+//! 4        the length that the block had (LEB128)
+//!          frames of S2, each with up to 1 MiB of the block; the first one only names the format
+//! end 8    the last checksum of the block, as it is
+//! ```
 
 use std::ops::Range;
 
@@ -9,11 +13,14 @@ use crate::jetstream::api::filestore::records::CHECKSUM_BYTES;
 use crate::storage::log::format::varint::Reader;
 use crate::wire::s2;
 
-const PACKED: &[u8] = b"cmp";
-const PACKED_BY_S2: u8 = 1;
+const PACKED: &[u8] = b"cmp\x01";
+/// The first frame is within so many bytes.
+const HEAD_BYTES_MAX: usize = 20;
 
 /// The largest block that is believed. The server begins another one at 8 MiB, and messages have 64 MiB at most.
 pub(super) const BLOCK_BYTES_MAX: usize = 256 << 20;
+/// Places of a block that are unpacked in vain to find frames behind damage.
+const TRIES_MAX: usize = 1024;
 
 /// The content of a block.
 #[derive(Debug, Default)]
@@ -21,46 +28,66 @@ pub(super) struct Content {
     pub(super) bytes: Vec<u8>,
     /// It is other than that of the file.
     pub(super) is_packed: bool,
-    /// Where the file cannot be unpacked. What was there is missing.
+    /// Where the file is damaged. What was packed there is wrong in part, or missing.
     pub(super) damaged: Vec<Range<usize>>,
 }
 
 impl Content {
     pub(super) fn of(file: Vec<u8>) -> Self {
-        let Some((&[method], rest)) = file.strip_prefix(PACKED).and_then(|rest| rest.split_first_chunk()) else {
-            return Self { bytes: file, ..Self::default() };
-        };
+        let Some(begin) = first_data(&file) else { return Self { bytes: file, ..Self::default() } };
         let mut content = Self { is_packed: true, ..Self::default() };
-        let mut reader = Reader::new(rest);
-        let length = reader.number().unwrap_or(0);
-        let Some((packed, checksum)) = reader.rest().split_last_chunk::<CHECKSUM_BYTES>() else {
-            content.damaged.push(0..file.len());
-            return content;
-        };
-        content.bytes.reserve((length as usize).min(BLOCK_BYTES_MAX));
-        if method == PACKED_BY_S2 {
-            content.unpack(packed, file.len() - CHECKSUM_BYTES - packed.len());
-        } else {
-            content.bytes.extend_from_slice(packed);
+        match file.split_last_chunk::<CHECKSUM_BYTES>().filter(|(packed, _)| packed.len() >= begin) {
+            Some((packed, checksum)) => {
+                content.unpack(packed, begin);
+                content.bytes.extend_from_slice(checksum);
+            }
+            None => content.damaged.push(0..file.len()),
         }
-        content.bytes.extend_from_slice(checksum);
         content
     }
 
-    /// Each frame by itself, so that damage costs no more than that. The first one begins at `at` of the file.
-    fn unpack(&mut self, mut packed: &[u8], mut at: usize) {
-        while let Some(bytes) = s2::frame_bytes(packed)
-            && self.bytes.len() < BLOCK_BYTES_MAX
-        {
-            let bytes = bytes.min(packed.len());
-            let (frame, rest) = packed.split_at(bytes);
-            if s2::unpack(frame, &mut self.bytes).is_err() {
-                self.damaged.push(at..at + bytes);
+    /// Unpacks the frames from `at` on. Of a damaged one it keeps what can be had: each record has a checksum too.
+    fn unpack(&mut self, packed: &[u8], mut at: usize) {
+        let mut tries = TRIES_MAX;
+        while at < packed.len() && self.bytes.len() < BLOCK_BYTES_MAX {
+            if let Some(frame) = data_frame(&packed[at..]).filter(|frame| s2::unpack(frame, &mut self.bytes).is_ok()) {
+                at += frame.len();
+                continue;
             }
-            (packed, at) = (rest, at + bytes);
+            let next = (at + 1..packed.len()).find(|at| is_sound(&packed[*at..], &mut tries)).unwrap_or(packed.len());
+            s2::salvage(&packed[at..next], &mut self.bytes);
+            self.damaged.push(at..next);
+            at = next;
         }
-        if !packed.is_empty() {
-            self.damaged.push(at..at + packed.len());
+        if at < packed.len() {
+            self.damaged.push(at..packed.len());
         }
     }
+}
+
+/// Where the frames with data begin, if the block is packed. Either of its two marks will do.
+fn first_data(file: &[u8]) -> Option<usize> {
+    let head = &file[..file.len().min(HEAD_BYTES_MAX)];
+    let first_frame = memchr::memmem::find(head, s2::IDENTIFIER).or_else(|| {
+        let mut reader = Reader::new(file.strip_prefix(PACKED)?);
+        reader.number().ok()?;
+        Some(file.len() - reader.rest().len())
+    });
+    Some(first_frame? + s2::IDENTIFIER.len())
+}
+
+/// The frame that begins here, if it is whole and claims to have data.
+fn data_frame(rest: &[u8]) -> Option<&[u8]> {
+    rest.get(..s2::frame_bytes(rest)?).filter(|frame| s2::has_data(frame))
+}
+
+/// Whether a sound frame begins here. It is unpacked only if the end or another frame follows.
+fn is_sound(rest: &[u8], tries: &mut usize) -> bool {
+    let Some(frame) = data_frame(rest).filter(|_| *tries > 0) else { return false };
+    if frame.len() < rest.len() && data_frame(&rest[frame.len()..]).is_none() {
+        return false;
+    }
+    let is_sound = s2::unpack(frame, &mut Vec::new()).is_ok();
+    *tries -= usize::from(!is_sound);
+    is_sound
 }

@@ -14,13 +14,14 @@ use super::consumers::{self, Consumer};
 use super::found::Found;
 use super::packed::{BLOCK_BYTES_MAX, Content};
 use crate::base::clock::Time;
-use crate::base::subject::is_valid_literal;
+use crate::base::subject::is_blank;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::filestore::index::{self, Index};
 use crate::jetstream::api::filestore::records::{Record, Records, checksum, key_of};
 use crate::jetstream::api::time::WireTime;
+use crate::storage::stream::SUBJECT_BYTES_MAX;
 
 const META: &str = "meta.inf";
 const META_SUM: &str = "meta.sum";
@@ -189,8 +190,7 @@ impl Stored {
         for block in &self.blocks {
             // What is damaged is told when the messages are read.
             let Ok(content) = self.read(*block) else { continue };
-            let mut records = Records::new(&self.config.name, *block, &content.bytes);
-            while let Some(record) = records.next() {
+            for record in Records::new(&self.config.name, *block, &content.bytes) {
                 last = last.max(record.seq_and_time());
                 let end = ends.entry(*block).or_insert(0);
                 *end = record.seq_and_time().0.max(*end);
@@ -257,13 +257,14 @@ impl Stored {
                 }
             };
             let mut records = Records::new(&self.config.name, *block, &content.bytes);
-            while let Some(record) = records.next() {
+            for record in &mut records {
                 let Record::Message { seq, time, subject, headers, payload } = record else { continue };
                 if seq <= last || !self.is_live(*block, seq) {
                     continue;
                 }
                 last = seq;
-                if !is_valid_literal(subject) {
+                // Wildcards are no flaw: clients may publish them.
+                if subject.is_empty() || subject.len() > SUBJECT_BYTES_MAX || subject.iter().copied().any(is_blank) {
                     damages.add(&path, format_args!("message {seq} has no valid subject"));
                     continue;
                 }

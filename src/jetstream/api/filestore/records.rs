@@ -25,8 +25,8 @@ const HAS_HEADERS: u32 = 1 << 31;
 const ERASED: u64 = 1 << 63;
 const DELETION: u64 = 1 << 62;
 
-/// How far numbers may jump where a sound record is looked for behind damage.
-const JUMP_MAX: u64 = 1 << 24;
+/// The times that records are taken to have where one is looked for behind damage: the years 2006 to 2116.
+const LIKELY_TIMES: Range<Time> = 1 << 60..1 << 62;
 /// How much may be read to find one, in lengths of the block.
 const SEARCH_LENGTHS: usize = 8;
 
@@ -73,12 +73,70 @@ impl Record<'_> {
     }
 }
 
+/// The fields that a record begins with.
+struct Head {
+    bytes: usize,
+    has_headers: bool,
+    seq: u64,
+    time: Time,
+    subject_bytes: usize,
+}
+
+impl Head {
+    /// `None` unless all of the record is there.
+    fn of(rest: &[u8]) -> Option<Self> {
+        let bytes = record_bytes(rest).filter(|bytes| (HEAD_BYTES + CHECKSUM_BYTES..=rest.len()).contains(bytes))?;
+        let mut fields = Reader::new(rest);
+        Some(Self {
+            bytes,
+            has_headers: u32::from_le_bytes(fields.array().ok()?) & HAS_HEADERS != 0,
+            seq: u64::from_le_bytes(fields.array().ok()?),
+            time: i64::from_le_bytes(fields.array().ok()?),
+            subject_bytes: usize::from(u16::from_le_bytes(fields.array().ok()?)),
+        })
+    }
+}
+
+/// The key for the checksums in a block of a stream.
+pub(crate) fn key_of_block(stream: &str, number: u32) -> Key {
+    key_of(&format!("{stream}-{number}"))
+}
+
+/// The length that the record at the beginning of `rest` claims to have.
+pub(crate) fn record_bytes(rest: &[u8]) -> Option<usize> {
+    Some((u32::from_le_bytes(*rest.first_chunk()?) & !HAS_HEADERS) as usize)
+}
+
+/// The record at the beginning of `rest` and its length, if it is whole and sound.
+pub(crate) fn record(key: Key, rest: &[u8]) -> Option<(Record<'_>, usize)> {
+    let Head { bytes, has_headers, seq, time, subject_bytes } = Head::of(rest)?;
+    let (body, checksum_there) = rest[HEAD_BYTES..bytes].split_last_chunk::<CHECKSUM_BYTES>()?;
+    let (subject, mut payload) = body.split_at_checked(subject_bytes)?;
+    let mut headers_bytes = 0;
+    if has_headers {
+        let (length, rest) = payload.split_first_chunk()?;
+        (headers_bytes, payload) = (u32::from_le_bytes(*length) as usize, rest);
+    }
+    if checksum(key, &[&rest[4..20], subject, payload]) != *checksum_there {
+        return None;
+    }
+    let number = seq & !(ERASED | DELETION);
+    let record = if seq & DELETION != 0 {
+        Record::Deletion { seq: number, time }
+    } else if seq & ERASED != 0 || seq == 0 {
+        Record::Erased { seq: number, time }
+    } else {
+        let (headers, payload) = payload.split_at_checked(headers_bytes)?;
+        Record::Message { seq, time, subject, headers, payload }
+    };
+    Some((record, bytes))
+}
+
 /// The records of a block. What is damaged is passed over.
 pub(crate) struct Records<'a> {
     key: Key,
     block: &'a [u8],
     at: usize,
-    last: u64,
     /// Bytes that may still be read to find sound records.
     budget: usize,
     /// Where there are none.
@@ -87,65 +145,43 @@ pub(crate) struct Records<'a> {
 
 impl<'a> Records<'a> {
     pub(crate) fn new(stream: &str, number: u32, block: &'a [u8]) -> Self {
-        let key = key_of(&format!("{stream}-{number}"));
         let budget = block.len().saturating_mul(SEARCH_LENGTHS);
-        Self { key, block, at: 0, last: 0, budget, damaged: Vec::new() }
+        Self { key: key_of_block(stream, number), block, at: 0, budget, damaged: Vec::new() }
     }
 
-    pub(crate) fn next(&mut self) -> Option<Record<'a>> {
-        let begin = self.at;
+    /// Goes on to the next sound record, or to the end.
+    fn pass_damage(&mut self) {
+        let (begin, end) = (self.at, self.block.len());
+        self.at = (begin + 1..end).find(|at| self.is_sound(*at)).unwrap_or(end);
+        self.damaged.push(begin..self.at);
+    }
+
+    /// Whether a record begins here. Any four bytes of a payload may look like a length, so the checksum is computed
+    /// only where the time is likely and another length follows.
+    fn is_sound(&mut self, at: usize) -> bool {
+        let rest = &self.block[at..];
+        let Some(Head { bytes, seq, time, .. }) = Head::of(rest) else { return false };
+        let is_timely = LIKELY_TIMES.contains(&time) || time == 0 && seq & (ERASED | DELETION) != 0;
+        if !is_timely || bytes > self.budget || bytes < rest.len() && Head::of(&rest[bytes..]).is_none() {
+            return false;
+        }
+        let is_sound = record(self.key, rest).is_some();
+        self.budget -= if is_sound { 0 } else { bytes };
+        is_sound
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Record<'a>;
+
+    fn next(&mut self) -> Option<Record<'a>> {
         while self.at < self.block.len() {
-            if let Some((record, bytes)) = self.record(begin != self.at) {
-                if begin != self.at {
-                    self.damaged.push(begin..self.at);
-                }
+            if let Some((record, bytes)) = record(self.key, &self.block[self.at..]) {
                 self.at += bytes;
-                self.last = self.last.max(record.seq_and_time().0);
                 return Some(record);
             }
-            self.at += 1;
-        }
-        if begin != self.at {
-            self.damaged.push(begin..self.at);
+            self.pass_damage();
         }
         None
-    }
-
-    /// The record that begins here, if a sound one does, and its length.
-    fn record(&mut self, is_search: bool) -> Option<(Record<'a>, usize)> {
-        let rest = &self.block[self.at..];
-        let (head, _) = rest.split_first_chunk::<HEAD_BYTES>()?;
-        let mut fields = Reader::new(head);
-        let length = u32::from_le_bytes(fields.array().ok()?);
-        let seq = u64::from_le_bytes(fields.array().ok()?);
-        let time = i64::from_le_bytes(fields.array().ok()?);
-        let subject_bytes = usize::from(u16::from_le_bytes(fields.array().ok()?));
-        let number = seq & !(ERASED | DELETION);
-        let bytes = (length & !HAS_HEADERS) as usize;
-        let (body, checksum_there) = rest.get(HEAD_BYTES..bytes)?.split_last_chunk::<CHECKSUM_BYTES>()?;
-        if is_search {
-            if number == 0 || number > self.last.saturating_add(JUMP_MAX) || self.budget < bytes {
-                return None;
-            }
-            self.budget -= bytes;
-        }
-        let (subject, mut payload) = body.split_at_checked(subject_bytes)?;
-        let mut headers_bytes = 0;
-        if length & HAS_HEADERS != 0 {
-            let (length, rest) = payload.split_first_chunk()?;
-            (headers_bytes, payload) = (u32::from_le_bytes(*length) as usize, rest);
-        }
-        if checksum(self.key, &[&head[4..20], subject, payload]) != *checksum_there {
-            return None;
-        }
-        let record = if seq & DELETION != 0 {
-            Record::Deletion { seq: number, time }
-        } else if seq & ERASED != 0 || seq == 0 {
-            Record::Erased { seq: number, time }
-        } else {
-            let (headers, payload) = payload.split_at_checked(headers_bytes)?;
-            Record::Message { seq, time, subject, headers, payload }
-        };
-        Some((record, bytes))
     }
 }
