@@ -4,8 +4,9 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::cipher::{Keyring, opened};
 use super::found::folders;
-use super::stream::{Damages, meta};
+use super::stream::{Damages, META_KEY, meta};
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
@@ -29,7 +30,13 @@ pub(super) struct Consumer {
 }
 
 /// The consumers of a stream.
-pub(super) fn read(stream: &StreamConfig, path: &Path, last_seq: u64, damages: &mut Damages) -> Vec<Consumer> {
+pub(super) fn read(
+    stream: &StreamConfig,
+    path: &Path,
+    keyring: &Keyring,
+    last_seq: u64,
+    damages: &mut Damages,
+) -> Vec<Consumer> {
     let path = path.join(FOLDER);
     if !path.exists() {
         return Vec::new();
@@ -40,7 +47,7 @@ pub(super) fn read(stream: &StreamConfig, path: &Path, last_seq: u64, damages: &
     });
     let mut consumers = Vec::new();
     for (name, path) in folders {
-        match consumer(stream, name, &path, last_seq, damages) {
+        match consumer(stream, name, &path, keyring, last_seq, damages) {
             Ok(consumer) => consumers.extend(consumer),
             Err(why) => damages.add(&path, format_args!("{why}; the consumer is left out")),
         }
@@ -53,10 +60,12 @@ fn consumer(
     stream: &StreamConfig,
     name: String,
     path: &Path,
+    keyring: &Keyring,
     last_seq: u64,
     damages: &mut Damages,
 ) -> Result<Option<Consumer>, String> {
-    let mut config = meta(path, &format!("{}/{name}", stream.name), damages)?;
+    let key = keyring.unlock(&path.join(META_KEY), &format!("{}.{name}", stream.name))?;
+    let mut config = meta(path, &format!("{}/{name}", stream.name), key.as_ref(), damages)?;
     let created = config.remove("Created").and_then(|time| serde_json::from_value(time).ok()).unwrap_or_default();
     if config.get("direct") == Some(&Value::Bool(true)) {
         return Ok(None);
@@ -69,10 +78,9 @@ fn consumer(
     checked.map_err(|error| error.description.into_owned())?;
     let file = path.join(STATE);
     // Versions before 2.11 write it when something has been delivered.
+    let decode = |file| filestore::consumer::read(&opened(key.as_ref(), file)?, last_seq).ok();
     let state = match regular_file::read(&file, STATE_BYTES_MAX) {
-        Ok(state) => state
-            .map(|state| filestore::consumer::read(&state, last_seq).map_err(|_| "it makes no sense".to_owned()))
-            .transpose(),
+        Ok(state) => state.map(|state| decode(state).ok_or_else(|| "it makes no sense".to_owned())).transpose(),
         Err(error) => Err(error.to_string()),
     };
     let state = state.unwrap_or_else(|why| {

@@ -13,9 +13,11 @@
 //! So a stream comes in as it does from a client with a snapshot, and is checked in the same way. Nothing is ever
 //! written to the directory of nats-server. What is damaged there is told with its place, and the rest is taken.
 
+mod blocks;
 mod broker;
 mod channel_files;
 mod channels;
+mod cipher;
 mod client;
 mod consumers;
 mod found;

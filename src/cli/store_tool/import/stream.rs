@@ -2,34 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use data_encoding::HEXLOWER;
 use roaring::RoaringTreemap;
 use serde_json::{Map, Value, json};
 
+use super::blocks::Blocks;
+use super::cipher::{FileKey, Keyring, opened};
 use super::consumers::{self, Consumer};
 use super::found::Found;
-use super::packed::{BLOCK_BYTES_MAX, Content};
 use crate::base::clock::Time;
 use crate::base::subject::is_blank;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::filestore::index::{self, Index};
-use crate::jetstream::api::filestore::records::{Record, Records, checksum, key_of};
+use crate::jetstream::api::filestore::records::{Record, checksum, key_of};
 use crate::jetstream::api::time::WireTime;
 use crate::storage::stream::SUBJECT_BYTES_MAX;
 
 const META: &str = "meta.inf";
 const META_SUM: &str = "meta.sum";
-const META_KEY: &str = "meta.key";
+pub(super) const META_KEY: &str = "meta.key";
 const META_BYTES_MAX: usize = 16 << 20;
-const MESSAGES: &str = "msgs";
-/// What takes the place of the messages when they are purged. If the server ended before that, it counts already.
-const MESSAGES_AFTER_PURGE: &str = "__new_msgs__";
 const INDEX: &str = "index.db";
 const INDEX_BYTES_MAX: usize = 1 << 30;
 
@@ -69,24 +65,31 @@ impl Damages {
 /// # Errors
 /// It cannot.
 pub(super) fn check_key(found: &Found) -> Result<(), String> {
-    if found.path.join(META_KEY).exists() { Err("it is encrypted".to_owned()) } else { Ok(()) }
+    key_of_stream(found).map(drop)
+}
+
+fn key_of_stream(found: &Found) -> Result<Option<FileKey>, String> {
+    Keyring::of(found).unlock(&found.path.join(META_KEY), &found.name)
 }
 
 /// The configuration in a folder of a stream or consumer, without what nats-server keeps beside it.
 ///
 /// # Errors
 /// There is none that can be read.
-pub(super) fn meta(folder: &Path, name: &str, damages: &mut Damages) -> Result<Map<String, Value>, String> {
-    if folder.join(META_KEY).exists() {
-        return Err("it is encrypted, and the key is that server's: copy it with `nats stream backup`".to_owned());
-    }
+pub(super) fn meta(
+    folder: &Path,
+    name: &str,
+    key: Option<&FileKey>,
+    damages: &mut Damages,
+) -> Result<Map<String, Value>, String> {
     let path = folder.join(META);
     let failed = |what: &dyn fmt::Display| format!("{}: {what}", path.display());
     let text = match regular_file::read(&path, META_BYTES_MAX) {
         Ok(text) => text.ok_or_else(|| failed(&"it is missing"))?,
         Err(error) => return Err(failed(&error)),
     };
-    let mut config: Map<String, Value> = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
+    let json = opened(key, text.clone()).ok_or_else(|| failed(&"it cannot be decrypted"))?;
+    let mut config: Map<String, Value> = serde_json::from_slice(&json).map_err(|error| failed(&error))?;
     let sum = regular_file::read(&folder.join(META_SUM), META_BYTES_MAX).ok().flatten();
     if sum.as_deref() != Some(HEXLOWER.encode(&checksum(key_of(name), &[&text])).as_bytes()) {
         damages.add(&path, format_args!("{META_SUM} has another checksum; look whether the configuration is right"));
@@ -110,9 +113,7 @@ pub(super) struct Stored {
     pub(super) config: StreamConfig,
     created: Value,
     consumers: Vec<Consumer>,
-    /// Where the blocks are, and their numbers.
-    messages: PathBuf,
-    blocks: Vec<u32>,
+    blocks: Blocks,
     live: Live,
     /// The last number that was given, and when.
     last: (u64, Time),
@@ -124,29 +125,23 @@ impl Stored {
     /// # Errors
     /// Why the stream cannot be taken.
     pub(super) fn open(found: &Found, damages: &mut Damages) -> Result<Self, String> {
-        let mut config = meta(&found.path, &found.name, damages)?;
+        let (keyring, key) = (Keyring::of(found), key_of_stream(found)?);
+        let mut config = meta(&found.path, &found.name, key.as_ref(), damages)?;
         let created = config.remove("Created").unwrap_or_default();
         let config: StreamConfig = serde_json::from_value(Value::Object(config)).map_err(|error| error.to_string())?;
         // The name becomes part of protocol lines.
         if config.name.contains([' ', '\t', '\r', '\n']) {
             return Err(format!("{:?} is not a valid name of a stream", config.name));
         }
-        let after_purge = found.path.join(MESSAGES_AFTER_PURGE);
-        let mut messages = found.path.join(MESSAGES);
-        let mut blocks = blocks(&after_purge).unwrap_or_default();
-        if blocks.is_empty() {
-            blocks = self::blocks(&messages).map_err(|error| format!("{}: {error}", messages.display()))?;
-        } else {
-            messages = after_purge;
-        }
+        let blocks = Blocks::find(&found.path, &config.name, &keyring)?;
         let consumers = Vec::new();
         let live = Live::AllBut(RoaringTreemap::new());
-        let mut stored = Self { config, created, consumers, messages, blocks, live, last: (0, 0) };
-        let mut index = stored.index();
-        let newest = stored.blocks.last().copied().unwrap_or(0);
+        let mut stored = Self { config, created, consumers, blocks, live, last: (0, 0) };
+        let mut index = stored.index(key.as_ref());
+        let newest = stored.blocks.numbers.last().copied().unwrap_or(0);
         for (block, extent) in index.iter().flat_map(|index| &index.blocks) {
             if let Some((first, last)) = extent.ends().filter(|_| *block > newest) {
-                damages.add(&stored.path_of(*block), format_args!("missing, with messages {first} to {last}"));
+                damages.add(&stored.blocks.path_of(*block), format_args!("missing, with messages {first} to {last}"));
             }
         }
         // However old it is: a number that was given once is not given again.
@@ -155,7 +150,7 @@ impl Stored {
             Some(index) => stored.live = Live::Indexed(index),
             None => stored.find_deletions(index.as_ref(), damages),
         }
-        stored.consumers = consumers::read(&stored.config, &found.path, stored.last.0, damages);
+        stored.consumers = consumers::read(&stored.config, &found.path, &keyring, stored.last.0, damages);
         Ok(stored)
     }
 
@@ -170,16 +165,16 @@ impl Stored {
         self.consumers.iter().filter(|consumer| consumer.state.is_none())
     }
 
-    fn index(&self) -> Option<Index> {
-        let file = regular_file::read(&self.messages.join(INDEX), INDEX_BYTES_MAX).ok()??;
-        index::read(&self.config.name, &file)
+    fn index(&self, key: Option<&FileKey>) -> Option<Index> {
+        let file = regular_file::read(&self.blocks.folder.join(INDEX), INDEX_BYTES_MAX).ok()??;
+        index::read(&opened(key, index::checked(&self.config.name, &file)?.to_vec())?)
     }
 
     /// Whether the index is as new as the blocks.
     fn is_current(&self, index: &Index) -> bool {
         let (last, end) = index.end;
-        let block = regular_file::read(&self.path_of(last), BLOCK_BYTES_MAX).ok().flatten();
-        self.blocks.last() == Some(&last) && block.is_some_and(|block| block.ends_with(&end))
+        self.blocks.numbers.last() == Some(&last)
+            && self.blocks.read(last).is_ok_and(|block| block.bytes.ends_with(&end))
     }
 
     /// Without an index the blocks have to tell which messages are gone, and how far the numbers went. What an `index` of
@@ -187,10 +182,10 @@ impl Stored {
     fn find_deletions(&mut self, index: Option<&Index>, damages: &mut Damages) {
         let (mut deleted, mut last) = (RoaringTreemap::new(), self.last);
         let mut ends = BTreeMap::new();
-        for block in &self.blocks {
+        for block in &self.blocks.numbers {
             // What is damaged is told when the messages are read.
-            let Ok(content) = self.read(*block) else { continue };
-            for record in Records::new(&self.config.name, *block, &content.bytes) {
+            let Ok(content) = self.blocks.read(*block) else { continue };
+            for record in self.blocks.records(*block, &content) {
                 last = last.max(record.seq_and_time());
                 let end = ends.entry(*block).or_insert(0);
                 *end = record.seq_and_time().0.max(*end);
@@ -209,17 +204,11 @@ impl Stored {
 
     fn report_cut(&self, block: u32, end: u64, lost: u64, damages: &mut Damages) {
         if lost > 0 {
-            damages.add(&self.path_of(block), format_args!("cut off behind message {end}: {lost} more are missing"));
+            damages.add(
+                &self.blocks.path_of(block),
+                format_args!("cut off behind message {end}: {lost} more are missing"),
+            );
         }
-    }
-
-    fn path_of(&self, block: u32) -> PathBuf {
-        self.messages.join(format!("{block}.blk"))
-    }
-
-    fn read(&self, block: u32) -> io::Result<Content> {
-        let file = regular_file::read(&self.path_of(block), BLOCK_BYTES_MAX)?;
-        file.map(Content::of).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn is_live(&self, block: u32, seq: u64) -> bool {
@@ -247,16 +236,16 @@ impl Stored {
         }
         let (mut count, mut last) = (0, 0);
         self.tell_missing(damages);
-        for block in &self.blocks {
-            let path = self.path_of(*block);
-            let content = match self.read(*block) {
+        for block in &self.blocks.numbers {
+            let path = self.blocks.path_of(*block);
+            let content = match self.blocks.read(*block) {
                 Ok(content) => content,
                 Err(error) => {
                     damages.add(&path, error);
                     continue;
                 }
             };
-            let mut records = Records::new(&self.config.name, *block, &content.bytes);
+            let mut records = self.blocks.records(*block, &content);
             for record in &mut records {
                 let Record::Message { seq, time, subject, headers, payload } = record else { continue };
                 if seq <= last || !self.is_live(*block, seq) {
@@ -299,20 +288,9 @@ impl Stored {
     fn tell_missing(&self, damages: &mut Damages) {
         let Live::Indexed(index) = &self.live else { return };
         for (block, extent) in &index.blocks {
-            if let Some((first, last)) = extent.ends().filter(|_| self.blocks.binary_search(block).is_err()) {
-                damages.add(&self.path_of(*block), format_args!("missing, with messages {first} to {last}"));
+            if let Some((first, last)) = extent.ends().filter(|_| self.blocks.numbers.binary_search(block).is_err()) {
+                damages.add(&self.blocks.path_of(*block), format_args!("missing, with messages {first} to {last}"));
             }
         }
     }
-}
-
-/// The numbers of the blocks in a folder.
-fn blocks(folder: &Path) -> io::Result<Vec<u32>> {
-    let mut blocks = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let name = entry?.file_name();
-        blocks.extend(name.to_str().and_then(|name| name.strip_suffix(".blk")?.parse::<u32>().ok()));
-    }
-    blocks.sort_unstable();
-    Ok(blocks)
 }

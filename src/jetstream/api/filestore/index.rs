@@ -65,12 +65,14 @@ pub(crate) struct Index {
     pub(crate) end: (u32, [u8; 8]),
 }
 
-/// Reads the file; `None` if it makes no sense.
-pub(crate) fn read(stream: &str, file: &[u8]) -> Option<Index> {
+/// The content of the file, if its checksum is right. That of an encrypted stream is sealed.
+pub(crate) fn checked<'a>(stream: &str, file: &'a [u8]) -> Option<&'a [u8]> {
     let (content, sum) = file.split_last_chunk::<8>()?;
-    if checksum(key_of(stream), &[content]) != *sum {
-        return None;
-    }
+    (checksum(key_of(stream), &[content]) == *sum).then_some(content)
+}
+
+/// Reads the content of the file; `None` if it makes no sense.
+pub(crate) fn read(content: &[u8]) -> Option<Index> {
     match content.split_first_chunk() {
         Some(([MAGIC, version @ 1..=VERSION_MAX], content)) => decode(*version, content).ok(),
         _ => None,
