@@ -103,8 +103,8 @@ pub(super) fn meta(
 enum Live {
     /// Those of the index.
     Indexed(Index),
-    /// All but these, and what is beyond the limits.
-    AllBut(RoaringTreemap),
+    /// All but those with a record of their deletion, those that an earlier index lacks, and what is beyond the limits.
+    AllBut(RoaringTreemap, Option<Index>),
 }
 
 /// A stream as its files have it.
@@ -135,7 +135,7 @@ impl Stored {
         }
         let blocks = Blocks::find(&found.path, &config.name, &keyring)?;
         let consumers = Vec::new();
-        let live = Live::AllBut(RoaringTreemap::new());
+        let live = Live::AllBut(RoaringTreemap::new(), None);
         let mut stored = Self { config, created, consumers, blocks, live, last: (0, 0) };
         let mut index = stored.index(key.as_ref());
         let newest = stored.blocks.numbers.last().copied().unwrap_or(0);
@@ -148,7 +148,7 @@ impl Stored {
         stored.last = index.as_ref().map_or((0, 0), |index| index.last);
         match index.take_if(|index| stored.is_current(index)) {
             Some(index) => stored.live = Live::Indexed(index),
-            None => stored.find_deletions(index.as_ref(), damages),
+            None => stored.find_deletions(index, damages),
         }
         stored.consumers = consumers::read(&stored.config, &found.path, &keyring, stored.last.0, damages);
         Ok(stored)
@@ -172,14 +172,13 @@ impl Stored {
 
     /// Whether the index is as new as the blocks.
     fn is_current(&self, index: &Index) -> bool {
-        let (last, end) = index.end;
-        self.blocks.numbers.last() == Some(&last)
-            && self.blocks.read(last).is_ok_and(|block| block.bytes.ends_with(&end))
+        let is_end = |last: &u32| self.blocks.read(*last).is_ok_and(|block| index.is_current(*last, &block.bytes));
+        self.blocks.numbers.last().is_some_and(is_end)
     }
 
     /// Without an index the blocks have to tell which messages are gone, and how far the numbers went. What an `index` of
     /// before has behind the end of a block is lost, unless it was deleted since.
-    fn find_deletions(&mut self, index: Option<&Index>, damages: &mut Damages) {
+    fn find_deletions(&mut self, index: Option<Index>, damages: &mut Damages) {
         let (mut deleted, mut last) = (RoaringTreemap::new(), self.last);
         let mut ends = BTreeMap::new();
         for block in &self.blocks.numbers {
@@ -199,7 +198,8 @@ impl Stored {
                 self.report_cut(*block, *end, extent.count_after(*end, &deleted), damages);
             }
         }
-        (self.live, self.last) = (Live::AllBut(deleted), last);
+        let earlier = index.filter(|index| ends.values().any(|end| *end >= index.last.0));
+        (self.live, self.last) = (Live::AllBut(deleted, earlier), last);
     }
 
     fn report_cut(&self, block: u32, end: u64, lost: u64, damages: &mut Damages) {
@@ -213,8 +213,10 @@ impl Stored {
 
     fn is_live(&self, block: u32, seq: u64) -> bool {
         match &self.live {
-            Live::Indexed(index) => index.blocks.get(&block).is_some_and(|extent| extent.has(seq)),
-            Live::AllBut(deleted) => !deleted.contains(seq),
+            Live::Indexed(index) => !index.has_removed(block, seq),
+            Live::AllBut(deleted, earlier) => {
+                !deleted.contains(seq) && !earlier.as_ref().is_some_and(|index| index.has_removed(block, seq))
+            }
         }
     }
 

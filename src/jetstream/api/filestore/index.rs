@@ -32,12 +32,15 @@ const SET_MAGIC: u8 = 22;
 pub(crate) struct Extent {
     first: u64,
     last: u64,
-    deleted: RoaringTreemap,
+    /// Bits for 64 numbers each, behind the first of them, in ascending order: as large as in the file, at most twice.
+    deleted: Vec<(u64, u64)>,
 }
 
 impl Extent {
-    pub(crate) fn has(&self, seq: u64) -> bool {
-        (self.first..=self.last).contains(&seq) && !self.deleted.contains(seq)
+    fn has(&self, seq: u64) -> bool {
+        let word = self.deleted[..self.deleted.partition_point(|(base, _)| *base <= seq)].last();
+        let is_deleted = word.is_some_and(|(base, bits)| seq - base < 64 && (bits >> (seq - base)) & 1 == 1);
+        (self.first..=self.last).contains(&seq) && !is_deleted
     }
 
     /// How many messages it has after `seq`, without those that were `deleted_since`.
@@ -46,14 +49,19 @@ impl Extent {
         if seq >= self.last {
             return 0;
         }
-        let deleted = &self.deleted | deleted_since;
-        self.last - seq - (deleted.rank(self.last) - deleted.rank(seq))
+        let numbers = |&(base, bits): &(u64, u64)| {
+            (0..64).filter(move |bit| (bits >> bit) & 1 == 1).map(move |bit| base.saturating_add(bit))
+        };
+        let deleted = self.deleted.iter().flat_map(numbers).filter(|gone| (seq + 1..=self.last).contains(gone));
+        let since = deleted_since.iter().filter(|gone| *gone > seq && self.has(*gone));
+        (self.last - seq).saturating_sub(deleted.chain(since).count() as u64)
     }
 
     /// First and last number, if there are messages.
     pub(crate) fn ends(&self) -> Option<(u64, u64)> {
         let numbers = (self.last + 1).saturating_sub(self.first);
-        (numbers > self.deleted.len()).then_some((self.first, self.last))
+        let deleted: u64 = self.deleted.iter().map(|(_, bits)| u64::from(bits.count_ones())).sum();
+        (numbers > deleted).then_some((self.first, self.last))
     }
 }
 
@@ -62,7 +70,21 @@ pub(crate) struct Index {
     pub(crate) last: (u64, Time),
     pub(crate) blocks: BTreeMap<u32, Extent>,
     /// The number of the last block, and how it ended.
-    pub(crate) end: (u32, [u8; 8]),
+    end: (u32, [u8; 8]),
+}
+
+impl Index {
+    /// Whether it was written when `block` was the last one and ended with `tail`, so that nothing was stored or deleted
+    /// since.
+    pub(crate) fn is_current(&self, block: u32, tail: &[u8]) -> bool {
+        self.end == (block, tail.last_chunk().copied().unwrap_or_default())
+    }
+
+    /// Whether a message of a block was gone when the index was written. That stays true however old the index is. But an
+    /// index that is ahead of the blocks must not be asked: what has replaced the message may be missing there.
+    pub(crate) fn has_removed(&self, block: u32, seq: u64) -> bool {
+        seq <= self.last.0 && block <= self.end.0 && !self.blocks.get(&block).is_some_and(|extent| extent.has(seq))
+    }
 }
 
 /// The content of the file, if its checksum is right. That of an encrypted stream is sealed.
@@ -100,7 +122,7 @@ fn decode(version: u8, content: &[u8]) -> Result<Index, ReadError> {
         for _ in 2..=version.min(3) {
             let _with_lifetime_or_schedule = reader.number()?;
         }
-        let deleted = if deleted > 0 { set(&mut reader)? } else { RoaringTreemap::new() };
+        let deleted = if deleted > 0 { set(&mut reader)? } else { Vec::new() };
         blocks.insert(block, Extent { first, last: last.min(u64::MAX - 1), deleted });
     }
     Ok(Index { last, blocks, end: (reader.small()?, reader.array()?) })
@@ -108,24 +130,22 @@ fn decode(version: u8, content: &[u8]) -> Result<Index, ReadError> {
 
 /// A set of numbers: 22, the version, counts of nodes and of numbers (4 bytes each), and the nodes: the number at which
 /// each begins, its bits in words, and its height in a tree (2 bytes). Version 1 has 64 words in a node, version 2 has 32.
-fn set(reader: &mut Reader<'_>) -> Result<RoaringTreemap, ReadError> {
+fn set(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, ReadError> {
     let words = match reader.array()? {
         [SET_MAGIC, 1] => 64,
         [SET_MAGIC, 2] => 32,
         _ => return Err(ReadError::TooLarge),
     };
     let (nodes, _numbers) = (u32::from_le_bytes(reader.array()?), reader.array::<4>()?);
-    let mut set = RoaringTreemap::new();
+    let mut set = Vec::new();
     for _ in 0..nodes {
         let base = u64::from_le_bytes(reader.array()?);
         for word in 0..words {
-            let mut bits = u64::from_le_bytes(reader.array()?);
-            while bits != 0 {
-                set.insert(base.saturating_add(word * 64 + u64::from(bits.trailing_zeros())));
-                bits &= bits - 1;
-            }
+            let bits = u64::from_le_bytes(reader.array()?);
+            set.extend((bits != 0).then_some((base.saturating_add(word * 64), bits)));
         }
         let _height = reader.array::<2>()?;
     }
+    set.sort_unstable();
     Ok(set)
 }
