@@ -3,6 +3,9 @@
 //! An entry is the length of its name, a time, a sequence number, the lengths of headers and payload, and then name,
 //! headers and payload. Numbers are LEB128, the time is zigzag. First comes the state of the stream, then its consumers,
 //! then its messages, whose names are their subjects; an entry without a name is the last one.
+//!
+//! What is made of the files of nats-server ([`super::filestore`]) has further entries, such as [`SOURCE`]. A backup
+//! that Leat sends has none of them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,6 +22,11 @@ const MAGIC: &[u8] = b"NATSARC1";
 pub(crate) const STATE: &[u8] = b"state.json";
 /// Begins the names of entries with consumers.
 pub(crate) const CONSUMERS: &[u8] = b"consumers/";
+/// How far a source was copied; it follows the messages. The headers are its index name, and the payload is the last
+/// number in the origin, a blank, and the identity of the origin.
+pub(crate) const SOURCE: &[u8] = b"source";
+/// The schedule on the subject in the payload is due at the entry's time; it follows that message.
+pub(crate) const SCHEDULE: &[u8] = b"schedule";
 
 /// Bytes that are packed together: more would hold up the shard.
 const BLOCK_BYTES: usize = 256 << 10;

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::cipher::{Keyring, opened};
 use super::found::folders;
 use super::stream::{Damages, META_KEY, meta};
+use crate::base::subject::PatternMap;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
@@ -27,6 +28,48 @@ pub(super) struct Consumer {
     /// Where it is; `None` if it has yet to find where to begin.
     pub(super) state: Option<ConsumerState>,
     pub(super) created: WireTime,
+}
+
+/// The consumers of an interest stream, by their filters.
+#[derive(Debug)]
+pub(super) struct Interest<'a> {
+    by_filter: PatternMap<&'a Consumer>,
+    /// The last message that any of them has got.
+    delivered: u64,
+}
+
+impl Consumer {
+    fn is_done_with(&self, seq: u64) -> bool {
+        self.state.as_ref().is_some_and(|state| {
+            seq <= state.delivered.stream_seq
+                && !state.pending.contains_key(&seq)
+                && !state.redelivered.contains_key(&seq)
+        })
+    }
+}
+
+impl<'a> Interest<'a> {
+    pub(super) fn of(consumers: &'a [Consumer]) -> Self {
+        let mut by_filter = PatternMap::default();
+        for consumer in consumers {
+            let all = consumer.config.filters().next().is_none().then_some(">");
+            for filter in consumer.config.filters().map(String::as_str).chain(all) {
+                by_filter.push(filter.as_bytes(), consumer);
+            }
+        }
+        let states = consumers.iter().flat_map(|consumer| &consumer.state);
+        Self { by_filter, delivered: states.map(|state| state.delivered.stream_seq).max().unwrap_or(0) }
+    }
+
+    /// Whether a message has consumers, and all are done with it. Its removal was lost then, and nats-server would
+    /// repeat that at its start.
+    pub(super) fn is_over(&self, seq: u64, subject: &[u8]) -> bool {
+        if seq > self.delivered {
+            return false;
+        }
+        let concerned = self.by_filter.matching(subject);
+        !concerned.is_empty() && concerned.iter().all(|consumer| consumer.is_done_with(seq))
+    }
 }
 
 /// The consumers of a stream.

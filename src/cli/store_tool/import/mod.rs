@@ -13,6 +13,7 @@
 //! So a stream comes in as it does from a client with a snapshot, and is checked in the same way. Nothing is ever
 //! written to the directory of nats-server. What is damaged there is told with its place, and the rest is taken.
 
+mod batch;
 mod blocks;
 mod broker;
 mod channel_files;
@@ -25,6 +26,7 @@ mod found;
 mod fuzz;
 mod lock;
 mod packed;
+mod schedules;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -2,31 +2,38 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use roaring::RoaringTreemap;
 use serde_json::{Map, Value, json};
 
+use super::batch::{self, Staged};
 use super::blocks::Blocks;
 use super::cipher::{FileKey, Keyring, opened};
-use super::consumers::{self, Consumer};
+use super::consumers::{self, Consumer, Interest};
 use super::found::Found;
+use super::packed::Content;
+use super::schedules;
 use crate::base::clock::Time;
-use crate::base::subject::is_blank;
 use crate::io::disk::regular_file;
-use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
-use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, SCHEDULE, STATE};
+use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::filestore::index::{self, Index};
-use crate::jetstream::api::filestore::records::{Record, checksum, key_of};
+use crate::jetstream::api::filestore::records::{Record, checksum, is_stored_subject, key_of};
+use crate::jetstream::api::filestore::sources::Sources;
 use crate::jetstream::api::time::WireTime;
-use crate::storage::stream::SUBJECT_BYTES_MAX;
+use crate::storage::log::format::varint::ReadError;
+use crate::wire::headers::header_value;
 
 const META: &str = "meta.inf";
 const META_SUM: &str = "meta.sum";
 pub(super) const META_KEY: &str = "meta.key";
 const META_BYTES_MAX: usize = 16 << 20;
 const INDEX: &str = "index.db";
+const SOURCES: &str = "sources.db";
+const SCHEDULES: &str = "sched.db";
 const INDEX_BYTES_MAX: usize = 1 << 30;
 
 /// Bytes that are sent together.
@@ -48,6 +55,10 @@ impl Damages {
         } else {
             self.more += 1;
         }
+    }
+
+    fn count(&self) -> usize {
+        self.lines.len() + self.more
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -112,7 +123,11 @@ enum Live {
 pub(super) struct Stored {
     pub(super) config: StreamConfig,
     created: Value,
+    path: PathBuf,
+    keyring: Keyring,
     consumers: Vec<Consumer>,
+    /// None of them is damaged.
+    has_all_consumers: bool,
     blocks: Blocks,
     live: Live,
     /// The last number that was given, and when.
@@ -134,9 +149,10 @@ impl Stored {
             return Err(format!("{:?} is not a valid name of a stream", config.name));
         }
         let blocks = Blocks::find(&found.path, &config.name, &keyring)?;
-        let consumers = Vec::new();
+        let (path, consumers) = (found.path.clone(), Vec::new());
         let live = Live::AllBut(RoaringTreemap::new(), None);
-        let mut stored = Self { config, created, consumers, blocks, live, last: (0, 0) };
+        let mut stored =
+            Self { config, created, path, keyring, consumers, has_all_consumers: false, blocks, live, last: (0, 0) };
         let mut index = stored.index(key.as_ref());
         let newest = stored.blocks.numbers.last().copied().unwrap_or(0);
         for (block, extent) in index.iter().flat_map(|index| &index.blocks) {
@@ -150,7 +166,9 @@ impl Stored {
             Some(index) => stored.live = Live::Indexed(index),
             None => stored.find_deletions(index, damages),
         }
-        stored.consumers = consumers::read(&stored.config, &found.path, &keyring, stored.last.0, damages);
+        let before = damages.count();
+        stored.consumers = consumers::read(&stored.config, &found.path, &stored.keyring, stored.last.0, damages);
+        stored.has_all_consumers = damages.count() == before;
         Ok(stored)
     }
 
@@ -222,68 +240,106 @@ impl Stored {
 
     /// Hands the archive on in chunks, until `push` says that no more are wanted. Returns how many messages are in it.
     pub(super) fn archive(&self, damages: &mut Damages, push: &mut dyn FnMut(Vec<u8>) -> bool) -> u64 {
-        let mut writer = ArchiveWriter::new();
+        let mut output = Output { writer: ArchiveWriter::new(), push, is_wanted: true, count: 0 };
+        self.add_state(&mut output);
+        let sources = side_file(&self.path.join(SOURCES), Sources::read, damages);
+        let mut sources = sources.filter(|sources| !sources.is_ahead_of(self.last.0)).unwrap_or_default();
+        let last_headers = self.add_messages(&mut output, &mut sources, damages);
+        self.add_rest_of_batch(&mut output, &last_headers, damages);
+        sources.entries().for_each(|entry| output.add(&entry));
+        output.writer.finish();
+        output.hand_on(1);
+        output.count
+    }
+
+    fn add_state(&self, output: &mut Output<'_>) {
         let mut state = json!({ "last_seq": self.last.0, "last_ts": WireTime(Some(self.last.1)) });
         // What is missing is left out: the stream is new then.
         if self.created.is_string() {
             state["created"] = self.created.clone();
         }
-        let state = state.to_string();
-        writer.add(&ArchiveEntry { name: STATE, payload: state.as_bytes(), ..ArchiveEntry::default() });
+        output.add(&ArchiveEntry { name: STATE, payload: state.to_string().as_bytes(), ..ArchiveEntry::default() });
         for Consumer { name, config, state, created } in &self.consumers {
             let Some(state) = state else { continue };
             let name = [CONSUMERS, name.as_bytes()].concat();
             let json = json!({ "config": config, "state": state, "created": created }).to_string();
-            writer.add(&ArchiveEntry { name: &name, payload: json.as_bytes(), ..ArchiveEntry::default() });
+            output.add(&ArchiveEntry { name: &name, payload: json.as_bytes(), ..ArchiveEntry::default() });
         }
-        let (mut count, mut last) = (0, 0);
+    }
+
+    /// Returns the headers of the last message, if that may be part of an atomic batch.
+    fn add_messages(&self, output: &mut Output<'_>, sources: &mut Sources, damages: &mut Damages) -> Vec<u8> {
+        let schedules = side_file(&self.blocks.folder.join(SCHEDULES), schedules::read, damages).unwrap_or_default();
+        let is_of_interest = self.config.retention == RetentionPolicy::Interest && self.has_all_consumers;
+        let interest = is_of_interest.then(|| Interest::of(&self.consumers));
+        let (mut last, mut last_headers) = (0, Vec::new());
         self.tell_missing(damages);
         for block in &self.blocks.numbers {
             let path = self.blocks.path_of(*block);
-            let content = match self.blocks.read(*block) {
-                Ok(content) => content,
-                Err(error) => {
-                    damages.add(&path, error);
-                    continue;
-                }
-            };
+            let Ok(content) = self.blocks.read(*block).inspect_err(|error| damages.add(&path, error)) else { continue };
             let mut records = self.blocks.records(*block, &content);
             for record in &mut records {
                 let Record::Message { seq, time, subject, headers, payload } = record else { continue };
+                if !self.config.sources.is_empty() {
+                    sources.note(seq, headers);
+                }
                 if seq <= last || !self.is_live(*block, seq) {
                     continue;
                 }
                 last = seq;
-                // Wildcards are no flaw: clients may publish them.
-                if subject.is_empty() || subject.len() > SUBJECT_BYTES_MAX || subject.iter().copied().any(is_blank) {
+                if !is_stored_subject(subject) {
                     damages.add(&path, format_args!("message {seq} has no valid subject"));
-                    continue;
-                }
-                count += 1;
-                writer.add(&ArchiveEntry { name: subject, time, seq, headers, payload });
-                while writer.ready() >= CHUNK_BYTES {
-                    if !push(writer.take(CHUNK_BYTES)) {
-                        return count;
+                } else if !interest.as_ref().is_some_and(|interest| interest.is_over(seq, subject)) {
+                    output.add(&ArchiveEntry { name: subject, time, seq, headers, payload });
+                    if let Some(&time) = schedules.get(&seq) {
+                        output.add(&ArchiveEntry { name: SCHEDULE, time, payload: subject, ..ArchiveEntry::default() });
                     }
                 }
+                if self.config.allow_atomic {
+                    headers.clone_into(&mut last_headers);
+                }
             }
-            // A block that is cut between two records shows no damage of its own.
-            if content.damaged.is_empty()
-                && records.damaged.is_empty()
-                && let Live::Indexed(index) = &self.live
-                && let Some(extent) = index.blocks.get(block)
-            {
-                self.report_cut(*block, last, extent.count_after(last, &RoaringTreemap::new()), damages);
+            if !output.is_wanted {
+                break;
             }
-            let of_content = if content.is_packed { " of what is packed in it" } else { "" };
-            let places = content.damaged.iter().map(|place| (place, ""));
-            for (place, of) in places.chain(records.damaged.iter().map(|place| (place, of_content))) {
-                damages.add(&path, format_args!("damaged from byte {} to {}{of}", place.start, place.end));
-            }
+            self.tell_damage(*block, &content, &records.damaged, last, damages);
         }
-        writer.finish();
-        while writer.ready() > 0 && push(writer.take(CHUNK_BYTES)) {}
-        count
+        last_headers
+    }
+
+    fn add_rest_of_batch(&self, output: &mut Output<'_>, last_headers: &[u8], damages: &mut Damages) {
+        let Some(rest) = batch::rest(&self.path, &self.keyring, last_headers) else { return };
+        // The messages are staged as the client sent them.
+        let is_changed = |staged: &Staged| {
+            header_value(&staged.headers, "Nats-Rollup").is_some() || !is_stored_subject(&staged.subject)
+        };
+        if self.config.subject_transform.is_some() || self.config.allow_msg_counter || rest.iter().any(is_changed) {
+            let what = "the last atomic batch is stored in part; start and stop nats-server once to complete it";
+            return damages.add(&self.path, what);
+        }
+        for (seq, Staged { subject, headers, payload }) in (self.last.0.saturating_add(1)..u64::MAX).zip(&rest) {
+            output.add(&ArchiveEntry { name: subject, time: self.last.1, seq, headers, payload });
+        }
+    }
+
+    /// What is wrong with a block whose last message is `last`, and whose records are `damaged` at these places.
+    fn tell_damage(&self, block: u32, content: &Content, damaged: &[Range<usize>], last: u64, damages: &mut Damages) {
+        // A block that is cut between two records shows no damage of its own.
+        if content.damaged.is_empty()
+            && damaged.is_empty()
+            && let Live::Indexed(index) = &self.live
+            && let Some(extent) = index.blocks.get(&block)
+        {
+            self.report_cut(block, last, extent.count_after(last, &RoaringTreemap::new()), damages);
+        }
+        let of_content = if content.is_packed { " of what is packed in it" } else { "" };
+        let places = content.damaged.iter().map(|place| (place, ""));
+        for (place, of) in places.chain(damaged.iter().map(|place| (place, of_content))) {
+            damages.add(
+                &self.blocks.path_of(block),
+                format_args!("damaged from byte {} to {}{of}", place.start, place.end),
+            );
+        }
     }
 
     /// Blocks that should be there.
@@ -295,4 +351,36 @@ impl Stored {
             }
         }
     }
+}
+
+/// An archive on its way.
+struct Output<'a> {
+    writer: ArchiveWriter,
+    push: &'a mut dyn FnMut(Vec<u8>) -> bool,
+    is_wanted: bool,
+    /// Messages in it.
+    count: u64,
+}
+
+impl Output<'_> {
+    fn add(&mut self, entry: &ArchiveEntry<'_>) {
+        if self.is_wanted {
+            self.count += u64::from(entry.seq > 0);
+            self.writer.add(entry);
+            self.hand_on(CHUNK_BYTES);
+        }
+    }
+
+    /// Hands chunks on as long as so many bytes are ready.
+    fn hand_on(&mut self, bytes_min: usize) {
+        while self.is_wanted && self.writer.ready() >= bytes_min {
+            self.is_wanted = (self.push)(self.writer.take(CHUNK_BYTES));
+        }
+    }
+}
+
+/// Reads a file that nats-server may have written beside the messages.
+fn side_file<T>(path: &Path, read: fn(&[u8]) -> Result<T, ReadError>, damages: &mut Damages) -> Option<T> {
+    let file = regular_file::read(path, INDEX_BYTES_MAX).inspect_err(|error| damages.add(path, error)).ok()??;
+    read(&file).inspect_err(|_| damages.add(path, "it makes no sense; only the messages count")).ok()
 }

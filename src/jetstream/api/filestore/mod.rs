@@ -3,3 +3,4 @@
 pub(crate) mod consumer;
 pub(crate) mod index;
 pub(crate) mod records;
+pub(crate) mod sources;

@@ -17,7 +17,9 @@ use highway::{HighwayHash as _, HighwayHasher, Key};
 use sha2::{Digest as _, Sha256};
 
 use crate::base::clock::Time;
+use crate::base::subject::is_blank;
 use crate::storage::log::format::varint::Reader;
+use crate::storage::stream::SUBJECT_BYTES_MAX;
 
 const HEAD_BYTES: usize = 22;
 pub(crate) const CHECKSUM_BYTES: usize = 8;
@@ -71,6 +73,11 @@ impl Record<'_> {
             Self::Message { seq, time, .. } | Self::Erased { seq, time } | Self::Deletion { seq, time } => (seq, time),
         }
     }
+}
+
+/// Whether a stream can have a message with this subject. Wildcards are no flaw: clients may publish them.
+pub(crate) fn is_stored_subject(subject: &[u8]) -> bool {
+    (1..=SUBJECT_BYTES_MAX).contains(&subject.len()) && !subject.iter().copied().any(is_blank)
 }
 
 /// The fields that a record begins with.

@@ -171,6 +171,21 @@ impl StreamEntry {
 }
 
 impl Home {
+    /// Sets when the schedule of a subject is due, if it has one. The timer is set when the stream is served.
+    pub(in crate::jetstream::home) fn reschedule(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        subject: &[u8],
+        due: Time,
+    ) {
+        let schedules = &mut self.streams.get_mut(&of).expect("the caller has found the stream").schedules;
+        if schedules.has(subject) {
+            schedules.set(subject, Some(due));
+            self.schedule_notes.write(context, of, subject, Some(&due.to_le_bytes()));
+        }
+    }
+
     /// Publishes what is due.
     pub(in crate::jetstream::home) fn run_schedules(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let entry = &self.streams[&of];

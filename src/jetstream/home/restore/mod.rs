@@ -11,9 +11,9 @@ mod unpacker;
 
 pub(super) use self::transfer::Restores;
 use self::transfer::{Progress, Restore};
-use self::unpacker::Contents;
+use self::unpacker::{Change, Contents};
 use super::operations::Operation;
-use super::publish::append::Origin;
+use super::publish::append::{Origin, Rejection};
 use super::{Asker, Context, Home, Leader, StreamEntry, Task, Timer};
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -70,9 +70,7 @@ impl Home {
         }
         // An append borrows the whole home, and looks at no restore.
         let mut restores = std::mem::take(&mut self.leader.restores);
-        let progress = restores.store(context, of, &mut |context, message| {
-            self.append(context, of, Messages::One(message), Origin::Archive)
-        });
+        let progress = restores.store(context, of, &mut |context, change| self.restore_change(context, of, change));
         self.leader.restores = restores;
         match progress {
             Progress::Interrupted => {
@@ -90,6 +88,21 @@ impl Home {
         if let Some(contents) = self.leader.restores.answer(context, &mut self.leader.answers, of) {
             self.finish_restore(context, of, contents);
         }
+    }
+
+    #[inline]
+    fn restore_change(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        change: Change<'_>,
+    ) -> Result<(), Rejection> {
+        match change {
+            Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
+            Change::Source { index_name, seq, identity } => self.adopt_position(context, of, index_name, seq, identity),
+            Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
+        }
+        Ok(())
     }
 
     /// Adds the rest of the archive to a stream that has all its messages, and serves it.

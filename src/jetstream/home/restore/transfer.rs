@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use foldhash::fast::RandomState;
 use serde::Serialize;
 
-use super::unpacker::{Append, Contents, Halt, Unpacker};
+use super::unpacker::{Apply, Contents, Halt, Unpacker};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
@@ -144,8 +144,8 @@ impl Restores {
     }
 
     /// Stores what has come, as far as there is room.
-    pub(super) fn store(&mut self, context: &mut Context<'_>, of: Incarnation, append: &mut Append<'_>) -> Progress {
-        let taken = self.under_way(of).take_entries(context, append);
+    pub(super) fn store(&mut self, context: &mut Context<'_>, of: Incarnation, apply: &mut Apply<'_>) -> Progress {
+        let taken = self.under_way(of).take_entries(context, apply);
         let held: usize = self.0.values().flat_map(|restore| &restore.data).map(Unpacker::held_bytes).sum();
         let (restore, now) = (self.under_way(of), context.now.tick());
         match taken {
@@ -283,14 +283,14 @@ impl Restore {
     }
 
     /// Takes as many entries as are due in one turn.
-    fn take_entries(&mut self, context: &mut Context<'_>, append: &mut Append<'_>) -> Result<(), Halt> {
+    fn take_entries(&mut self, context: &mut Context<'_>, apply: &mut Apply<'_>) -> Result<(), Halt> {
         let unpacker = self.data.as_mut().map_err(|why| Halt::Failed(why.clone()))?;
         let mut bytes = 0;
         for _ in 0..SLICE {
             if !context.store.has_room() || bytes > SLICE_BYTES {
                 return Err(Halt::Later);
             }
-            let Some(entry_bytes) = unpacker.take_entry(context, append)? else { return Ok(()) };
+            let Some(entry_bytes) = unpacker.take_entry(context, apply)? else { return Ok(()) };
             bytes += entry_bytes;
             self.full_since = None;
             // A client that waits for its data to be stored is not silent.

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::is_blank;
-use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, Damage, STATE};
+use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, Damage, SCHEDULE, SOURCE, STATE};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors::{self, ApiError};
@@ -19,7 +19,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::Context;
 use crate::jetstream::home::publish::append::Rejection;
 use crate::jetstream::home::publish::hash;
-use crate::storage::stream::{Admitted, Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
+use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
 
 /// By how much a stored message may exceed `max_payload`: servers add headers.
 const ADDED_HEADER_BYTES: usize = 64 << 10;
@@ -27,8 +27,24 @@ const ADDED_HEADER_BYTES: usize = 64 << 10;
 const CONSUMER_BYTES_MAX: usize = 256 << 20;
 const CONSUMER_BYTES_MIN: usize = 1 << 10;
 
-/// Stores a message in the stream that is being restored.
-pub(super) type Append<'a> = dyn FnMut(&mut Context<'_>, &Inbound<'_>) -> Result<Admitted, Rejection> + 'a;
+/// What an entry does to the stream that is being restored.
+#[derive(Clone, Copy)]
+pub(super) enum Change<'a> {
+    Append(&'a Inbound<'a>),
+    /// The source with this index name is copied up to `seq` of the origin with this identity.
+    Source {
+        index_name: &'a str,
+        seq: u64,
+        identity: &'a str,
+    },
+    Schedule {
+        subject: &'a [u8],
+        due: Time,
+    },
+}
+
+/// Carries out a change. Only messages are ever rejected.
+pub(super) type Apply<'a> = dyn FnMut(&mut Context<'_>, Change<'_>) -> Result<(), Rejection> + 'a;
 
 /// An archive as far as it has come.
 #[derive(Debug)]
@@ -84,6 +100,18 @@ impl From<ApiError> for Halt {
     }
 }
 
+impl From<Rejection> for Halt {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Later => Self::Later,
+            Rejection::Quota(error) => error.into(),
+            Rejection::Refused { why: RefusalReason::Full, .. } => Self::Full,
+            Rejection::Refused { why: RefusalReason::LastSeq { .. }, .. } => "messages are not in order".into(),
+            Rejection::Refused { .. } => "a message cannot be stored".into(),
+        }
+    }
+}
+
 impl Unpacker {
     pub(super) fn new(account: AccountNo, config: &StreamConfig, begun: Time) -> Self {
         let last = Stamp { seq: 0, time: begun };
@@ -103,14 +131,19 @@ impl Unpacker {
     pub(super) fn take_entry(
         &mut self,
         context: &mut Context<'_>,
-        append: &mut Append<'_>,
+        apply: &mut Apply<'_>,
     ) -> Result<Option<usize>, Halt> {
         let Some(entry) = self.archive.peek()? else { return Ok(None) };
         let bytes = entry.name.len() + entry.headers.len() + entry.payload.len();
         if entry.seq > 0 {
-            take_message(context, &entry, self.allows_ttl, append)?;
+            take_message(context, &entry, self.allows_ttl, apply)?;
         } else if entry.name == STATE {
             self.contents.take_state(entry.payload, self.begun)?;
+        } else if entry.name == SOURCE {
+            // A header of a copy may say anything. The source then finds its place by itself.
+            source(&entry).map_or(Ok(()), |change| apply(context, change))?;
+        } else if entry.name == SCHEDULE {
+            apply(context, Change::Schedule { subject: entry.payload, due: entry.time })?;
         } else if let Some(name) = entry.name.strip_prefix(CONSUMERS) {
             self.consumer_bytes += entry.payload.len().max(CONSUMER_BYTES_MIN);
             if self.consumer_bytes > CONSUMER_BYTES_MAX {
@@ -156,11 +189,17 @@ impl Contents {
     }
 }
 
+fn source<'a>(entry: &ArchiveEntry<'a>) -> Option<Change<'a>> {
+    let (seq, identity) = str::from_utf8(entry.payload).ok()?.split_once(' ')?;
+    let seq = seq.parse().ok().filter(|seq| *seq <= SEQ_MAX)?;
+    Some(Change::Source { index_name: str::from_utf8(entry.headers).ok()?, seq, identity })
+}
+
 fn take_message(
     context: &mut Context<'_>,
     message: &ArchiveEntry<'_>,
     allows_ttl: bool,
-    append: &mut Append<'_>,
+    apply: &mut Apply<'_>,
 ) -> Result<(), Halt> {
     let ArchiveEntry { name: subject, time, seq, headers, payload } = *message;
     let body_bytes = headers.len() + payload.len();
@@ -180,12 +219,5 @@ fn take_message(
     let (expires, id) = (ttl.map(|ttl| ttl.after(time)), said.id.map(hash));
     let numbering = Numbering::Restored(Stamp { seq, time });
     let message = Inbound { subject, headers, payload, expires, id, numbering, ..Inbound::default() };
-    match append(context, &message) {
-        Ok(_) => Ok(()),
-        Err(Rejection::Later) => Err(Halt::Later),
-        Err(Rejection::Quota(error)) => Err(error.into()),
-        Err(Rejection::Refused { why: RefusalReason::Full, .. }) => Err(Halt::Full),
-        Err(Rejection::Refused { why: RefusalReason::LastSeq { .. }, .. }) => Err("messages are not in order".into()),
-        Err(Rejection::Refused { .. }) => Err("a message cannot be stored".into()),
-    }
+    Ok(apply(context, Change::Append(&message))?)
 }
