@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::filestore::backup::{BEGINNINGS, Backup};
 use super::time::WireTime;
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_signed};
@@ -27,6 +28,10 @@ pub(crate) const CONSUMERS: &[u8] = b"consumers/";
 pub(crate) const SOURCE: &[u8] = b"source";
 /// The schedule on the subject in the payload is due at the entry's time; it follows that message.
 pub(crate) const SCHEDULE: &[u8] = b"schedule";
+/// Among the messages that follow are some that are gone, so the limits of the stream apply only at the end.
+pub(crate) const HISTORY: &[u8] = b"history";
+/// The message with the number in the payload (8 bytes, little-endian) is gone.
+pub(crate) const REMOVAL: &[u8] = b"removal";
 
 /// Bytes that are packed together: more would hold up the shard.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -45,6 +50,19 @@ pub(crate) struct ArchiveEntry<'a> {
     pub(crate) seq: u64,
     pub(crate) headers: &'a [u8],
     pub(crate) payload: &'a [u8],
+}
+
+impl ArchiveEntry<'_> {
+    pub(super) fn write(&self, plain: &mut Vec<u8>) {
+        put(plain, self.name.len() as u64);
+        put_signed(plain, self.time);
+        for number in [self.seq, self.headers.len() as u64, self.payload.len() as u64] {
+            put(plain, number);
+        }
+        for part in [self.name, self.headers, self.payload] {
+            plain.extend_from_slice(part);
+        }
+    }
 }
 
 /// A consumer as its entry has it.
@@ -104,16 +122,8 @@ impl ArchiveWriter {
     }
 
     pub(crate) fn add(&mut self, entry: &ArchiveEntry<'_>) {
-        let plain = &mut self.plain;
-        put(plain, entry.name.len() as u64);
-        put_signed(plain, entry.time);
-        for number in [entry.seq, entry.headers.len() as u64, entry.payload.len() as u64] {
-            put(plain, number);
-        }
-        for part in [entry.name, entry.headers, entry.payload] {
-            plain.extend_from_slice(part);
-        }
-        if plain.len() >= BLOCK_BYTES {
+        entry.write(&mut self.plain);
+        if self.plain.len() >= BLOCK_BYTES {
             self.pack();
         }
     }
@@ -152,6 +162,8 @@ pub(crate) struct ArchiveReader {
     used: usize,
     next: usize,
     has_begun: bool,
+    /// What makes the entries if the data is a backup from before 2.15, and the bytes that it has yet to take.
+    files: Option<Box<(Backup, Vec<u8>)>>,
     is_complete: bool,
 }
 
@@ -167,9 +179,9 @@ struct Parts {
 /// Why an archive cannot be read.
 pub(crate) type Damage = &'static str;
 
-const DAMAGED: Damage = "the data is damaged";
+pub(super) const DAMAGED: Damage = "the data is damaged";
 const TOO_MUCH: Damage = "more data came than was asked for";
-const OF_OTHERS: Damage = "the data is no archive of nats-server 2.15 or later";
+const OF_OTHERS: Damage = "the data is no backup of a stream";
 
 impl ArchiveReader {
     /// Takes the next bytes.
@@ -187,7 +199,8 @@ impl ArchiveReader {
 
     /// The memory that its buffers take.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.packed.capacity() + self.plain.capacity()
+        let of_files = self.files.as_deref().map_or(0, |(backup, input)| backup.held_bytes() + input.capacity());
+        self.packed.capacity() + self.plain.capacity() + of_files
     }
 
     /// Whether the last entry has come.
@@ -231,10 +244,14 @@ impl ArchiveReader {
             if self.plain.len() < MAGIC.len() {
                 return Ok(None);
             }
-            if !self.plain.starts_with(MAGIC) {
+            if self.plain.starts_with(MAGIC) {
+                self.used = MAGIC.len();
+            } else if BEGINNINGS.iter().any(|beginning| self.plain.starts_with(beginning)) {
+                self.files = Some(Box::new((Backup::default(), std::mem::take(&mut self.plain))));
+            } else {
                 return Err(OF_OTHERS);
             }
-            (self.has_begun, self.used) = (true, MAGIC.len());
+            self.has_begun = true;
         }
         let mut reader = Reader::new(&self.plain[self.used..]);
         let mut numbers = || {
@@ -260,12 +277,19 @@ impl ArchiveReader {
         Ok(Some(Parts { time, seq, name, headers, payload }))
     }
 
-    /// Unpacks one frame. `false` if it is not there as a whole.
+    /// Makes more entries, or unpacks one frame. `false` if that is not there as a whole.
     fn unpack(&mut self) -> Result<bool, Damage> {
+        self.plain.drain(..std::mem::take(&mut self.used));
+        let mut data = &mut self.plain;
+        if let Some((backup, input)) = self.files.as_deref_mut() {
+            if backup.translate(input, data)? {
+                return Ok(true);
+            }
+            data = input;
+        }
         let waiting = &self.packed[self.unpacked..];
         let Some(frame) = s2::frame_bytes(waiting).and_then(|bytes| waiting.get(..bytes)) else { return Ok(false) };
-        self.plain.drain(..std::mem::take(&mut self.used));
-        s2::unpack(frame, &mut self.plain).map_err(|_| DAMAGED)?;
+        s2::unpack(frame, data).map_err(|_| DAMAGED)?;
         self.unpacked += frame.len();
         Ok(true)
     }
@@ -322,8 +346,8 @@ mod tests {
         let middle = damaged.len() / 2;
         damaged[middle] ^= 1;
         assert_eq!(read(&damaged, 1 << 20), Err(DAMAGED));
-        let mut tar = Vec::new();
-        s2::pack(b"meta.inf\0\0\0\0", &mut tar);
-        assert_eq!(read(&tar, 1 << 20), Err(OF_OTHERS));
+        let mut other = Vec::new();
+        s2::pack(b"something else", &mut other);
+        assert_eq!(read(&other, 1 << 20), Err(OF_OTHERS));
     }
 }

@@ -36,8 +36,7 @@ impl Home {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord { account: &name, created, config: &config, is_restoring: true };
-        // Nothing expires meanwhile: a marker would take the number of the next message in the archive.
-        let engine = stream::Config { max_age: None, sealed: true, ..config.engine(None) };
+        let engine = while_restoring(&config);
         let applied =
             context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
         let (of, pending) = (applied.created(), applied.after);
@@ -99,6 +98,22 @@ impl Home {
     ) -> Result<(), Rejection> {
         match change {
             Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
+            Change::LiftLimits => {
+                let StreamEntry { account_name: account, created, config, .. } = &*self.streams[&of];
+                let meta = &StreamRecord { account, created: *created, config, is_restoring: true }.encode();
+                let config = stream::Config {
+                    max_messages: None,
+                    max_bytes: None,
+                    max_per_subject: None,
+                    ..while_restoring(config)
+                };
+                context.store.force(context.now, Operation::UpdateStream { of, config, meta });
+            }
+            Change::Remove(seq) => {
+                if context.store.apply(context.now, Operation::Remove { of, seq }).is_ok() {
+                    self.note_growth(of);
+                }
+            }
             Change::Source { index_name, seq, identity } => self.adopt_position(context, of, index_name, seq, identity),
             Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
         }
@@ -130,4 +145,9 @@ impl Home {
         let asker = self.leader.restores.finish(context, &mut self.leader.answers, of, pending);
         self.stream_info_after(context, asker, of, pending);
     }
+}
+
+/// Nothing expires while a stream comes in: a marker would take the number of the next message in the archive.
+fn while_restoring(config: &StreamConfig) -> stream::Config {
+    stream::Config { max_age: None, sealed: true, ..config.engine(None) }
 }

@@ -9,7 +9,9 @@ use serde::Deserialize;
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::is_blank;
-use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, Damage, SCHEDULE, SOURCE, STATE};
+use crate::jetstream::api::archive::{
+    ArchiveEntry, ArchiveReader, CONSUMERS, Damage, HISTORY, REMOVAL, SCHEDULE, SOURCE, STATE,
+};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors::{self, ApiError};
@@ -31,6 +33,10 @@ const CONSUMER_BYTES_MIN: usize = 1 << 10;
 #[derive(Clone, Copy)]
 pub(super) enum Change<'a> {
     Append(&'a Inbound<'a>),
+    /// The limits do not apply until the restore ends.
+    LiftLimits,
+    /// Removes the message of this number, if it is there.
+    Remove(u64),
     /// The source with this index name is copied up to `seq` of the origin with this identity.
     Source {
         index_name: &'a str,
@@ -51,6 +57,7 @@ pub(super) type Apply<'a> = dyn FnMut(&mut Context<'_>, Change<'_>) -> Result<()
 pub(super) struct Unpacker {
     archive: ArchiveReader,
     allows_ttl: bool,
+    has_limits: bool,
     /// When the restore began, for an archive that lacks a time.
     begun: Time,
     contents: Contents,
@@ -116,7 +123,14 @@ impl Unpacker {
     pub(super) fn new(account: AccountNo, config: &StreamConfig, begun: Time) -> Self {
         let last = Stamp { seq: 0, time: begun };
         let contents = Contents { account, created: begun, last, consumers: IndexMap::new() };
-        Self { archive: ArchiveReader::default(), allows_ttl: config.allow_msg_ttl, begun, contents, consumer_bytes: 0 }
+        Self {
+            archive: ArchiveReader::default(),
+            allows_ttl: config.allow_msg_ttl,
+            has_limits: true,
+            begun,
+            contents,
+            consumer_bytes: 0,
+        }
     }
 
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Damage> {
@@ -139,6 +153,10 @@ impl Unpacker {
             take_message(context, &entry, self.allows_ttl, apply)?;
         } else if entry.name == STATE {
             self.contents.take_state(entry.payload, self.begun)?;
+        } else if entry.name == HISTORY && std::mem::take(&mut self.has_limits) {
+            apply(context, Change::LiftLimits)?;
+        } else if let (REMOVAL, Ok(seq)) = (entry.name, entry.payload.try_into()) {
+            apply(context, Change::Remove(u64::from_le_bytes(seq)))?;
         } else if entry.name == SOURCE {
             // A header of a copy may say anything. The source then finds its place by itself.
             source(&entry).map_or(Ok(()), |change| apply(context, change))?;
