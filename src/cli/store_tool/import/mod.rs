@@ -59,7 +59,8 @@ pub(super) fn import(from: &Path, to: &Path, out: &mut impl Write) -> Result<boo
     if channels::is_here(from) {
         return channels::import(from, to, out);
     }
-    let found = found::streams(from).map_err(|error| Unusable::Unreadable(from.to_owned(), error))?;
+    let mut found = found::streams(from).map_err(|error| Unusable::Unreadable(from.to_owned(), error))?;
+    found.iter_mut().for_each(|stream| stream.keys.extend(super::directory::key_of_environment()));
     if found.is_empty() {
         return Err(Failure::Other(format!(
             "{}: there are no streams of nats-server and no channels of nats-streaming-server in this directory",
