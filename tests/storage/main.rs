@@ -10,11 +10,14 @@ mod disk;
 mod encryption;
 mod faults;
 mod full;
+#[path = "../support/installs.rs"]
+mod installs;
 mod jetstream;
 mod jetstream_features;
 mod journal;
 mod kill;
 mod life;
+mod moved;
 mod nats_server;
 mod released;
 mod services;

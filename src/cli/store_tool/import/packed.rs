@@ -91,3 +91,29 @@ fn is_sound(rest: &[u8], tries: &mut usize) -> bool {
     *tries -= usize::from(!is_sound);
     is_sound
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_byte_costs_no_other_frame() {
+        let parts = ["first ", "second ", "third "].map(|word| word.repeat(50).into_bytes());
+        let mut file = [PACKED, b"\xc4\x07", s2::IDENTIFIER].concat();
+        let bodies = parts.each_ref().map(|part| {
+            let begin = file.len();
+            s2::pack(part, &mut file);
+            begin + 8..file.len()
+        });
+        file.extend(b"checksum");
+        assert_eq!(Content::of(file.clone()).bytes, [&parts.concat()[..], b"checksum"].concat());
+        for (at, bit) in (0..file.len()).flat_map(|at| [(at, 1), (at, 0x80)]) {
+            let mut damaged = file.clone();
+            damaged[at] ^= bit;
+            let content = Content::of(damaged);
+            for (part, body) in parts.iter().zip(&bodies) {
+                assert!(body.contains(&at) || memchr::memmem::find(&content.bytes, part).is_some(), "byte {at}");
+            }
+        }
+    }
+}

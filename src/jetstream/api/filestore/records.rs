@@ -192,3 +192,31 @@ impl<'a> Iterator for Records<'a> {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(seq: u64, payload: &[u8]) -> Vec<u8> {
+        let numbers = [seq, 1_800_000_000_000_000_000].map(u64::to_le_bytes).concat();
+        let length = (HEAD_BYTES + 1 + payload.len() + CHECKSUM_BYTES) as u32;
+        let sum = checksum(key_of_block("S", 1), &[&numbers, b"a", payload]);
+        [&length.to_le_bytes()[..], &numbers, b"\x01\0a", payload, &sum].concat()
+    }
+
+    /// The payload is full of what looks like lengths, and no record before it tells which numbers to expect.
+    #[test]
+    fn records_are_found_behind_a_damaged_first_one() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let payload: Vec<u8> = (0..5000).flat_map(|_| random.u32(..20_000).to_le_bytes()).collect();
+        let seqs = 1_u64 << 40..(1 << 40) + 3;
+        let block: Vec<u8> = seqs.clone().flat_map(|seq| written(seq, &payload)).collect();
+        for at in (0..20).chain([1000]) {
+            let mut damaged = block.clone();
+            damaged[at] ^= 4;
+            let mut records = Records::new("S", 1, &damaged);
+            assert!(records.by_ref().map(|record| record.seq_and_time().0).eq(seqs.clone().skip(1)), "byte {at}");
+            assert_eq!(records.damaged, [Range { start: 0, end: block.len() / 3 }]);
+        }
+    }
+}

@@ -7,6 +7,7 @@
 //! | `record BLOCK SEQ TIME SUBJECT MESSAGE` | the next record of a block |
 //! | `pack BLOCK` | compresses it |
 //! | `index BLOCK BYTES` | `index.db` up to the number of the last block, which is this one |
+//! | `backup` | the server gets the files as a backup from before 2.15 instead |
 //!
 //! The archive is complete and in order, and a damaged byte loses no message without a report.
 
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use super::Files;
 use crate::cli::store_tool::import::found::Found;
 use crate::cli::store_tool::import::stream::{Damages, Stored};
+use crate::cli::store_tool::import::tests::backup;
 use crate::jetstream::api::filestore::records::{checksum, key_of};
 use crate::sim::fuzz::notation::{bytes, message, number, words};
 use crate::sim::fuzz::{archive, fuzz};
@@ -34,6 +36,10 @@ fn import_jetstream() {
     fuzz("import_jetstream", Vec::new(), |script| {
         let sound = files(script);
         let damaged = sound.damaged(script);
+        if script.lines().any(|line| line == "backup") {
+            let files = damaged.0.iter().map(|(name, content)| (name.as_str(), content.clone()));
+            return archive::restore_and_play(&json!({ "name": "S", "max_msgs": 2 }), &backup(files), script);
+        }
         let Some(imported) = import(&damaged) else { return };
         // An index that contradicts the blocks decides differently from none.
         let has_same_index = sound.0.get("msgs/index.db") == damaged.0.get("msgs/index.db");
