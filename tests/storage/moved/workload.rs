@@ -44,11 +44,14 @@ pub(super) const CONSUMERS: [(&str, &str); 11] = [
 pub(super) struct Workload {
     random: Rng,
     steps: u64,
+    /// Before 2.14 a start drops from interest streams what has reached `max_deliver`, which Leat keeps. In 2.10 an
+    /// erasure destroys a compressed block.
+    is_old: bool,
 }
 
 impl Workload {
     /// Creates the streams.
-    pub(super) fn begin(api: &mut JsApi, seed: u64) -> Self {
+    pub(super) fn begin(api: &mut JsApi, version: &str, seed: u64) -> Self {
         let mut random = Rng::with_seed(seed);
         let renamed = json!({ "name": "KV", "subject_transforms": [{ "src": "KV.>", "dest": "renamed.>" }] });
         let log = match random.u8(..3) {
@@ -77,7 +80,7 @@ impl Workload {
         let worker = json!({ "filter_subjects": ["KV.a.*", "KV.b.*", "KV.before"] });
         assert_eq!(api.create_consumer(FINISHED, "worker", &worker)["error"], Value::Null);
         catch_up(api, "first");
-        Self { random, steps: 0 }
+        Self { random, steps: 0, is_old: version < "2.14" }
     }
 
     pub(super) fn step(&mut self, api: &mut JsApi) {
@@ -93,7 +96,7 @@ impl Workload {
                 let seq = self.some_seq(api, stream);
                 api.request(
                     &format!("STREAM.MSG.DELETE.{stream}"),
-                    &json!({ "seq": seq, "no_erase": self.random.bool() }),
+                    &json!({ "seq": seq, "no_erase": self.random.bool() || self.is_old }),
                 );
             }
             197..199 => {
@@ -131,6 +134,7 @@ impl Workload {
     fn create_consumer(&mut self, api: &mut JsApi, stream: &str, name: &str) {
         let mut config = match name {
             "quick" | "putting" => json!({ "ack_wait": 50_000_000 }),
+            "failing" if self.is_old && stream == "NEWS" => json!({ "ack_wait": HOUR }),
             "failing" => json!({ "ack_wait": HOUR, "max_deliver": 2 }),
             policy => json!({ "ack_wait": HOUR, "ack_policy": policy }),
         };
