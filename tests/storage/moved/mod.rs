@@ -24,8 +24,8 @@ use crate::support::js_api::JsApi;
 use crate::support::{PATIENCE, Server, run_with, skip_on_peer, wait_until};
 
 const CURRENT: &str = "2.15.1";
-/// One of the versions whose backups are tar archives.
-const OLD: &str = "2.10.26";
+/// The last version whose backups are tar archives.
+const OLD: &str = "2.14.6";
 const STEPS: usize = 800;
 const KEY: &str = "the key of the old server";
 
@@ -73,7 +73,7 @@ fn directories_come_in_as_nats_server_would_serve_them() {
                 api.request(&format!("STREAM.MSG.DELETE.{stream}"), &json!({ "seq": seq, "no_erase": true }));
             }
         }
-        compare(&mut reference.api, &mut leat.api, way);
+        compare(&mut reference.api, &mut leat.api, version, way);
         // Here Leat does better than nats-server, which may copy the finished jobs again.
         assert_eq!(leat.api.messages(FINISHED), 2, "the first job and the mark");
     });
@@ -82,6 +82,10 @@ fn directories_come_in_as_nats_server_would_serve_them() {
 #[test]
 fn backups_are_restored_as_nats_server_would_restore_them() {
     for_all_cases("backups_are_restored_as_nats_server_would_restore_them", OLD, 1..2, |version, seed| {
+        if version >= "2.15" {
+            // Such a backup lacks the stream's creation time, so its copies take it for another one and begin anew.
+            return;
+        }
         let (old, new, store) = (Reference::new(version, ""), Reference::new(version, ""), TempDir::new().unwrap());
         let (mut running, mut reference, mut leat) =
             (old.used(seed), new.start(), Running::start(None, store.path(), ""));
@@ -93,9 +97,8 @@ fn backups_are_restored_as_nats_server_would_restore_them() {
             restore(&mut leat.api, stream, &request, &chunks);
         }
         leat.api.expect(&format!("CONSUMER.INFO.KV.{long}"), &Value::Null);
-        compare(&mut reference.api, &mut leat.api, Way::BackedUp);
-        // From 2.15 on a backup has no trace of finished jobs.
-        assert!(version >= "2.15" || leat.api.messages(FINISHED) == 2, "finished jobs come again");
+        compare(&mut reference.api, &mut leat.api, version, Way::BackedUp);
+        assert_eq!(leat.api.messages(FINISHED), 2, "the first job and the mark");
     });
 }
 
@@ -176,7 +179,7 @@ fn for_all_cases(test: &str, version: &str, seeds: Range<u64>, case: impl Fn(&st
     }
 }
 
-fn compare(reference: &mut JsApi, leat: &mut JsApi, way: Way) {
+fn compare(reference: &mut JsApi, leat: &mut JsApi, version: &str, way: Way) {
     catch_up(reference, "after");
     catch_up(leat, "after");
     agree(reference, leat, picture::of_streams);
@@ -184,8 +187,9 @@ fn compare(reference: &mut JsApi, leat: &mut JsApi, way: Way) {
         // Old versions may miscount after a restore. What they deliver is compared all the same.
         agree(reference, leat, picture::of_consumers);
     }
-    let deliveries = |api| picture::of_deliveries(api, way == Way::Killed);
-    assert_eq!(differences(&deliveries(reference), &deliveries(leat)), [""; 0]);
+    let of_leat = picture::of_deliveries(leat, way == Way::Killed, None);
+    let enough = version.starts_with("2.10.").then_some(&of_leat);
+    assert_eq!(differences(&picture::of_deliveries(reference, way == Way::Killed, enough), &of_leat), [""; 0]);
     agree(reference, leat, picture::of_streams);
     // A backup has deleted messages too, and Leat knows their ids as the first server did.
     if way == Way::Stopped {

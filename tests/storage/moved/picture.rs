@@ -86,7 +86,10 @@ pub(super) fn of_consumers(api: &mut JsApi) -> Picture {
 
 /// Takes and acknowledges all that the consumers have. A kill may have lost a NAK, and then time decides whether a message
 /// of `putting` comes again before the end.
-pub(super) fn of_deliveries(api: &mut JsApi, was_killed: bool) -> Picture {
+///
+/// Version 2.10 waits for ever for the acknowledgement of a message that is gone. So it is done when it has delivered as
+/// many as there are in `enough`.
+pub(super) fn of_deliveries(api: &mut JsApi, was_killed: bool, enough: Option<&Picture>) -> Picture {
     let mut picture = Picture::new();
     for (stream, name) in CONSUMERS {
         let (subject, mut counts) = (format!("CONSUMER.INFO.{stream}.{name}"), BTreeMap::new());
@@ -102,7 +105,9 @@ pub(super) fn of_deliveries(api: &mut JsApi, was_killed: bool) -> Picture {
                 }
             }
             let info = api.expect(&subject, &Value::Null);
-            info["num_pending"] == 0 && (name != "quick" || info["num_ack_pending"] == 0)
+            let is_its = |key: &&String| key.starts_with(&format!("{stream} {name} "));
+            let has_enough = enough.is_some_and(|enough| counts.len() >= enough.keys().filter(is_its).count());
+            info["num_pending"] == 0 && (name != "quick" || info["num_ack_pending"] == 0 || has_enough)
         });
         counts.retain(|_, count| *count == 1 || !was_killed || name != "putting");
         picture
