@@ -7,8 +7,6 @@ use std::ffi::CStr;
 use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::ptr;
 use std::time::Duration;
 
@@ -289,16 +287,6 @@ pub(crate) fn kill(pid: i32, signal: i32) -> io::Result<()> {
     // SAFETY: kill takes no pointers.
     let code = unsafe { libc::kill(pid, signal) };
     outcome(code.into()).map(drop)
-}
-
-/// Has the process that `command` will start get SIGTERM when the calling thread ends, however it does.
-pub(crate) fn end_with_parent(command: &mut Command) {
-    let ask = || {
-        // SAFETY: this command of prctl takes no pointers.
-        outcome(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM) }.into()).map(drop)
-    };
-    // SAFETY: between fork and exec there is one system call, and nothing that could wait for a lock.
-    unsafe { command.pre_exec(ask) };
 }
 
 /// Bytes of a memory page.

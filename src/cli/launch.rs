@@ -60,7 +60,7 @@ fn serve(mut options: Options, warnings: &[String], read_again: control::ReadAga
         Ok(logging) => logging,
         Err(error) => return refuse(&error),
     };
-    match control::run(options, prepared, warnings, &logging, read_again) {
+    match control::run(options, prepared, warnings, &logging, read_again, store_tool::plan_import) {
         Ok(()) => ExitCode::SUCCESS,
         // The log has the line.
         Err(_) => ExitCode::from(CliError::EXIT_CODE),

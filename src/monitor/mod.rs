@@ -19,7 +19,7 @@ pub(crate) mod system;
 mod text;
 
 pub(crate) use http::query::Query;
-pub(crate) use http::{MonitorServer, go_json, serve};
+pub(crate) use http::{MonitorServer, go_json, serve, serve_while_importing};
 pub(crate) use reporter::{Page, Reporter, Unmade};
 pub(crate) use services::{ServiceReport, ServiceWant};
 

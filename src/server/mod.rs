@@ -28,8 +28,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
-pub(crate) use start::store_directory;
 pub use start::{StartError, store_options};
+pub(crate) use start::{store_directory, store_keys};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use tokio::sync::watch;

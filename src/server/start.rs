@@ -17,6 +17,7 @@ use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::{IoMethod, ListenAddress, Options, PortSpec, host_and_port, jetstream};
 use crate::host;
 use crate::host::patience::UNTIL_GONE;
+use crate::io::disk::encryption::Keys;
 use crate::io::driver::{self, Order, Plan, ServicePlan};
 use crate::io::net::listen;
 use crate::io::net::logins::Logins;
@@ -317,6 +318,14 @@ pub(crate) fn store_directory(options: &Options) -> Option<PathBuf> {
     let jetstream = jetstream_options(options);
     // A server with two directories does not start.
     Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() }.directory().ok().flatten()
+}
+
+/// The keys of the store.
+///
+/// # Errors
+/// They contradict each other, or one is missing.
+pub(crate) fn store_keys(options: &Options) -> Result<Keys, CannotStart> {
+    Protocols { streaming: options.streaming.as_ref(), jetstream: options.jetstream.as_ref() }.keys()
 }
 
 /// The listener for WebSocket before its thread runs.

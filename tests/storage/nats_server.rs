@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use leat::io::disk::store_directory::StoreDirectory;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -144,12 +145,14 @@ fn what_cannot_be_taken_is_named() {
     assert!(nothing.stderr.contains("no streams of nats-server"), "{}", nothing.stderr);
 }
 
+/// As an earlier version has left the directory, which started with an empty store.
 #[test]
 fn a_server_beside_such_streams_says_how_they_come_in() {
     if skip_on_peer("a_server_beside_such_streams_says_how_they_come_in") {
         return;
     }
     let directory = copied();
+    drop(StoreDirectory::open(directory.path(), 1).unwrap());
     let path = directory.path().to_str().unwrap();
     let hint = format!("leat store import {path} --store_dir {path}");
     let start = || Server::builder().args(&["-js", "-sd", path]).start();

@@ -11,6 +11,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::released::unpack;
+use crate::scripts::KillOnDrop;
 use crate::stan::{Stan, channel_state, sequences, streaming_on_files, texts};
 use crate::support::{Finished, Server, leat_command, run_with, shard_suite, skip_on_peer};
 use crate::wire::{Ack, MsgProto};
@@ -47,8 +48,6 @@ fn everything_is_where_it_was(shards: usize) {
         return;
     }
     let (_dir, from, to) = unpacked("nats-streaming");
-    let refused = streaming_on_files(shards).args(&["-dir", from.to_str().expect("text")]).start_in_vain();
-    assert!(refused.stderr.contains(&format!("leat store import {} --store_dir DIR", from.display())));
     let imported = import(&from, &to, &[]);
     let expected = "channel big: 3 messages, 0 durable subscriptions\n\
                     channel last: 1 message, 0 durable subscriptions\n\
@@ -152,12 +151,7 @@ fn an_import_that_was_killed_is_done_again() {
     if skip_on_peer("an_import_that_was_killed_is_done_again") {
         return;
     }
-    let (_dir, from, to) = unpacked("nats-streaming");
-    // Enough to be caught at it.
-    for copy in 0..40 {
-        let [source, target] = ["orders.new".to_owned(), format!("copy.{copy}")].map(|name| from.join(name));
-        assert!(Command::new("cp").arg("-r").args([source, target]).status().expect("cp should start").success());
-    }
+    let (_dir, from, to) = with_many_channels();
     let mut whole = false;
     for delay in (0..).map(|round| round * 7) {
         let mut import = leat_command();
@@ -173,14 +167,102 @@ fn an_import_that_was_killed_is_done_again() {
         }
     }
     assert!(whole);
-    let server = serve(2, &to);
-    let mut stan = Stan::connect(&server, "c1");
+    has_all_channels(&serve(2, &to));
+}
+
+/// Enough for an import to be caught at it.
+fn with_many_channels() -> (TempDir, PathBuf, PathBuf) {
+    let (dir, from, to) = unpacked("nats-streaming");
+    for copy in 0..40 {
+        let [source, target] = ["orders.new".to_owned(), format!("copy.{copy}")].map(|name| from.join(name));
+        assert!(Command::new("cp").arg("-r").args([source, target]).status().expect("cp should start").success());
+    }
+    (dir, from, to)
+}
+
+fn has_all_channels(server: &Server) {
+    let mut stan = Stan::connect(server, "c1");
     for channel in (0..40).map(|copy| format!("copy.{copy}")).chain(["orders.new".to_owned()]) {
-        assert_eq!(channel_state(&server, &channel).expect("there is the channel")["msgs"], 250, "{channel}");
+        assert_eq!(channel_state(server, &channel).expect("there is the channel")["msgs"], 250, "{channel}");
         let wanted = stan.wants(&channel).durable("d");
         let alone = stan.subscribe(&wanted);
         assert_eq!(stan.next(&alone).sequence, 7);
     }
+}
+
+fn refusal(directory: &Path) -> String {
+    let refused = streaming_on_files(1).args(&["-dir", directory.to_str().expect("text")]).start_in_vain();
+    assert_eq!(refused.code, Some(1), "{}", refused.stderr);
+    refused.stderr
+}
+
+/// A server imports the directory that it is started on, however often it is killed, and only once.
+#[test]
+fn a_first_start_imports() {
+    if skip_on_peer("a_first_start_imports") {
+        return;
+    }
+    let (_dir, from, _) = with_many_channels();
+    // Each start is killed at its line with this number, counted from the beginning of the import.
+    for lines in [0, 1, 10, 20] {
+        let mut start = leat_command();
+        start.args(["--streaming", "-a", "127.0.0.1", "-p", "-1", "-dir"]).arg(&from).stderr(Stdio::piped());
+        let mut start = KillOnDrop(start.spawn().expect("the server should start"));
+        let log = BufReader::new(start.0.stderr.take().expect("piped")).lines().map_while(Result::ok);
+        let log = log.take_while(|line| !line.contains("Server is ready"));
+        log.skip_while(|line| !line.contains("the channels of nats-streaming-server")).nth(lines);
+    }
+    let server = serve(2, &from);
+    has_all_channels(&server);
+    assert!(!server.stderr().contains("is not part of the store"), "{}", server.stderr());
+    Stan::connect(&server, "c2").publish("last", "new");
+    drop(server);
+    assert_eq!(channel_state(&serve(2, &from), "last").expect("there is the channel")["msgs"], 2);
+
+    fs::copy(from.join("last/msgs.1.dat"), from.join("big/msgs.9.dat")).expect("the file should be copied");
+    let told = format!("nats-streaming-server has written to {} since the import (channel big)", from.display());
+    assert!(refusal(&from).contains(&told));
+}
+
+#[test]
+fn a_first_start_decrypts_with_the_configured_key() {
+    if skip_on_peer("a_first_start_decrypts_with_the_configured_key") {
+        return;
+    }
+    let (_dir, from, _) = unpacked("nats-streaming-aes");
+    assert!(refusal(&from).contains("left out: it is encrypted"));
+    let server = streaming_on_files(1).args(&["--encryption_key", "word", "-dir", from.to_str().expect("text")]);
+    let server = server.start();
+    let mut stan = Stan::connect(&server, "c2");
+    let wanted = stan.wants("orders.new");
+    let all = stan.subscribe(&wanted);
+    assert_eq!(texts(&stan.take_messages(&all, 250))[249], "m250");
+    drop(server);
+    assert!(refusal(&from).contains("is encrypted, and no key is given"));
+}
+
+#[test]
+fn a_first_start_refuses_what_it_cannot_take_whole() {
+    if skip_on_peer("a_first_start_refuses_what_it_cannot_take_whole") {
+        return;
+    }
+    let (_dir, from, _) = unpacked("nats-streaming");
+    fs::rename(from.join("last"), from.join("log-000")).expect("the channel should be renamed");
+    assert!(refusal(&from).contains(&format!("a store needs the name {}/log-000", from.display())));
+    fs::rename(from.join("log-000"), from.join("last")).expect("the channel should be renamed");
+
+    // A server that is in no group for fault tolerance locks nothing.
+    let open = fs::File::open(from.join("server.dat")).expect("the file should be there");
+    assert!(import(&from, &from, &[]).stderr.contains("is in use by process"));
+    drop(open);
+
+    // The version; a record with the cluster ID in field 1, and the ID of the node in field 9.
+    let info = b"\x0a\x0ctest-cluster\x4a\x01a";
+    let head = [1, info.len() as u32, crc32fast::hash(info)].map(u32::to_le_bytes);
+    fs::write(from.join("server.dat"), [head.as_flattened(), info].concat()).expect("the file should be writable");
+    assert!(refusal(&from).contains("one node of a cluster: it lacks all subscriptions"));
+    assert_eq!(import(&from, &from, &[]).code, Some(0));
+    assert_eq!(channel_state(&serve(1, &from), "last").expect("there is the channel")["msgs"], 1);
 }
 
 /// A damaged message and a file that was cut off cost no other message, and a directory in use is refused.

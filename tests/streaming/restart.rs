@@ -390,8 +390,8 @@ fn another_cluster_id_does_not_open_a_store() {
     assert_eq!(channel_state(&server, "orders").expect("the channel is still there")["last_seq"], 1);
 }
 
-/// A store of the reference is not begun anew in silence: the server does not start, says what it has found, and leaves
-/// the directory as it is. A store of this server with such files beside it is opened.
+/// A store of the reference is not begun anew in silence: a server that would not serve its channels does not start, says
+/// what it has found, and leaves the directory as it is. A store of this server with such files beside it is opened.
 #[test]
 fn a_directory_of_the_reference_is_refused() {
     let dir = tempfile::TempDir::new().expect("a temporary directory should be creatable");
@@ -401,7 +401,7 @@ fn a_directory_of_the_reference_is_refused() {
         let file = dir.path().join(found);
         fs::create_dir_all(file.parent().expect("it is in the directory")).expect("a folder should be creatable");
         fs::write(&file, "x").expect("the file should be written");
-        let finished = settings().start_in_vain();
+        let finished = Server::builder().args(&["-js", "-sd", path]).start_in_vain();
         assert_ne!(finished.code, Some(0));
         let name = found.split('/').next().expect("a name");
         let expected = format!(

@@ -39,11 +39,11 @@ pages! {
     configuration
     /// requirements, cores, signals, monitoring, limits
     operating
-    /// streams, consumers, key-value and object stores: switching from nats-server, settings
+    /// streams, consumers, key-value and object stores: guarantees, settings
     jetstream
     /// NATS Streaming: what survives a crash, settings
     streaming
-    /// from nats-streaming-server to JetStream, one application at a time
+    /// coming from nats-server or nats-streaming-server, and going back
     moving
     /// several servers that serve the same clients
     cluster

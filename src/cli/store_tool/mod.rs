@@ -14,4 +14,5 @@ pub(crate) mod reading;
 mod run;
 pub mod verify;
 
+pub(crate) use import::plan_import;
 pub(crate) use run::run;

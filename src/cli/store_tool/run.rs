@@ -36,15 +36,11 @@ pub(crate) fn run(command: &StoreCommand, out: impl Write) -> Exit {
         Ok(exit) => exit,
         // Whoever was reading has seen enough.
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Sound,
-        Err(Failure::Output(error)) => complain(&format_args!("the output cannot be written: {error}")),
-        Err(Failure::Unusable(why)) => complain(&why),
-        Err(Failure::Other(why)) => complain(&why),
+        Err(failure) => {
+            eprintln!("leat: {failure}");
+            Exit::Unusable
+        }
     }
-}
-
-fn complain(why: &dyn std::fmt::Display) -> Exit {
-    eprintln!("leat: {why}");
-    Exit::Unusable
 }
 
 fn carry_out(command: &StoreCommand, out: &mut impl Write) -> Result<Exit, Failure> {

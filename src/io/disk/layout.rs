@@ -4,7 +4,8 @@
 //! lock                        whoever has this file locked uses the store; it holds the number of that process
 //! store.json                  which store this is, and how many logs it has
 //! store.key                   the encrypted key of an encrypted store
-//! log-000/store.json          a copy of that
+//! store.import                digests of the other server's files in this directory, if the store was made from them
+//! log-000/store.json          a copy of store.json
 //! log-000/store.key           likewise
 //! log-000/00000000.segment    a segment of the first log
 //! log-000/newest              the note of its newest segment
@@ -18,6 +19,8 @@ pub(crate) const LOCK: &str = "lock";
 pub(crate) const IDENTITY: &str = "store.json";
 /// The key of the blocks of an encrypted store.
 pub(crate) const KEY: &str = "store.key";
+/// The record of the import that has made the store.
+pub(crate) const IMPORTED: &str = "store.import";
 /// The note of the newest segment of a log.
 pub(crate) const NOTE: &str = "newest";
 /// A file by which direct I/O is tried.
@@ -27,7 +30,7 @@ pub(crate) const ON_ITS_WAY: &str = ".new";
 
 /// Whether a file of this name may be beside the logs.
 pub(crate) fn is_in_store(name: &str) -> bool {
-    name == LOCK || [IDENTITY, KEY].contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+    name == LOCK || [IDENTITY, KEY, IMPORTED].contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
 }
 
 /// Whether a file of this name may be beside the segments of a log.
@@ -81,6 +84,7 @@ mod tests {
             ("store.json.new", true, true),
             ("store.key", true, true),
             ("store.key.new", true, true),
+            ("store.import", true, false),
             ("newest", false, true),
             ("newest.new", false, true),
             ("probe", false, true),

@@ -120,12 +120,7 @@ impl LogDirectory {
     /// Bytes free for unprivileged users on the file system.
     #[must_use]
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        let path = CString::new(self.path.as_os_str().as_bytes()).ok()?;
-        // SAFETY: `statvfs` is plain data, for which zeros are a value.
-        let mut stats: libc::statvfs = unsafe { std::mem::zeroed() };
-        // SAFETY: a terminated path and a place for the answer, both of which outlive the call.
-        let outcome = unsafe { libc::statvfs(path.as_ptr(), &raw mut stats) };
-        (outcome == 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
+        free_bytes(&self.path)
     }
 
     /// Opens the file of a slot.
@@ -177,6 +172,16 @@ impl LogDirectory {
             _ => flush_directory(&self.path),
         }
     }
+}
+
+/// Bytes free for unprivileged users on the file system of a path.
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
+    // SAFETY: `statvfs` is plain data, for which zeros are a value.
+    let mut stats: libc::statvfs = unsafe { std::mem::zeroed() };
+    // SAFETY: a terminated path and a place for the answer, both of which outlive the call.
+    let outcome = unsafe { libc::statvfs(path.as_ptr(), &raw mut stats) };
+    (outcome == 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 fn probe_direct(path: &Path) -> io::Result<()> {

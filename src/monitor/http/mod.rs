@@ -5,6 +5,7 @@
 //! those who wait are bounded by the number of connections and the time of a request.
 
 pub(crate) mod go_json;
+mod importing;
 pub(crate) mod listener;
 pub(crate) mod query;
 mod request_line;
@@ -38,6 +39,7 @@ use super::pages::jsz::JszParams;
 use super::pages::leafz::LeafzParams;
 use super::pages::subsz::SubszParams;
 use super::{Page, Reporter, Unmade, streaming};
+use crate::config::Options;
 use crate::wire::tls::Current;
 
 /// Threads that may wait for shards at the same time.
@@ -81,6 +83,28 @@ pub(crate) fn serve(
     tls: Option<Current>,
     reporter: Arc<Reporter>,
 ) -> io::Result<MonitorServer> {
+    let options = reporter.source.facts().options;
+    let shared = Arc::new(Shared {
+        reporter,
+        questions: Semaphore::new(QUESTIONS_MAX),
+        answers: Arc::new(Semaphore::new(ANSWERS_KIB_MAX as usize)),
+    });
+    start(listeners, tls, router(&base_path(options.http_base_path.as_deref()), options.streaming.is_some(), shared))
+}
+
+/// As [`serve`], for the time of an import: see [`importing`].
+///
+/// # Errors
+/// As [`serve`].
+pub(crate) fn serve_while_importing(
+    listeners: Vec<TcpListener>,
+    tls: Option<Current>,
+    options: &Options,
+) -> io::Result<MonitorServer> {
+    start(listeners, tls, importing::router(&base_path(options.http_base_path.as_deref())))
+}
+
+fn start(listeners: Vec<TcpListener>, tls: Option<Current>, router: Router) -> io::Result<MonitorServer> {
     listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
     let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(QUESTIONS_MAX).build()?;
     let listener = {
@@ -91,7 +115,7 @@ pub(crate) fn serve(
     let (shutdown, stopped) = oneshot::channel();
     let thread = thread::Builder::new()
         .name("leat-monitor".to_owned())
-        .spawn(move || run(runtime, listener, reporter, stopped))?;
+        .spawn(move || run(runtime, listener, router, stopped))?;
     Ok(MonitorServer { shutdown, thread })
 }
 
@@ -104,18 +128,10 @@ impl MonitorServer {
     }
 }
 
-fn run(runtime: Runtime, listener: BoundedListener, reporter: Arc<Reporter>, mut stopped: oneshot::Receiver<()>) {
-    let options = reporter.source.facts().options;
-    let base = base_path(options.http_base_path.as_deref());
-    let has_streaming = options.streaming.is_some();
-    let shared = Arc::new(Shared {
-        reporter,
-        questions: Semaphore::new(QUESTIONS_MAX),
-        answers: Arc::new(Semaphore::new(ANSWERS_KIB_MAX as usize)),
-    });
+fn run(runtime: Runtime, listener: BoundedListener, router: Router, mut stopped: oneshot::Receiver<()>) {
     runtime.block_on(async move {
         let (finish, finishing) = oneshot::channel::<()>();
-        let server = axum::serve(listener, router(&base, has_streaming, shared)).with_graceful_shutdown(async {
+        let server = axum::serve(listener, router).with_graceful_shutdown(async {
             let _ = finishing.await;
         });
         let server = tokio::spawn(server.into_future());
@@ -154,10 +170,15 @@ fn base_path(given: Option<&str>) -> String {
     if path.is_empty() { String::new() } else { format!("/{path}") }
 }
 
-fn router(base: &str, has_streaming: bool, shared: Arc<Shared>) -> Router {
+/// The route of a path below `base`.
+fn route(base: &str, path: &str) -> String {
     // What would be a pattern in a route is meant as it is written.
     let literal = base.replace('{', "{{").replace('}', "}}");
-    let at = |path: &str| if literal.is_empty() || path != "/" { format!("{literal}{path}") } else { literal.clone() };
+    if literal.is_empty() || path != "/" { format!("{literal}{path}") } else { literal }
+}
+
+fn router(base: &str, has_streaming: bool, shared: Arc<Shared>) -> Router {
+    let at = |path: &str| route(base, path);
     let last = base.rsplit('/').next().unwrap_or_default().to_owned();
     let mut router = Router::new()
         .without_v07_checks()
@@ -200,7 +221,10 @@ async fn get_healthz(State(shared): SharedState, RawQuery(query): RawQuery) -> R
         Ok(params) => params,
         Err(text) => return bad_request(text),
     };
-    let Some(health) = health(&shared, params).await else { return internal_error() };
+    health(&shared, params).await.as_ref().map_or_else(internal_error, health_response)
+}
+
+fn health_response(health: &Health) -> Response {
     let status = StatusCode::from_u16(health.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     match go_json::compact(&health.body) {
         Ok(body) => document(status, JSON, body.into()),

@@ -83,6 +83,7 @@ const BAD_REQUEST: (u16, &str) = (400, "BAD_REQUEST");
 const NOT_READY: &str = "failed to be ready for connections after 1ms: server";
 const NO_ACCOUNT: &str = "\"account\" must not be empty when checking stream health";
 const NO_STREAM: &str = "\"stream\" must not be empty when checking consumer health";
+pub(crate) const IMPORTING: &str = "the files of the former server are being imported";
 
 impl HealthzParams {
     /// Decodes a query; the error is the text of the 400 answer.
@@ -169,6 +170,16 @@ pub(crate) fn healthz(
     } else {
         missing.map(|missing| params.not_found(missing))
     };
+    answer(params, problem)
+}
+
+/// Judges a request that comes during the import of a first start.
+pub(crate) fn while_importing(params: &HealthzParams) -> Health {
+    let problem = Problem { status: "unavailable", ..Problem::new(JETSTREAM, IMPORTING) };
+    answer(params, Some(problem).filter(|_| !params.only_enabled))
+}
+
+fn answer(params: &HealthzParams, problem: Option<Problem>) -> Health {
     let Some(Problem { http, status, error }) = problem else {
         return Health { status: 200, body: HealthzBody { status: "ok", error: None, errors: Vec::new() } };
     };

@@ -55,6 +55,11 @@ const EVENTS_QUEUED: usize = 16;
 /// Reads the configuration again: the options, and what is to be said about them.
 pub(crate) type ReadAgain<'a> = &'a dyn Fn() -> Result<(Options, Vec<String>), String>;
 
+/// Brings the files of another server into the store, before that is opened.
+pub(crate) type Import = Box<dyn FnOnce() -> Result<(), String>>;
+/// Finds the import that a start needs, or why the start is refused.
+pub(crate) type PlanImport = fn(&Options) -> Result<Option<Import>, String>;
+
 /// Runs a server until a signal ends it. `prepared` is what [`host::prepare`] found. The error is one line for standard
 /// error; it has been logged as fatal.
 ///
@@ -66,9 +71,10 @@ pub(crate) fn run(
     warnings: &[String],
     logging: &Logging,
     read_again: ReadAgain<'_>,
+    plan_import: PlanImport,
 ) -> Result<(), String> {
     let (sender, events) = bounded(EVENTS_QUEUED);
-    let outcome = match start(options, prepared, warnings, sender, events.clone()) {
+    let outcome = match start(options, prepared, warnings, plan_import, sender, events.clone()) {
         Ok(running) => {
             running.wait(logging, read_again);
             Ok(())
@@ -95,6 +101,7 @@ fn start(
     options: Options,
     prepared: Result<Prepared, Problem>,
     warnings: &[String],
+    plan_import: PlanImport,
     sender: Sender<ControlEvent>,
     events: Receiver<ControlEvent>,
 ) -> Result<Running, String> {
@@ -125,6 +132,13 @@ fn start(
         tracing::warn!("{problem}");
     }
     let monitoring = Monitoring::bind(&options)?;
+    if let Some(import) = plan_import(&options)? {
+        let meanwhile = monitoring.as_ref().map(|monitoring| monitoring.serve_while_importing(&options)).transpose()?;
+        import()?;
+        if let Some(meanwhile) = meanwhile {
+            meanwhile.stop();
+        }
+    }
     let mut server = Server::start(&options).map_err(|error| error.to_string())?;
     let options = Arc::new(options);
     let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started().label)));
@@ -243,6 +257,14 @@ impl Monitoring {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let address = host_and_port(host, listens_on[0].port());
         Ok(Some(Self { listeners, tls, scheme, address, listens_on }))
+    }
+
+    /// The sockets stay bound when this server is stopped, so that no probe is refused before [`Monitoring::serve`].
+    fn serve_while_importing(&self, options: &Options) -> Result<MonitorServer, String> {
+        tracing::info!("Answering probes on {} during the import", self.address);
+        let listeners = self.listeners.iter().map(TcpListener::try_clone).collect::<io::Result<_>>();
+        let monitor = listeners.and_then(|all| monitor::serve_while_importing(all, self.tls.clone(), options));
+        monitor.map_err(|error| format!("Error starting the monitor: {error}"))
     }
 
     fn serve(self, reporter: Arc<Reporter>) -> Result<MonitorServer, String> {

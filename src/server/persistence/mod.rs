@@ -20,4 +20,4 @@ mod outlet;
 mod service;
 pub(crate) mod start;
 
-pub(crate) use start::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
+pub(crate) use start::{KEY_OF_STREAMING, key_in_environment, shell_word, store_of_reference};

@@ -15,7 +15,7 @@ use crate::config::{self, Secret};
 use crate::host::{self, Problem, patience};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::in_place::Overwrites;
-use crate::io::disk::layout::IDENTITY;
+use crate::io::disk::layout::IMPORTED;
 use crate::io::disk::log_directory::{LogDirectory, LogReader};
 use crate::io::disk::store_directory::{StoreDirectory, Unusable};
 use crate::io::driver::ServicePlan;
@@ -130,7 +130,7 @@ pub(crate) fn key_in_environment(name: &str) -> Option<Secret> {
 
 impl Protocols<'_> {
     /// The keys of the store, which all protocols share.
-    fn keys(&self) -> Result<Keys, CannotStart> {
+    pub(crate) fn keys(&self) -> Result<Keys, CannotStart> {
         let of_environment = key_in_environment(KEY_OF_STREAMING);
         let of_streaming = match self.streaming {
             Some(options) => options.key(of_environment).map_err(|_| CannotStart::NoKey)?,
@@ -186,7 +186,7 @@ pub(crate) fn start(
                 tracing::info!("JetStream: Store Directory: {:?}", path.display().to_string());
             }
             let stores = in_files(label, &clock, &directory, of_store)?;
-            if stores.iter().all(|(_, store)| store.streams().next().is_none()) {
+            if stores.iter().all(|(_, store)| store.streams().next().is_none()) && !path.join(IMPORTED).exists() {
                 tell_of_nats_server(&path);
             }
             (stores, Some(Arc::new(directory)))
@@ -249,7 +249,7 @@ pub(crate) fn assemble(
 /// What a store of nats-streaming-server has left in a directory without a store of this server.
 pub(crate) fn store_of_reference(path: &Path) -> Option<PathBuf> {
     let is_file = |path: &Path, name: &str| path.join(name).is_file();
-    if is_file(path, IDENTITY) {
+    if StoreDirectory::exists(path) {
         return None;
     }
     if let Some(name) = ["server.dat", "clients.dat"].into_iter().find(|name| is_file(path, name)) {
@@ -278,7 +278,7 @@ fn tell_of_nats_server(path: &Path) {
 }
 
 /// A path as a shell takes it.
-fn shell_word(path: &Path) -> String {
+pub(crate) fn shell_word(path: &Path) -> String {
     let text = path.to_string_lossy();
     // No path has a byte of zero, which alone cannot be quoted.
     shlex::try_quote(&text).map(Cow::into_owned).unwrap_or_default()

@@ -25,7 +25,7 @@ use crate::config::Secret;
 use crate::io::disk::regular_file;
 use crate::streaming::protocol::wire::MsgProto;
 
-const SERVER: &str = "server.dat";
+pub(super) const SERVER: &str = "server.dat";
 const CLIENTS: &str = "clients.dat";
 const SUBSCRIPTIONS: &str = "subs.dat";
 /// The only version of the files.
@@ -41,9 +41,12 @@ const ENTRY_BYTES: usize = 32;
 const INDEX_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct ServerInfo {
+pub(super) struct ServerInfo {
     #[prost(string, tag = "1")]
-    cluster_id: String,
+    pub(super) cluster_id: String,
+    /// Empty unless the server is a node of a cluster.
+    #[prost(string, tag = "9")]
+    pub(super) node_id: String,
 }
 
 /// A subscription, as the files have it.
@@ -219,11 +222,11 @@ impl Records {
     }
 }
 
-/// The cluster ID of the service whose directory this is.
+/// The names of the service whose directory this is.
 ///
 /// # Errors
 /// It cannot be read.
-pub(super) fn cluster_id(directory: &Path) -> Result<String, String> {
+pub(super) fn server_info(directory: &Path) -> Result<ServerInfo, String> {
     let path = directory.join(SERVER);
     let failed = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
     let mut records = Records::open(&path, false).map_err(|error| failed(&error))?;
@@ -231,7 +234,7 @@ pub(super) fn cluster_id(directory: &Path) -> Result<String, String> {
         Next::Record(_) => {}
         _ => return Err(failed(&"it is damaged")),
     }
-    ServerInfo::decode(&*records.content).map(|info| info.cluster_id).map_err(|error| failed(&error))
+    ServerInfo::decode(&*records.content).map_err(|error| failed(&error))
 }
 
 /// The clients that were connected when the server ended.

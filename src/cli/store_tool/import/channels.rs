@@ -5,22 +5,20 @@
 //! new server in place of the old one.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::channel_files::{self, ClientInfo, Payloads, Subscription, seem_encrypted};
-use super::found::folders;
+use super::report::{Event, Report};
 use super::stream::Damages;
-use super::{Failure, lock};
+use super::{Destination, Failure, found};
 use crate::cli::store_tool::describe::count;
-use crate::cli::store_tool::directory::key_for;
 use crate::cli::store_tool::reading::Notices;
-use crate::config::{Options, Secret};
-use crate::io::disk::encryption::Keys;
+use crate::config::Secret;
 use crate::io::disk::engine::Engine;
 use crate::io::disk::store_directory::StoreDirectory;
-use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
+use crate::server::persistence::KEY_OF_STREAMING;
+use crate::server::store_options;
 use crate::storage::log::{Incarnation, LogId};
 use crate::storage::shared::Places;
 use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
@@ -32,38 +30,36 @@ struct Target {
     importer: Importer,
 }
 
-/// Whether a directory is one of nats-streaming-server.
-pub(super) fn is_here(directory: &Path) -> bool {
-    store_of_reference(directory).is_some()
-}
-
-/// Takes all channels in `from` into the store `to`, and tells of each. Returns whether all of all came.
+/// Takes all channels in `from` into a store, and tells of each. `key` is that of their payloads.
 ///
 /// # Errors
-/// One of the two cannot be used, or `out` cannot be written.
-pub(super) fn import(from: &Path, to: &Path, out: &mut impl Write) -> Result<bool, Failure> {
-    lock::check_streaming(from).map_err(Failure::Other)?;
+/// One of the two cannot be used, or `report` ends the import.
+pub(super) fn import(
+    from: &Path,
+    key: Option<&Secret>,
+    to: &Destination,
+    report: &mut dyn Report,
+) -> Result<(), Failure> {
     let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
-    let key = key_in_environment(KEY_OF_STREAMING);
-    let channels = folders(from).map_err(|error| other(&error))?;
-    if let Some(key) = &key {
+    let channels = found::channels(from).map_err(|error| other(&error))?;
+    if let Some(key) = key {
         check_key(key, &channels)?;
     }
-    let mut is_whole = true;
-    let cluster_id = match channel_files::cluster_id(from) {
-        Ok(id) => id,
+    let cluster_id = match channel_files::server_info(from) {
+        Ok(info) => info.cluster_id,
         Err(why) => {
-            is_whole = false;
-            writeln!(out, "damage: {why}; the cluster ID is that of the first server with this store")?;
+            report.tell(
+                Event::Damage,
+                format_args!("{why}; the cluster ID is that of the first server with this store"),
+            )?;
             String::new()
         }
     };
-    let logs = u16::try_from(Options::default().cores.len()).unwrap_or(u16::MAX);
-    let keys = Keys { key: key_for(to), previous: None };
-    let directory = Arc::new(StoreDirectory::open_with(to, logs, &keys).map_err(|error| other(&error))?);
+    let logs = u16::try_from(to.server.cores.len()).unwrap_or(u16::MAX);
+    let directory = Arc::new(StoreDirectory::open_with(&to.path, logs, &to.keys).map_err(|error| other(&error))?);
     let mut targets = Vec::new();
     for log in (0..directory.logs().len()).map(|log| LogId(log as u16)) {
-        let opened = Engine::open_log(&directory, log, crate::storage::store::Options::default());
+        let opened = Engine::open_log(&directory, log, store_options(&to.server));
         let (mut engine, _) = opened.map_err(|error| other(&error))?;
         let (now, store) = engine.parts();
         let importer = Importer::open(now, log, store, &cluster_id).map_err(|error| other(&error))?;
@@ -73,43 +69,39 @@ pub(super) fn import(from: &Path, to: &Path, out: &mut impl Write) -> Result<boo
         let names = target.importer.channels().map(str::to_owned);
         names.map(move |name| (name, LogId(log))).collect::<Vec<_>>()
     });
-    let known = known.collect::<Vec<_>>();
+    let known = known.collect::<BTreeMap<_, _>>();
     let places = Places::new(targets.len() as u16, 1, known.iter().map(|(name, log)| (name.as_str(), *log)));
     let mut damages = Damages::default();
     let clients = channel_files::clients(from, &mut damages);
-    is_whole &= damages.is_empty();
-    for damage in damages.lines() {
-        writeln!(out, "damage: {damage}")?;
-    }
+    report.damages(&damages)?;
     if let Some(Target { engine, importer }) = targets.first_mut() {
         let (now, store) = engine.parts();
         for ClientInfo { id, hb_inbox, conn_id } in clients.values() {
             importer.add_client(now, store, id, hb_inbox, conn_id);
         }
     }
-    for (name, folder) in channels {
+    // A channel is in a store whole or not at all.
+    let is_resumed = |name: &String| to.progress.is_some() && known.contains_key(name);
+    for (name, folder) in channels.iter().filter(|(name, _)| !is_resumed(name)) {
         let (_, log) = places.of(name.as_bytes());
         let mut damages = Damages::default();
-        let taken = targets[usize::from(log.0)].take(&name, &folder, key.as_ref(), &clients, &mut damages);
-        for damage in damages.lines() {
-            writeln!(out, "damage: {damage}")?;
-        }
-        is_whole &= damages.is_empty() && taken.is_ok();
+        let taken = targets[usize::from(log.0)].take(name, folder, key, &clients, &mut damages);
+        report.damages(&damages)?;
+        let name = name.escape_debug();
         match taken {
             Ok(Taken { messages, durables, others }) => {
-                let durables = count(durables, "durable subscription");
+                let (messages, durables) = (count(messages, "message"), count(durables, "durable subscription"));
                 let others =
                     if others == 0 { String::new() } else { format!(", {} of clients", count(others, "other")) };
-                writeln!(out, "channel {}: {}, {durables}{others}", name.escape_debug(), count(messages, "message"))?;
+                report.tell(Event::Taken, format_args!("channel {name}: {messages}, {durables}{others}"))?;
             }
-            Err(why) => writeln!(out, "channel {}: left out: {why}", name.escape_debug())?,
+            Err(why) => report.tell(Event::LeftOut, format_args!("channel {name}: left out: {why}"))?,
         }
-        out.flush()?;
     }
     for target in targets {
         target.engine.stop(&mut Notices::default()).map_err(|error| other(&error))?;
     }
-    Ok(is_whole)
+    Ok(())
 }
 
 struct Taken {

@@ -1,49 +1,118 @@
 //! Whether the server is running whose files are to be read.
+//!
+//! nats-server locks nothing, and nats-streaming-server only in a group for fault tolerance. So the processes of this
+//! machine are looked at too. Those of other users and other containers cannot be seen; what they write during an
+//! import is noticed by its [survey](super::survey).
 #![expect(unsafe_code, reason = "a system call without a safe wrapper")]
 
-use std::fmt::Display;
 use std::fs;
 use std::os::fd::AsRawFd as _;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
+use super::channel_files::SERVER;
+use super::found::{FOLDER, RAFT_GROUPS, STREAMS};
+use crate::config::{self, grammar::System};
 use crate::io::disk::regular_file;
+use crate::server::store_directory;
 
-/// nats-streaming-server has a lock on this file.
+/// The file that the active server of a group for fault tolerance locks.
 const LOCK: &str = ".rootdir.lck";
 
-/// Looks whether nats-streaming-server uses a directory.
+/// Looks whether nats-server or nats-streaming-server uses a directory.
 ///
 /// # Errors
-/// It does.
-pub(super) fn check_streaming(directory: &Path) -> Result<(), String> {
+/// One does.
+pub(super) fn check(directory: &Path) -> Result<(), String> {
+    match lock_holder(directory).or_else(|| process_using(directory)) {
+        Some(process) => Err(format!("{} is in use by process {process}; stop it first", directory.display())),
+        None => Ok(()),
+    }
+}
+
+/// Whether two paths lead to one directory.
+pub(super) fn is_same(one: &Path, other: &Path) -> bool {
+    let inode = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    inode(one).is_some_and(|one| inode(other) == Some(one))
+}
+
+fn lock_holder(directory: &Path) -> Option<u32> {
     // Where there is no such file, or it cannot be opened, nobody has it locked as far as anybody can tell.
-    let Ok(file) = regular_file::open_to_read(&directory.join(LOCK)) else { return Ok(()) };
+    let file = regular_file::open_to_read(&directory.join(LOCK)).ok()?;
     // SAFETY: `flock` is plain data, for which zeros are a value: here the whole file.
     let mut asked: libc::flock = unsafe { std::mem::zeroed() };
     asked.l_type = libc::F_RDLCK as libc::c_short;
     // SAFETY: the descriptor is that of an open file, and the place for the answer outlives the call.
     let outcome = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLK, &raw mut asked) };
-    if outcome == 0 && asked.l_type != libc::F_UNLCK as libc::c_short {
-        return Err(in_use(directory, asked.l_pid));
-    }
-    Ok(())
+    (outcome == 0 && asked.l_type != libc::F_UNLCK as libc::c_short).then_some(asked.l_pid.unsigned_abs())
 }
 
-/// Looks whether nats-server uses a directory. It locks nothing, but has files of its streams open.
-///
-/// # Errors
-/// A process has a file of this directory open. Those of other users do not tell.
-pub(super) fn check_jetstream(directory: &Path) -> Result<(), String> {
-    let (Ok(real), Ok(processes)) = (directory.canonicalize(), fs::read_dir("/proc")) else { return Ok(()) };
-    for process in processes.flatten() {
-        let Ok(open) = fs::read_dir(process.path().join("fd")) else { continue };
-        if open.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|file| file.starts_with(&real))) {
-            return Err(in_use(directory, process.file_name().display()));
+fn process_using(directory: &Path) -> Option<u32> {
+    let directory = directory.canonicalize().ok()?;
+    let entries = fs::read_dir("/proc").ok()?.flatten();
+    let processes = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    // This program may have been installed under the name of the other.
+    processes.filter(|id| *id != std::process::id()).find(|id| {
+        let process = PathBuf::from(format!("/proc/{id}"));
+        has_open(&process, &directory)
+            || store_dir_of(&process)
+                .is_some_and(|used| is_same(&used, &directory) || is_same(&used.join(FOLDER), &directory))
+    })
+}
+
+/// Whether a process has a file of streams or channels open. Other files in the directory may be anybody's.
+fn has_open(process: &Path, directory: &Path) -> bool {
+    let is_of_server =
+        |file: &Path| file == Path::new(SERVER) || file.iter().any(|name| name == STREAMS || name == RAFT_GROUPS);
+    let descriptors = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+    let mut files = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+    files.any(|file| file.strip_prefix(directory).is_ok_and(is_of_server))
+}
+
+/// The `store_dir` of a process, if it is a nats-server. One that is idle has closed all its files.
+fn store_dir_of(process: &Path) -> Option<PathBuf> {
+    let line = fs::read_to_string(process.join("cmdline")).ok()?;
+    let words: Vec<&str> = line.split('\0').collect();
+    let (program, arguments) = words.split_first()?;
+    if !program.rsplit('/').next()?.starts_with("nats-server") {
+        return None;
+    }
+    let as_it_sees = |path: &Path| match path.strip_prefix("/") {
+        Ok(below_root) => process.join("root").join(below_root),
+        Err(_) => process.join("cwd").join(path),
+    };
+    let configured = || {
+        let file = as_it_sees(Path::new(flag(arguments, ["c", "config"])?));
+        // Reading a pipe would take what is meant for that process.
+        let loaded = file.is_file().then(|| config::load(&file, &System))?.ok()?;
+        loaded.options.store_dir.clone().or_else(|| store_directory(&loaded.options))
+    };
+    flag(arguments, ["sd", "store_dir"]).map(PathBuf::from).or_else(configured).map(|path| as_it_sees(&path))
+}
+
+/// The last value of a flag in Go's style. The other server has flags that this one refuses, so all else is skipped.
+fn flag<'a>(arguments: &[&'a str], names: [&str; 2]) -> Option<&'a str> {
+    arguments.iter().enumerate().rev().find_map(|(at, argument)| {
+        let flag = argument.strip_prefix('-')?.trim_start_matches('-');
+        let (name, value) = flag.split_once('=').or_else(|| Some((flag, *arguments.get(at + 1)?)))?;
+        names.contains(&name).then_some(value)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_are_found_in_each_spelling() {
+        for (line, expected) in [
+            ("-js -sd /data", Some("/data")),
+            ("--store_dir=/a=b -js", Some("/a=b")),
+            ("-sd first --sd second -p 1", Some("second")),
+            ("--name sd /data", None),
+            ("-js -sd", None),
+        ] {
+            assert_eq!(flag(&line.split(' ').collect::<Vec<_>>(), ["sd", "store_dir"]), expected, "{line}");
         }
     }
-    Ok(())
-}
-
-fn in_use(directory: &Path, process: impl Display) -> String {
-    format!("{} is in use by process {process}; stop it first", directory.display())
 }

@@ -1,8 +1,8 @@
-//! `leat store import`: streams of a stopped nats-server come into a store, or channels of nats-streaming-server
-//! ([`channels`]).
+//! Streams of a stopped nats-server come into a store, and channels of nats-streaming-server ([`channels`]): by
+//! `leat store import`, or when a server is started on their directory ([`first_start`]).
 //!
 //! ```text
-//! directory of nats-server                        a server of this program, for as long as it takes
+//! directory of nats-server                        a server in this process, for as long as it takes
 //!   found     which streams there are
 //!   stream    what is in one  ── archive ──>        $JS.API.STREAM.RESTORE
 //!     index     what its last stop has noted      broker  starts and ends it
@@ -10,8 +10,10 @@
 //!     consumers
 //! ```
 //!
-//! So a stream comes in as it does from a client with a snapshot, and is checked in the same way. Nothing is ever
-//! written to the directory of nats-server. What is damaged there is told with its place, and the rest is taken.
+//! So a stream comes in as it does from a client with a snapshot, and is checked in the same way. No file of the other
+//! server is ever written, and none is read while it runs ([`lock`]). What is damaged there is told with its place
+//! ([`report`]), and the rest is taken. A store that is made beside those files appears whole or not at all
+//! ([`staging`]), and remembers them ([`survey`]).
 
 mod batch;
 mod blocks;
@@ -21,68 +23,190 @@ mod channels;
 mod cipher;
 mod client;
 mod consumers;
+mod first_start;
 mod found;
 #[cfg(test)]
 mod fuzz;
 mod lock;
 mod packed;
+mod report;
 mod schedules;
+mod staging;
 mod stream;
+mod survey;
 #[cfg(test)]
 mod tests;
 
+use std::fmt;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
 
 use serde::Deserialize;
 use serde_json::json;
 
+pub(crate) use self::first_start::plan as plan_import;
+
 use self::broker::Broker;
 use self::client::Client;
 use self::consumers::Consumer;
 use self::found::Found;
+use self::report::{Event, Printed, Report};
+use self::staging::{Progress, Staging};
 use self::stream::{Damages, Stored};
+use self::survey::Survey;
 use super::describe::count;
-use super::directory::{StoreDirectory, Unusable};
-use crate::config::DEFAULT_ACCOUNT;
+use super::directory::{StoreDirectory, Unusable, key_for, key_of_environment};
+use crate::config::{DEFAULT_ACCOUNT, IoMethod, Options, Secret};
+use crate::host;
+use crate::io::disk::encryption::Keys;
+use crate::io::disk::store_directory;
+use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
 
 /// Chunks that wait for their way.
 const CHUNKS_WAITING: usize = 8;
 
-/// Takes all streams of nats-server in `from` into the store `to`, and tells of each. Returns whether all of all came.
+/// `leat store import`: takes all that is in `from` into the store `to`, and tells of each stream or channel. Returns
+/// whether all of all came.
 ///
 /// # Errors
 /// There are no streams, or no store; or `out` cannot be written.
 pub(super) fn import(from: &Path, to: &Path, out: &mut impl Write) -> Result<bool, Failure> {
-    if channels::is_here(from) {
-        return channels::import(from, to, out);
-    }
-    let mut found = found::streams(from).map_err(|error| Unusable::Unreadable(from.to_owned(), error))?;
-    found.iter_mut().for_each(|stream| stream.keys.extend(super::directory::key_of_environment()));
-    if found.is_empty() {
+    staging::finish(to)?;
+    let mut old = OldStore::find(from).map_err(|error| Unusable::Unreadable(from.to_owned(), error))?;
+    if old.is_empty() {
         return Err(Failure::Other(format!(
             "{}: there are no streams of nats-server and no channels of nats-streaming-server in this directory",
             from.display()
         )));
     }
+    old.set_stream_keys(key_of_environment().into_iter().collect());
+    old.channel_key = key_in_environment(KEY_OF_STREAMING);
     if let Err(in_use @ Unusable::InUse(..)) = StoreDirectory::open(to) {
         return Err(in_use.into());
     }
-    lock::check_jetstream(from).map_err(Failure::Other)?;
-    // The default account has streams only where there is no other one.
-    let (of_default, of_others): (Vec<Found>, Vec<Found>) =
-        found.into_iter().partition(|stream| stream.account == DEFAULT_ACCOUNT);
-    let mut is_whole = true;
-    for streams in [of_default, of_others].iter().filter(|streams| !streams.is_empty()) {
-        let broker = Broker::start(to, streams.iter().map(|stream| &*stream.account)).map_err(Failure::Other)?;
-        for stream in streams {
-            is_whole &= tell(&take(&broker, stream), stream, out)?;
-        }
-        broker.stop().map_err(Failure::Other)?;
+    lock::check(from)?;
+    let mut report = Printed::new(out);
+    if let Some(caveat) = old.cluster_caveat() {
+        report.tell(Event::Note, format_args!("{caveat}"))?;
     }
-    Ok(is_whole)
+    let mut destination = Destination::of_command(to);
+    // A new store gets as many logs as a server would give it here.
+    host::prepare(&mut destination.server).map_err(|problem| problem.to_string())?;
+    if lock::is_same(from, to) && !store_directory::StoreDirectory::exists(to) {
+        let staging = Staging::lock(to, &Survey::of(from, &old.streams)?)?;
+        staging.begin()?;
+        destination.path.clone_from(&staging.path);
+        let outcome = old.import(&destination, &mut report).and_then(|()| Ok(staging.commit()?));
+        outcome.and(staging.discard().map_err(Failure::Other))?;
+    } else {
+        old.import(&destination, &mut report)?;
+    }
+    Ok(report.is_whole)
+}
+
+/// What the other server has left in its directory.
+struct OldStore {
+    directory: PathBuf,
+    /// In the order of their import.
+    streams: Vec<Found>,
+    has_channels: bool,
+    /// The key of the payloads in channels.
+    channel_key: Option<Secret>,
+}
+
+/// The store that takes it.
+struct Destination {
+    path: PathBuf,
+    keys: Keys,
+    /// The server that will open the store, whose cores and sizes it gets.
+    server: Options,
+    /// If there is this, all that the store has comes from an interrupted import of the same files.
+    progress: Option<Progress>,
+}
+
+impl Destination {
+    fn of_command(path: &Path) -> Self {
+        let server = Options { io: Some(IoMethod::Epoll), ..Options::default() };
+        Self { path: path.to_owned(), keys: Keys { key: key_for(path), previous: None }, server, progress: None }
+    }
+}
+
+impl fmt::Display for OldStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let channels = self.has_channels.then(|| "the channels of nats-streaming-server".to_owned());
+        let streams = self.streams.len() as u64;
+        let streams = (streams > 0).then(|| format!("{} of nats-server", count(streams, "stream")));
+        f.write_str(&channels.into_iter().chain(streams).collect::<Vec<_>>().join(" and "))
+    }
+}
+
+impl OldStore {
+    fn find(directory: &Path) -> io::Result<Self> {
+        let mut streams = found::streams(directory)?;
+        streams.sort_by_key(|stream| stream.account != DEFAULT_ACCOUNT);
+        let has_channels = store_of_reference(directory).is_some();
+        Ok(Self { directory: directory.to_owned(), streams, has_channels, channel_key: None })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.streams.is_empty() && !self.has_channels
+    }
+
+    /// `keys` are tried in this order on what is encrypted.
+    fn set_stream_keys(&mut self, keys: Vec<Secret>) {
+        self.streams.iter_mut().for_each(|stream| stream.keys.clone_from(&keys));
+    }
+
+    /// What the directory may lack, if it is that of one node of a cluster.
+    fn cluster_caveat(&self) -> Option<String> {
+        let lacks = if found::is_of_cluster(&self.directory) {
+            "it lacks the streams and consumers that only other nodes have, and may lack the latest messages, \
+             acknowledgements and deletions"
+        } else if channel_files::server_info(&self.directory).is_ok_and(|info| !info.node_id.is_empty()) {
+            "it lacks all subscriptions, which are in the Raft log, and may lack the latest messages"
+        } else {
+            return None;
+        };
+        Some(format!("{} is the directory of one node of a cluster: {lacks}", self.directory.display()))
+    }
+
+    fn import(&self, to: &Destination, report: &mut dyn Report) -> Result<(), Failure> {
+        if self.has_channels {
+            channels::import(&self.directory, self.channel_key.as_ref(), to, report)?;
+        }
+        let mut complete = to.progress.as_ref().map_or(0, Progress::read).min(self.streams.len());
+        // The default account has streams only where there is no other one.
+        let is_default = |stream: &Found| stream.account == DEFAULT_ACCOUNT;
+        for streams in self.streams[complete..].chunk_by(|one, other| is_default(one) == is_default(other)) {
+            let broker = Broker::start(to, streams.iter().map(|stream| &*stream.account))?;
+            for stream in streams {
+                if to.progress.is_some() {
+                    forget(&broker, stream).map_err(|error| lost(&error))?;
+                }
+                tell(&take(&broker, stream), stream, report)?;
+                complete += 1;
+                to.progress.iter().try_for_each(|progress| progress.write(complete))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Deletes a stream that an interrupted import may have left without some of its consumers.
+fn forget(broker: &Broker, stream: &Found) -> io::Result<()> {
+    // No stream has such a name, and it would end the protocol line.
+    if stream.name.contains(char::is_whitespace) {
+        return Ok(());
+    }
+    // Mostly the answer is that there is none. If one stays, its restore is refused.
+    broker.connect(&stream.account)?.ask(&format!("$JS.API.STREAM.DELETE.{}", stream.name), b"").map(drop)
+}
+
+/// Makes the text of an error with a file or folder.
+fn path_error(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
 }
 
 /// Why nothing, or no more, is taken.
@@ -90,6 +214,22 @@ pub(super) enum Failure {
     Unusable(Unusable),
     Other(String),
     Output(io::Error),
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unusable(why) => why.fmt(f),
+            Self::Other(why) => f.write_str(why),
+            Self::Output(error) => write!(f, "the output cannot be written: {error}"),
+        }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
 }
 
 impl From<Unusable> for Failure {
@@ -115,27 +255,21 @@ struct Taken {
     changes: Vec<String>,
 }
 
-/// Returns whether all of the stream has come.
-fn tell(taken: &Taken, stream: &Found, out: &mut impl Write) -> io::Result<bool> {
+fn tell(taken: &Taken, stream: &Found, report: &mut dyn Report) -> Result<(), Failure> {
     let Taken { outcome, sent, damages, changes } = taken;
-    for damage in damages.lines() {
-        writeln!(out, "damage: {damage}")?;
-    }
+    report.damages(damages)?;
     match outcome {
         Ok((messages, consumers)) => {
-            write!(out, "{stream}: {}, {}", count(*messages, "message"), count(*consumers, "consumer"))?;
-            if let Some(gone @ 1..) = sent.checked_sub(*messages) {
-                write!(out, "; {gone} more had expired or were beyond its limits")?;
-            }
-            writeln!(out)?;
+            let gone = match sent.saturating_sub(*messages) {
+                0 => String::new(),
+                gone => format!("; {gone} more had expired or were beyond its limits"),
+            };
+            let (messages, consumers) = (count(*messages, "message"), count(*consumers, "consumer"));
+            report.tell(Event::Taken, format_args!("{stream}: {messages}, {consumers}{gone}"))?;
         }
-        Err(why) => writeln!(out, "{stream}: left out: {why}")?,
+        Err(why) => report.tell(Event::LeftOut, format_args!("{stream}: left out: {why}"))?,
     }
-    for change in changes {
-        writeln!(out, "note: {stream}: {change}")?;
-    }
-    out.flush()?;
-    Ok(outcome.is_ok() && damages.is_empty())
+    changes.iter().try_for_each(|change| report.tell(Event::Note, format_args!("{stream}: {change}")))
 }
 
 fn take(broker: &Broker, found: &Found) -> Taken {

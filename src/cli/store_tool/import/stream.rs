@@ -61,6 +61,7 @@ impl Damages {
         self.lines.len() + self.more
     }
 
+    #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }

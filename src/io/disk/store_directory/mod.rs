@@ -18,14 +18,14 @@ use std::path::{Path, PathBuf};
 use crate::host::patience::{UNTIL_DRAINED, tried_while};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::identity::{self, Identity, IdentityError, IdentityFile, Lock, Named, Use};
-use crate::io::disk::layout::{self, IDENTITY, KEY, LOCK, NOTE, directory_of, log_named, slot_named};
+use crate::io::disk::layout::{self, IDENTITY, IMPORTED, KEY, LOCK, NOTE, directory_of, log_named, slot_named};
 use crate::io::disk::log_directory::LogDirectory;
 use crate::io::disk::regular_file;
 use crate::io::disk::regular_file::flush_directory;
 use crate::storage::log::{LogId, StoreId};
 
 /// Only the owner has access to the directories of a store.
-const DIRECTORY_MODE: u32 = 0o700;
+pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 
 /// A store that this process has for itself.
 #[derive(Debug)]
@@ -218,6 +218,13 @@ impl StoreDirectory {
         tried_while(UNTIL_DRAINED, is_in_use, || Self::open_with(path, logs, keys))
     }
 
+    /// Whether there is a store in a directory, or what damage has left of one.
+    pub(crate) fn exists(path: &Path) -> bool {
+        let is_named = |directory: &Path| directory.join(IDENTITY).is_file();
+        let mut logs = present_logs(path).unwrap_or_default().into_iter().map(|log| log_path(path, log));
+        is_named(path) || logs.any(|log| is_named(&log) || was_used(&log).unwrap_or(true))
+    }
+
     /// The store's name.
     #[must_use]
     pub fn id(&self) -> StoreId {
@@ -322,6 +329,8 @@ fn was_used(directory: &Path) -> Result<bool, Unusable> {
 
 /// What is in the directories and belongs to nobody.
 fn foreign(path: &Path, logs: u16, oddities: &mut Vec<Oddity>) -> Result<(), Unusable> {
+    // An imported store shares its directory with the files that it was made from.
+    let is_shared = path.join(IMPORTED).exists();
     for entry in entries(path)? {
         match number_of(&entry).filter(|log| *log < logs && entry.is_dir()) {
             Some(_) => {
@@ -329,7 +338,7 @@ fn foreign(path: &Path, logs: u16, oddities: &mut Vec<Oddity>) -> Result<(), Unu
                 let strangers = strangers.filter(|entry| !is_segment(entry) && !has_name(entry, layout::is_in_log));
                 oddities.extend(strangers.map(Oddity::Foreign));
             }
-            None if has_name(&entry, layout::is_in_store) => {}
+            None if is_shared || has_name(&entry, layout::is_in_store) => {}
             None => oddities.push(Oddity::Foreign(entry)),
         }
     }
@@ -337,7 +346,7 @@ fn foreign(path: &Path, logs: u16, oddities: &mut Vec<Oddity>) -> Result<(), Unu
 }
 
 /// Takes the store for this process.
-fn lock(path: &Path) -> Result<Lock, Unusable> {
+pub(crate) fn lock(path: &Path) -> Result<Lock, Unusable> {
     let place = path.join(LOCK);
     let take = || {
         let mut options = OpenOptions::new();

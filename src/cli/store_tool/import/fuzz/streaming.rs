@@ -12,7 +12,8 @@
 use tempfile::TempDir;
 
 use super::Files;
-use crate::cli::store_tool::import::channels;
+use crate::cli::store_tool::import::report::Printed;
+use crate::cli::store_tool::import::{Destination, channels};
 use crate::cli::store_tool::{directory, verify};
 use crate::io::disk::engine::Engine;
 use crate::io::disk::store_directory::StoreDirectory;
@@ -32,7 +33,10 @@ fn import_streaming() {
         let (from, to, mut out) = (damaged.write(), TempDir::new().unwrap(), Vec::new());
         // One log, however many processors there are.
         drop(StoreDirectory::open(to.path(), 1).unwrap());
-        let Ok(is_whole) = channels::import(from.path(), to.path(), &mut out) else { panic!("the import gives up") };
+        let mut report = Printed::new(&mut out);
+        let imported = channels::import(from.path(), None, &Destination::of_command(to.path()), &mut report);
+        assert!(imported.is_ok(), "the import gives up");
+        let is_whole = report.is_whole;
         let out = String::from_utf8(out).unwrap();
         let stored = check_store(&to);
         let line = stored.map_or("channel c: left out".to_owned(), |count| format!("channel c: {count} message"));

@@ -1,0 +1,236 @@
+//! Changing the binary is enough: started on the directory of a real nats-server, Leat serves what that server had, or
+//! does not start and says why. The old files stay as they are.
+
+mod interruptions;
+mod manual;
+mod refusals;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::nodes::reference;
+use crate::support::config::Config;
+use crate::support::js_api::JsApi;
+use crate::support::jwt::{World, limits};
+use crate::support::{PATIENCE, Server, ServerBuilder, wait_until};
+
+/// A directory, and the configuration with which either server runs on it.
+struct Volume {
+    dir: TempDir,
+    config: Config,
+}
+
+impl Volume {
+    fn new() -> Self {
+        let volume = Self { dir: TempDir::new().expect("a temporary directory"), config: Config::new("") };
+        volume.configure("", "");
+        volume
+    }
+
+    /// With the stream `ORDERS` of five messages.
+    fn with_orders() -> Self {
+        let volume = Self::new();
+        volume.with_nats_server(|server| fill(&mut api(server), "ORDERS", 5));
+        volume
+    }
+
+    fn configure(&self, in_block: &str, beside: &str) {
+        self.config.rewrite(&format!("jetstream {{\nstore_dir: {:?}\n{in_block}\n}}\n{beside}", self.path()));
+    }
+
+    fn path(&self) -> &str {
+        self.dir.path().to_str().expect("temporary paths are text")
+    }
+
+    fn join(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn nats_server(&self) -> Server {
+        self.config.server().reference(&reference()).start()
+    }
+
+    /// Runs nats-server for the time of `work`, and stops it in order.
+    fn with_nats_server<T>(&self, work: impl FnOnce(&Server) -> T) -> T {
+        let mut server = self.nats_server();
+        let outcome = work(&server);
+        server.signal(libc::SIGINT);
+        server.wait_exit(PATIENCE).expect("nats-server ends");
+        outcome
+    }
+
+    fn leat(&self) -> ServerBuilder {
+        self.config.server().shards(2)
+    }
+
+    /// The log of a start that is refused.
+    fn refusal(&self) -> String {
+        let refused = self.leat().start_in_vain();
+        assert_eq!(refused.code, Some(1), "{}", refused.stderr);
+        refused.stderr
+    }
+
+    fn old_files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+        files(&self.join("jetstream"))
+    }
+
+    /// What there is beside the old files and the lock.
+    fn new_names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.dir).expect("the directory is there").flatten();
+        let mut names: Vec<_> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        names.retain(|name| name != "jetstream" && name != "lock");
+        names.sort();
+        names
+    }
+}
+
+fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(folder).expect("the folder is there").flatten().map(|entry| entry.path());
+    let content = |path: PathBuf| match path.is_dir() {
+        true => files(&path),
+        false => [(path.clone(), fs::read(path).expect("the file is readable"))].into(),
+    };
+    paths.flat_map(content).collect()
+}
+
+fn api(server: &Server) -> JsApi {
+    JsApi::new(server.requester())
+}
+
+/// Makes a stream with so many messages, and a consumer `worker` that has acknowledged the first.
+fn fill(api: &mut JsApi, name: &str, messages: u64) {
+    assert_eq!(api.create_stream(name, &json!({}))["error"], Value::Null);
+    api.0.send(format!("PUB {name} 6\r\nsecret\r\n").repeat(messages as usize));
+    wait_until("all is stored", PATIENCE, || api.messages(name) == messages);
+    api.create_consumer(name, "worker", &json!({}));
+    api.0.send(format!("PUB $JS.API.CONSUMER.MSG.NEXT.{name}.worker _JS 1\r\n1\r\n"));
+    let reply = api.0.next_msg().reply.expect("it can be acknowledged");
+    api.0.send(format!("PUB {reply} _JS 0\r\n\r\n"));
+    api.0.next_msg();
+}
+
+/// What clients see of a stream that was [filled](fill).
+fn seen(api: &mut JsApi, name: &str) -> Value {
+    let state = api.stream_state(name);
+    let worker = api.expect(&format!("CONSUMER.INFO.{name}.worker"), &Value::Null);
+    let last = api.expect(&format!("STREAM.MSG.GET.{name}"), &json!({ "seq": state["last_seq"] }));
+    json!([
+        state["messages"],
+        state["first_seq"],
+        last["message"],
+        worker["ack_floor"]["stream_seq"],
+        worker["num_pending"]
+    ])
+}
+
+#[test]
+fn the_first_start_imports_and_no_later_one() {
+    let volume = Volume::new();
+    let expected = volume.with_nats_server(|server| {
+        fill(&mut api(server), "DELETED", 1);
+        fill(&mut api(server), "ORDERS", 5);
+        seen(&mut api(server), "ORDERS")
+    });
+    let before = volume.old_files();
+    let server = volume.leat().start();
+    server.await_stderr("JetStream: Imported $G > ORDERS: 5 messages, 1 consumer");
+    assert_eq!(seen(&mut api(&server), "ORDERS"), expected);
+    assert_eq!(api(&server).ask("ORDERS", "next")["seq"], 6);
+    api(&server).expect("STREAM.DELETE.DELETED", &Value::Null);
+    drop(server);
+    assert_eq!(volume.old_files(), before);
+    assert_eq!(volume.new_names(), ["log-000", "log-001", "store.import", "store.json"]);
+
+    let is_as_left = || {
+        let server = volume.leat().start();
+        assert_eq!(api(&server).expect("STREAM.NAMES", &Value::Null)["streams"], json!(["ORDERS"]));
+        assert_eq!(api(&server).messages("ORDERS"), 6);
+        server.await_stderr("Server is ready");
+        assert!(!server.stderr().contains("is not part of the store"), "{}", server.stderr());
+    };
+    // Neither a start and stop of nats-server is a change, nor the new times of a copy.
+    volume.with_nats_server(|server| server.await_stderr("Server is ready"));
+    is_as_left();
+    before.iter().for_each(|(path, content)| fs::write(path, content).expect("the file is writable"));
+    is_as_left();
+    fs::remove_dir_all(volume.join("jetstream/$G/streams/ORDERS")).expect("it is there");
+    is_as_left();
+}
+
+/// Earlier versions have left such directories: they started without a look at the old files.
+#[test]
+fn a_store_that_was_there_goes_on_unchanged() {
+    let (volume, elsewhere) = (Volume::with_orders(), Volume::new());
+    fill(&mut api(&elsewhere.leat().start()), "ORDERS", 2);
+    for name in elsewhere.new_names() {
+        fs::rename(elsewhere.join(&name), volume.join(&name)).expect("the store is moved");
+    }
+    assert_eq!(api(&volume.leat().start()).messages("ORDERS"), 2);
+    volume.with_nats_server(|server| api(server).store("ORDERS", 1));
+    // The copies in the logs still say that there is a store.
+    fs::remove_file(volume.join("store.json")).expect("it is there");
+    assert_eq!(api(&volume.leat().start()).messages("ORDERS"), 2);
+}
+
+#[test]
+fn accounts_and_limits_cost_no_message() {
+    let account = |name: &str, jetstream: &str| {
+        format!("{name} {{ jetstream: {jetstream}, users: [ {{ user: {name}, password: x }} ] }}\n")
+    };
+    let both = format!("accounts {{ {} {} }}", account("SHOP", "enabled"), account("LAB", "enabled"));
+    let volume = Volume::new();
+    volume.with_nats_server(|server| fill(&mut api(server), "ONE", 3));
+    volume.configure("", &both);
+    volume.with_nats_server(|server| {
+        for (user, stream, messages) in [("SHOP", "ONE", 100), ("SHOP", "TWO", 100), ("LAB", "ONE", 7)] {
+            fill(&mut JsApi::new(server.user(user)), stream, messages);
+        }
+    });
+    let narrow = account("SHOP", "{ max_streams: 1, max_file: 1000, max_bytes_required: true }");
+    volume.configure("max_file_store: 1000", &format!("accounts {{ {narrow} }}"));
+    let server = volume.leat().start();
+    let mut shop = JsApi::new(server.user("SHOP"));
+    assert_eq!([shop.messages("ONE"), shop.messages("TWO")], [100, 100]);
+    assert_ne!(shop.ask("ONE", "too much")["error"], Value::Null);
+    server.await_stderr("account \"LAB\" has no JetStream in this configuration");
+    assert!(!server.stderr().contains("account \"SHOP\""));
+    drop(server);
+    volume.configure("", &both);
+    assert_eq!(JsApi::new(volume.leat().start().user("LAB")).messages("ONE"), 7);
+    volume.configure("", "");
+    assert_eq!(api(&volume.leat().start()).messages("ONE"), 3);
+}
+
+#[test]
+fn accounts_of_an_operator_keep_their_streams() {
+    let (world, volume, system) = (World::new(), Volume::new(), nkeys::KeyPair::new_account());
+    let storage = json!({ "limits": limits(&json!({ "disk_storage": -1, "streams": -1, "consumer": -1 })) });
+    let accounts =
+        [(&world.account, world.account(&storage)), (&system, world.account_of(&system, &json!({}), &json!({})))];
+    volume.configure("", &world.text(&accounts, &format!("system_account: {}\n", system.public_key())));
+    let log_in = |server: &Server| {
+        let client = server.connect();
+        let options = world.connect(&client, &world.user_jwt(&json!({})));
+        JsApi::new(client.login(&options))
+    };
+    volume.with_nats_server(|server| fill(&mut log_in(server), "ORDERS", 5));
+    let server = volume.leat().start();
+    assert_eq!(log_in(&server).messages("ORDERS"), 5);
+    server.await_stderr("Server is ready");
+    assert!(!server.stderr().contains("has no JetStream"), "{}", server.stderr());
+}
+
+#[test]
+fn the_store_is_encrypted_with_the_configured_key() {
+    let volume = Volume::with_orders();
+    volume.configure("key: word", "");
+    assert_eq!(api(&volume.leat().start()).messages("ORDERS"), 5);
+    let mut logs = ["log-000", "log-001"].into_iter().flat_map(|log| files(&volume.join(log)));
+    assert!(logs.all(|(_, content)| memchr::memmem::find(&content, b"secret").is_none()));
+    volume.configure("", "");
+    assert!(volume.refusal().contains("is encrypted, and no key is given"));
+}
