@@ -234,3 +234,23 @@ fn the_store_is_encrypted_with_the_configured_key() {
     volume.configure("", "");
     assert!(volume.refusal().contains("is encrypted, and no key is given"));
 }
+
+#[test]
+fn encrypted_files_are_read_with_the_configured_keys() {
+    for (cipher, keys) in [("chacha", "key: word"), ("aes", "key: next, prev_key: word")] {
+        let volume = Volume::new();
+        volume.configure(&format!("key: word, cipher: {cipher}"), "");
+        let expected = volume.with_nats_server(|server| {
+            fill(&mut api(server), "ORDERS", 5);
+            seen(&mut api(server), "ORDERS")
+        });
+        for (keys, cause) in [("", "and no key is given"), ("key: wrong", "with another key")] {
+            volume.configure(keys, "");
+            let refusal = volume.refusal();
+            assert!(refusal.contains("$G > ORDERS: it is encrypted") && refusal.contains(cause), "{refusal}");
+            assert_eq!(volume.new_names(), [""; 0]);
+        }
+        volume.configure(keys, "");
+        assert_eq!(seen(&mut api(&volume.leat().start()), "ORDERS"), expected);
+    }
+}
