@@ -182,7 +182,6 @@ impl Home {
     }
 
     /// Takes over where nats-server was with a source, before the stream is served. `index_name` is its name for that.
-    #[expect(dead_code, reason = "the import of positions calls it")]
     pub(super) fn adopt_position(
         &mut self,
         context: &mut Context<'_>,
