@@ -35,7 +35,8 @@ fn footprint(snapshot_bytes: u64) -> u64 {
 impl Log {
     /// Finds out how much may be unflushed, and claims space for no more than what is.
     pub(super) fn measure_room(&mut self) {
-        self.claim_room(self.unflushed());
+        // An empty batch has a size too. Claims of idle logs would keep each other from making files.
+        self.claim_room(if self.is_at_rest() { 0 } else { self.unflushed() });
     }
 
     /// Claims the space that so many unflushed bytes need beyond the log's files, and finds out whether it is there.
