@@ -96,6 +96,22 @@ fn a_torn_group_never_replaces_later_messages() {
 }
 
 #[test]
+fn a_file_that_is_put_back_after_a_stop_is_used() {
+    let mut case = Case::new(Config::default());
+    for _ in 0..12 {
+        case.publish(&[b'.'; 100_000]);
+    }
+    case.world.stop();
+    case.crash();
+    let file = case.world.disk.exchange(Slot(0), None);
+    assert!(!case.crash().is_empty());
+    case.world.stop();
+    case.world.disk.exchange(Slot(0), file);
+    assert_eq!(case.crash(), []);
+    assert_eq!(case.holding(b".").len(), 12);
+}
+
+#[test]
 fn a_damaged_run_of_a_group_costs_only_its_own_messages() {
     let mut case = Case::new(Config::default());
     case.group(3, 70_000);

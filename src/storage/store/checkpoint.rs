@@ -61,7 +61,9 @@ impl Store {
                 return;
             }
             let is_last = self.stopping == Stopping::Checkpoint;
-            if is_last && !self.log.can_spare_checkpoint() || !self.has_space_for_checkpoint(now) {
+            // Whoever stops a damaged store may be about to put a file back, which a new checkpoint would not know.
+            let is_skipped = is_last && (self.was_damaged || !self.log.can_spare_checkpoint());
+            if is_skipped || !self.has_space_for_checkpoint(now) {
                 // The next start reads more of the log.
                 self.stopping = if is_last { Stopping::Mark } else { self.stopping };
                 return self.mark_stop(now);

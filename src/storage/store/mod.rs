@@ -256,6 +256,8 @@ pub struct Store {
     /// Earliest time at which a checkpoint that does not fit is measured again.
     next_measurement: Tick,
     stopping: Stopping,
+    /// Opening has found damage.
+    was_damaged: bool,
     cleaner: Cleaner,
     proof: Option<Durable>,
     /// For records that are put together.
@@ -309,6 +311,7 @@ impl Store {
             checkpoint: None,
             next_measurement: Tick::MIN,
             stopping: Stopping::No,
+            was_damaged: false,
             cleaner: Cleaner::new(options.cleaning_bytes_per_second),
             proof: None,
             scratch: Vec::new(),

@@ -126,6 +126,7 @@ impl Store {
         }
         // Nothing goes on the word of a damaged log.
         let is_damaged = report.senseless > 0 || report.repairs.iter().any(Repair::is_damage);
+        opened.was_damaged = is_damaged;
         for slot in opened.streams.values_mut() {
             for (number, entry) in &mut slot.consumers {
                 entry.consumer.fit_to_stream(slot.stream.last_seq(), is_damaged);
