@@ -121,19 +121,20 @@ fn run_rich(seed: u64, faults: Faults) -> (u64, u64) {
 /// What is erased can be found in no file any more, and what lay beside it is there.
 #[test]
 fn erased_messages_leave_the_disk() {
-    erases(None);
+    // With caches of both sizes.
+    (4..10).for_each(|seed| erases(seed, None));
 }
 
 /// Whether the crash comes before the messages beside it are moved, or between that and the overwriting of the file.
 #[test]
 fn erased_messages_leave_the_disk_after_a_crash() {
     for steps in [1, 2, 3, 5, 8, 13, 21, 34, 55, 89, 144, 233] {
-        erases(Some(steps));
+        erases(7, Some(steps));
     }
 }
 
-fn erases(crash_after_steps: Option<u32>) {
-    let mut world = World::new(7, Faults::default(), Shape::Plain);
+fn erases(seed: u64, crash_after_steps: Option<u32>) {
+    let mut world = World::new(seed, Faults::default(), Shape::Plain);
     let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
     let secret = b"the secret that nobody shall find";
     for index in 0..3000_u32 {
@@ -147,6 +148,11 @@ fn erases(crash_after_steps: Option<u32>) {
     world.settle();
     assert!(world.disk.contains(secret));
     let erased = world.store.erase(&Clock::at(world.now), of, 1501).unwrap().unwrap();
+    // The cleaner is quicker than the disk.
+    for _ in 0..20 {
+        world.now += 10_000_000;
+        world.turn();
+    }
     if let Some(steps) = crash_after_steps {
         while !world.face.is_proven(erased) {
             world.step();

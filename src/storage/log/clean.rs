@@ -164,6 +164,11 @@ impl Log {
         self.control(now, None, Kind::Mark, &content, Urgency::Now)
     }
 
+    /// Whether the file of a segment is to be overwritten.
+    pub(crate) fn is_to_be_erased(&self, segment: SegmentNo) -> bool {
+        self.segments.in_use.get(&segment).is_some_and(|segment| segment.erase)
+    }
+
     /// Bytes of messages that may be moved now, as that takes space before it gives any back: where messages may go,
     /// or, when those are refused, in half of the reserve, which is used for one segment after the other. Its other
     /// half, and the rest of the segment that is being written, is for removals and checkpoints: without two more of

@@ -180,6 +180,13 @@ impl Store {
                     }
                     Err(_) => continue,
                 };
+                if self.may_hold_erased(work.segment, of, &run) {
+                    // Goes on with the next flush.
+                    work.in_parts.retain(|(stream, seq)| *stream != of || run.find(*seq).is_none());
+                    self.cleaner.awake = false;
+                    (work.at, work.batch) = (Some((position, index)), Some(batch));
+                    return;
+                }
                 if let Some(pending) = self.move_run(now, of, &run) {
                     work.moved = pending;
                 }
@@ -206,6 +213,16 @@ impl Store {
             Fetched::Run(_) | Fetched::Lost(_) => Whole::Nothing,
             Fetched::Wait(_) => Whole::Wait,
         }
+    }
+
+    /// Whether a run has a message that is being erased, and is needed until its removal is committed and accounted for.
+    /// A copy of that would not be overwritten. A full disk cannot wait: accounts may need the space that cleaning frees.
+    fn may_hold_erased(&mut self, segment: SegmentNo, of: Incarnation, run: &DecodedRun) -> bool {
+        let is_erased = self.log.is_to_be_erased(segment) && !self.log.is_full();
+        let Some(slot) = self.streams.get_mut(&of).filter(|_| is_erased) else { return false };
+        let (stream, decider) = (&slot.stream, slot.draft.on(&slot.stream));
+        let mut seqs = (0..).map_while(|index| run.get(index)).map(|(message, _)| message.seq);
+        seqs.any(|seq| !decider.is_live(seq) && stream.is_valid_at(seq, run.position))
     }
 
     /// Appends again what is needed of a run, if the stream's index points to it.
