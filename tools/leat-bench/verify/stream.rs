@@ -89,7 +89,9 @@ impl Stream {
 
     pub(super) fn finish(&self, op: OpId, answer: Answer) {
         // nats-server answers from stores that it has closed while it shuts down: with "not found", or with an error.
-        let is_reliable = matches!(answer, Answer::Stored(_) | Answer::Done)
+        // It ends the consumers first, so an interest stream acknowledges messages that it then keeps for nobody.
+        let is_reliable = matches!(answer, Answer::Stored(_)) && self.settings["retention"] != "interest"
+            || matches!(answer, Answer::Done)
             || !self.target.is_stopping()
             || self.target.level == Level::Strict;
         if is_reliable {
