@@ -24,6 +24,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_stream_of_another_account_is_copied,
     a_work_queue_of_another_account_is_emptied,
     a_consumer_that_is_there_brings_the_copy,
+    another_consumer_brings_older_jobs_too,
     a_mirror_answers_for_an_origin_that_has_gone,
 });
 
@@ -386,6 +387,26 @@ fn a_consumer_that_is_there_brings_the_copy(shards: usize) {
     });
     api.expect("CONSUMER.DELETE.Q.other", &Value::Null);
     await_messages(&mut api, "Q", 0);
+}
+
+fn another_consumer_brings_older_jobs_too(shards: usize) {
+    let server = server(shards);
+    let mut api = JsApi::new(server.client());
+    api.expect("STREAM.CREATE.Q", &json!({ "name": "Q", "subjects": ["Q.*"], "retention": "workqueue" }));
+    for name in ["older", "newer"] {
+        let (to, filter) = (format!("to.{name}"), format!("Q.{name}"));
+        let config = json!({
+            "durable_name": name, "deliver_subject": to, "filter_subject": filter, "ack_policy": "flow_control",
+        });
+        api.expect(&format!("CONSUMER.CREATE.Q.{name}"), &json!({ "stream_name": "Q", "config": config }));
+        api.store(&filter, 5);
+    }
+    for (call, name, copied) in [("CREATE", "newer", 5), ("UPDATE", "older", 10)] {
+        let source = json!({ "name": "Q", "consumer": { "name": name, "deliver_subject": format!("to.{name}") } });
+        api.expect(&format!("STREAM.{call}.C"), &json!({ "name": "C", "sources": [source] }));
+        await_messages(&mut api, "C", copied);
+        await_messages(&mut api, "Q", 10 - copied);
+    }
 }
 
 /// Whoever reads directly need not know that another stream has the messages now.

@@ -86,10 +86,16 @@ impl Sourcers {
                 let place = free.max_by_key(|(_, old)| likeness(old))?.0;
                 Some(of_stream.remove(place))
             });
+            let keeps_consumer =
+                predecessor.as_ref().is_some_and(|old| consumer_of(old.copier.origin()) == consumer_of(origin));
             let mut saved = match predecessor {
                 Some(predecessor) => self.inherit(context, home, predecessor, origin),
                 None => recall(context, home, owner, origin, key, counts.as_ref()),
             };
+            // The filters of a configured consumer are not known here, so the position of another says nothing about it.
+            if origin.consumer.is_some() && !keeps_consumer && occasion != Occasion::Found {
+                saved.position = Position::default();
+            }
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
@@ -167,6 +173,10 @@ impl Sourcers {
         sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
         sourcer.arm(home, None);
     }
+}
+
+fn consumer_of(origin: &StreamSource) -> Option<&str> {
+    origin.consumer.as_ref().map(|consumer| &*consumer.name)
 }
 
 /// A new source looks for its predecessor among so many that leave, so that an update does not take quadratic time.
