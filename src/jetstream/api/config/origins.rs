@@ -73,6 +73,12 @@ pub(super) fn mappings<'a>(changes: impl Iterator<Item = &'a SubjectTransform>) 
     Mappings::new(&mappings.collect::<Vec<_>>(), None)
 }
 
+/// Whether a text may stand for the identity of a stream: it goes into the headers of requests and of each copy.
+pub(crate) fn is_identity(text: &[u8]) -> bool {
+    const BYTES_MAX: usize = 64;
+    text.len() <= BYTES_MAX && text.iter().all(u8::is_ascii_graphic)
+}
+
 /// The hash that nats-server puts into the names and identities of copies.
 pub(crate) fn reference_hash(text: &str) -> String {
     name_hash::<8>(text).into_iter().map(char::from).collect()

@@ -18,12 +18,12 @@ use super::push::Push;
 use super::{ConsumerEntry, ceilings, random_name};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
+use crate::jetstream::api::config::origins::reference_hash;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home, StreamEntry};
-use crate::shard::neighbours::replies::name_hash;
 use crate::storage::consumer::Origin;
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
@@ -34,7 +34,7 @@ pub(super) const IDENTITY: &str = "Nats-Stream-Identity";
 
 /// The same as in nats-server, so that copiers go on when a stream moves between the two.
 fn identity(created: Time) -> String {
-    name_hash::<8>(&WireTime(Some(created)).text()).map(char::from).iter().collect()
+    reference_hash(&WireTime(Some(created)).text())
 }
 
 /// The headers of an answer that names the identity of a stream.

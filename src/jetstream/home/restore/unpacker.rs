@@ -12,6 +12,7 @@ use crate::base::subject::is_blank;
 use crate::jetstream::api::archive::{
     ArchiveEntry, ArchiveReader, CONSUMERS, Damage, HISTORY, REMOVAL, SCHEDULE, SOURCE, STATE,
 };
+use crate::jetstream::api::config::origins::is_identity;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors::{self, ApiError};
@@ -209,7 +210,7 @@ impl Contents {
 
 fn source<'a>(entry: &ArchiveEntry<'a>) -> Option<Change<'a>> {
     let (seq, identity) = str::from_utf8(entry.payload).ok()?.split_once(' ')?;
-    let seq = seq.parse().ok().filter(|seq| *seq <= SEQ_MAX)?;
+    let seq = seq.parse().ok().filter(|seq| *seq <= SEQ_MAX && is_identity(identity.as_bytes()))?;
     Some(Change::Source { index_name: str::from_utf8(entry.headers).ok()?, seq, identity })
 }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::sourcer::Sourcer;
 use crate::base::clock::Time;
-use crate::jetstream::api::config::origins::StreamSource;
+use crate::jetstream::api::config::origins::{StreamSource, is_identity};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders};
@@ -141,7 +141,7 @@ impl SourceHeader {
         // nats-server adds the name of a configured consumer, and before 2.10 it wrote two words.
         let (stream, last) = (words.next()?.split(":C=").next()?, words.next()?.parse().ok()?);
         let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(&self.destinations));
-        let identity = words.nth(1).unwrap_or_default().to_owned();
+        let identity = words.nth(1).filter(|word| is_identity(word.as_bytes())).unwrap_or_default().to_owned();
         let is_its = stream == self.stream && way == (&*self.filters, &*self.destinations);
         is_its.then_some(Position { last, identity, ..Position::default() })
     }

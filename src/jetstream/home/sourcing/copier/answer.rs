@@ -4,8 +4,9 @@ use serde::Deserialize;
 
 use super::Mail;
 use super::requests::IDENTITY_HEADER;
+use crate::jetstream::api::config::origins::is_identity;
 use crate::jetstream::api::config::stream::RetentionPolicy;
-use crate::jetstream::api::config::stream_rules::is_valid_name;
+use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors::ApiError;
 use crate::wire::headers::header_value;
 
@@ -60,15 +61,12 @@ struct Refusal {
 impl Answer {
     /// `None` for what is no answer.
     pub(super) fn parse(mail: &Mail<'_>) -> Option<Self> {
-        /// An identity goes into the header of each copy.
-        const IDENTITY_BYTES_MAX: usize = 64;
         let answer: Self = serde_json::from_slice(mail.payload).ok()?;
-        // The name goes into subjects.
-        if !answer.name.is_empty() && !is_valid_name(&answer.name) {
+        // The name goes into subjects and into the store. The origin may have added to it.
+        if !answer.name.is_empty() && (!is_valid_name(&answer.name) || answer.name.len() > 2 * NAME_BYTES_MAX) {
             return None;
         }
-        let is_word = |text: &&[u8]| text.len() <= IDENTITY_BYTES_MAX && text.iter().all(u8::is_ascii_graphic);
-        let identity = header_value(mail.headers, IDENTITY_HEADER).filter(is_word).unwrap_or_default();
+        let identity = header_value(mail.headers, IDENTITY_HEADER).filter(|text| is_identity(text)).unwrap_or_default();
         Some(Self { identity: String::from_utf8_lossy(identity).into_owned(), ..answer })
     }
 
