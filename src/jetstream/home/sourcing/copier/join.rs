@@ -286,7 +286,15 @@ impl Copier {
             self.note_consumer(&answer.name, out);
         }
         (self.lag, self.losses, self.error) = (answer.num_pending, 0, None);
-        self.begin_session(now, Session::new(now, subject, answer.name, acks), out);
+        let mut session = Session::new(now, subject, answer.name, acks);
+        // A sourcing consumer also begins behind the end of a stream that has lost its last messages. Nothing waits for
+        // this answer, as the origin need not export it.
+        if self.dialect == Dialect::Identity && !is_durable && self.position.last > 0 && answer.num_pending == 0 {
+            let inbox = self.new_inbox(out);
+            out.push(Action::Ask { request: self.requests.describe(), reply: inbox.clone() });
+            session.end_inbox = Some(inbox);
+        }
+        self.begin_session(now, session, out);
     }
 
     /// Takes note of the identity of the origin, whose messages begin behind `floor`. A source copies a stream that was
@@ -316,7 +324,7 @@ impl Copier {
 
     /// Takes note of the origin's last number. If that is before the position, the origin has lost its end or is another
     /// stream. A source then goes on by the time of its last copy; returns whether it does.
-    fn notice_end(&mut self, last: u64, out: &mut Vec<Action>) -> bool {
+    pub(super) fn notice_end(&mut self, last: u64, out: &mut Vec<Action>) -> bool {
         if last >= self.position.last {
             return false;
         }

@@ -250,6 +250,11 @@ impl Copier {
                     out,
                 );
             }
+            Stage::Copying(session)
+                if session.end_inbox.as_ref().is_some_and(|inbox| inbox.as_bytes() == mail.subject) =>
+            {
+                self.take_end(now, &answer, out);
+            }
             Stage::Copying(_) => self.take_deletion(now, mail.subject, &answer, out),
             Stage::Asking(_) | Stage::Resting { .. } => {}
         }
@@ -332,4 +337,45 @@ impl Copier {
 /// A time that has been doubled so often, up to `max`.
 fn doubled(nanos: i64, times: u32, max: i64) -> i64 {
     nanos.saturating_mul(1 << times.min(32)).min(max)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::jetstream::api::config::origins::reference_hash;
+
+    const CREATED: &str = "2026-01-01T00:00:00Z";
+
+    /// Lets the copier do what is due, and takes its latest request: the body, and where the answer goes.
+    fn request(copier: &mut Copier, out: &mut Vec<Action>) -> Option<(String, String)> {
+        copier.tick(Tick::new(0), LogState { is_committed: true, has_room: true }, out);
+        out.drain(..).rev().find_map(|action| match action {
+            Action::Ask { request, reply } => Some((request.body, reply)),
+            _ => None,
+        })
+    }
+
+    /// The next request of a source at message 7, after an origin with nothing to deliver has told its last number.
+    fn request_after(last_seq: u64) -> Option<Value> {
+        let config = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
+        let owner = Owner { config: &config, account: "$G", domain: None, created: 1 };
+        let position = Position { last: 7, time: 999, identity: reference_hash(CREATED), ..Position::default() };
+        let (requests, saved) = (Requests::new(&owner, &config.sources[0], 0), Saved { position, consumers: vec![] });
+        let (mut copier, mut out) = (Copier::new(Tick::new(0), requests, saved, Pending::NONE, 0), Vec::new());
+        let consumer = json!({ "name": "C", "config": { "sourcing": true }, "delivered": { "stream_seq": 7 } });
+        for answer in [consumer, json!({ "created": CREATED, "state": { "last_seq": last_seq } })] {
+            let (inbox, payload) = (request(&mut copier, &mut out).unwrap().1, answer.to_string());
+            let mail = Mail { subject: inbox.as_bytes(), reply: b"", headers: b"", payload: payload.as_bytes() };
+            copier.hear(Tick::new(0), &mail, &mut out);
+        }
+        request(&mut copier, &mut out).map(|(body, _)| serde_json::from_str(&body).unwrap())
+    }
+
+    #[test]
+    fn a_source_goes_on_by_time_if_its_origin_has_lost_its_end() {
+        assert_eq!(request_after(7), None);
+        assert_eq!(request_after(4).unwrap()["config"]["opt_start_time"], "1970-01-01T00:00:00.000001Z");
+    }
 }

@@ -5,6 +5,7 @@ use super::requests::HEARTBEAT_NS;
 use super::{Action, Copier, LogState, Mail, POLL_NS, PROBE_NS, Position, Stage, doubled};
 use crate::base::clock::Tick;
 use crate::base::subject::is_valid_literal;
+use crate::jetstream::api::config::origins::reference_hash;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::{AckNumbers, AckSubject, FLOW_CONTROL, number};
 use crate::shard::neighbours::replies::without_prefix;
@@ -43,6 +44,8 @@ pub(super) struct Session {
     stalls: u32,
     /// The deletion of the consumers that this one has replaced.
     deletion: Deletion,
+    /// Where the origin tells its last number, if it was asked.
+    pub(super) end_inbox: Option<String>,
 }
 
 #[derive(Debug)]
@@ -56,7 +59,8 @@ struct Deletion {
 impl Session {
     pub(super) fn new(now: Tick, subject: String, consumer: String, acks: Acks) -> Self {
         let deletion = Deletion { inbox: None, due: now, tries: 0 };
-        Self { subject, consumer, acks, delivered: 0, seq: 0, heard: now, question: None, stalls: 0, deletion }
+        let (question, end_inbox) = (None, None);
+        Self { subject, consumer, acks, delivered: 0, seq: 0, heard: now, question, stalls: 0, deletion, end_inbox }
     }
 
     pub(super) fn delivers_to(&self, subject: &[u8]) -> bool {
@@ -100,7 +104,8 @@ impl Copier {
     ) -> bool {
         let Stage::Copying(session) = &mut self.stage else { return false };
         (session.heard, session.stalls) = (now, 0);
-        let is_own = session.consumer.as_bytes() == ack.consumer;
+        let is_own =
+            session.consumer.as_bytes() == ack.consumer && self.requests.origin().name.as_bytes() == ack.stream;
         let is_next = is_own && message.delivery == session.delivered + 1 && message.seq > session.seq;
         let is_acknowledged = session.acks != Acks::None;
         (self.heard, self.lag) = (Some(now), message.pending.saturating_add(1));
@@ -152,7 +157,7 @@ impl Copier {
 
     pub(super) fn end_session(&self, session: Session, out: &mut Vec<Action>) {
         out.push(Action::Unsubscribe(session.subject));
-        out.extend(session.deletion.inbox.map(Action::Unsubscribe));
+        out.extend(session.deletion.inbox.into_iter().chain(session.end_inbox).map(Action::Unsubscribe));
         if session.acks == Acks::None {
             self.delete_consumer(&session.consumer, Pending::NONE, out);
         }
@@ -183,7 +188,12 @@ impl Copier {
             self.failures = 0;
         }
         // The answer counts as a request, so it goes to no other API than flow control, directly or by an import.
-        let is_flow_control = without_prefix(question).starts_with(FLOW_CONTROL) || question.starts_with(ANSWER_PREFIX);
+        // It also acknowledges, so another consumer that delivers to the same subject gets none.
+        let mut names = question.rsplit(|byte| *byte == b'.').skip(1);
+        let is_own = names.next() == Some(self.session().consumer.as_bytes())
+            && names.next() == Some(self.origin().name.as_bytes());
+        let is_flow_control =
+            without_prefix(question).starts_with(FLOW_CONTROL) && is_own || question.starts_with(ANSWER_PREFIX);
         if is_flow_control && is_valid_literal(question) {
             self.session().question = Some(question.to_vec());
             self.due = now;
@@ -203,6 +213,19 @@ impl Copier {
         let silence_due = session.heard + SILENCE_NS;
         let probe_due = if silence_due <= now { self.send_probe(now, out) } else { silence_due };
         self.due = room_due.min(probe_due).min(self.delete_replaced(now, out));
+    }
+
+    /// Takes the answer to the question where the origin ends.
+    pub(super) fn take_end(&mut self, now: Tick, answer: &Answer, out: &mut Vec<Action>) {
+        let session = self.session();
+        out.extend(session.end_inbox.take().map(Action::Unsubscribe));
+        // A delivery has moved the position, and may be newer than the answer.
+        if session.delivered == 0
+            && reference_hash(&answer.created) == self.position.identity
+            && self.notice_end(answer.state.last_seq, out)
+        {
+            self.fail(now, None, out);
+        }
     }
 
     /// Takes what may be the answer to the deletion of a replaced consumer.
