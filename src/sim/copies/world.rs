@@ -274,8 +274,8 @@ impl World {
             return Ok(());
         }
         check(self.origin.consumer_count() == 1, "consumers are left at the origin")?;
-        // It may go on waiting for the answer to a deletion that is not exported.
-        check(self.copy.subscriptions.len() <= 1 + usize::from(self.origin.is_narrow), "subscriptions are left")?;
+        // It may go on waiting for the answers to a deletion and a description, which are not exported or are lost.
+        check(self.copy.subscriptions.len() <= 2 + usize::from(self.origin.is_narrow), "subscriptions are left")?;
         let may_keep =
             retention == RetentionPolicy::Limits || retention == RetentionPolicy::WorkQueue && self.may_keep_copied;
         check(may_keep || self.origin.messages.is_empty(), "the origin holds copied messages")
