@@ -76,8 +76,9 @@ pub(crate) struct Queue<T> {
 pub(crate) struct Mail {
     /// Place of the subscription in [`Mailbox::patterns`].
     pub(crate) pattern: usize,
-    /// The connection that has brought it.
+    /// The connection that has brought it, and its shard.
     pub(crate) cid: u64,
+    pub(crate) shard: u16,
     pub(crate) subject: Vec<u8>,
     pub(crate) reply: Vec<u8>,
     pub(crate) headers: Vec<u8>,
@@ -166,7 +167,7 @@ impl Attached {
         let bytes = parts.iter().map(|part| part.len()).sum();
         let mail = || {
             let [subject, reply, headers, payload] = parts.map(<[u8]>::to_vec);
-            Mail { pattern, cid: source.cid, subject, reply, headers, payload }
+            Mail { pattern, cid: source.cid, shard: self.shard, subject, reply, headers, payload }
         };
         // Another server passes on the poll of an account as a request of its own.
         let polled = || (message.destination() == COUNT_SUBSCRIBERS.as_bytes()).then(|| named_account(payload));
@@ -202,7 +203,7 @@ impl Shard {
         match task {
             Task::Attach(mailbox) => self.attach(mailbox),
             Task::Publish(outbox, done) => {
-                // Whoever has asked on another shard has subscribed to the answer before.
+                // Whoever has asked may have subscribed to the answer before, on a connection of another shard.
                 self.look(io);
                 for action in outbox.actions() {
                     if let ServiceAction::Publish(letter) = action

@@ -2,7 +2,7 @@
 //!
 //! One thread does all of it, so that no shard makes JSON and the messages of a server leave in the order of their
 //! numbers. Shards leave requests and events in its [`Mailbox`]; it asks them for values as monitoring does, and has
-//! the first shard publish what it has to say. It waits until that is done, which bounds what is on its way. It sets
+//! a shard publish what it has to say. It waits until that is done, which bounds what is on its way. It sets
 //! no timer while the system account has neither clients nor other servers, and exports no stream.
 
 mod documents;
@@ -168,7 +168,10 @@ impl System {
             let reports = std::iter::from_fn(|| mailbox.reports.pop()).take(BATCH_MAX);
             let own = (preferred < PRECEDENCE_MAX).then(|| mailbox.requests.pop()).flatten();
             preferred = if own.is_some() { preferred + 1 } else { 0 };
-            for mail in reports.chain(own.or_else(|| mailbox.imported.pop())) {
+            let request = own.or_else(|| mailbox.imported.pop());
+            // A request arrives here before its shard has told the others of the subscription to the answer.
+            let shard = request.as_ref().map_or(0, |request| usize::from(request.shard));
+            for mail in reports.chain(request) {
                 self.handle(&mail);
             }
             if self.schedule.takes_changes() {
@@ -176,7 +179,7 @@ impl System {
             }
             self.report_if_due();
             self.finish_polls();
-            self.flush();
+            self.flush(shard);
             self.warn_of_dropped();
         }
     }
@@ -204,7 +207,7 @@ impl System {
         self.schedule.end();
         let origin = self.origin();
         self.publish(format!("$SYS.SERVER.{}.{event}", self.facts.server_id), &origin);
-        self.flush();
+        self.flush(0);
         self.await_turns();
     }
 
@@ -239,15 +242,15 @@ impl System {
         }
     }
 
-    /// Has the outbox published, and waits for that.
-    fn flush(&mut self) {
+    /// Has a shard publish the outbox, and waits for that.
+    fn flush(&mut self, shard: usize) {
         if self.outbox.is_empty() {
             return;
         }
         let (done, published) = bounded(1);
-        self.broker.give(0, Task::Publish(std::mem::take(&mut self.outbox), done));
+        self.broker.give(shard, Task::Publish(std::mem::take(&mut self.outbox), done));
         while published.recv_timeout(ANSWER_TIME) == Err(RecvTimeoutError::Timeout) {
-            self.broker.wake(0);
+            self.broker.wake(shard);
         }
     }
 

@@ -165,3 +165,15 @@ fn expect_no_responder(client: &mut Client) {
     let answer = client.next_msg();
     assert!(answer.headers.as_ref().is_some_and(|status| status.starts_with(b"NATS/1.0 503")), "{answer:?}");
 }
+
+/// The shard is still busy with what follows the request when the answer is ready.
+#[test]
+fn an_answer_finds_a_subscription_that_other_shards_do_not_know_yet() {
+    let site = Site::start(Kind::Leat(2), "S", "");
+    let request = format!("SUB in 1\r\nUNSUB 1 1\r\nPUB {} in 0\r\n\r\n", site.subject("IDZ"));
+    let request = request + &"PUB x 0\r\n\r\n".repeat(5000);
+    for mut operator in [(); 8].map(|()| site.user("sys")) {
+        operator.send(&request);
+        assert_eq!(document(&operator.next_msg())["id"], site.id);
+    }
+}
