@@ -112,6 +112,32 @@ fn a_file_that_is_put_back_after_a_stop_is_used() {
 }
 
 #[test]
+fn a_file_that_is_put_back_after_cleaning_and_checkpoints_is_used() {
+    for is_left_empty in [false, true] {
+        let mut case = Case::new(Config::default());
+        for _ in 0..12 {
+            case.publish(&[b'.'; 100_000]);
+        }
+        case.world.stop();
+        case.crash();
+        let file = case.world.disk.exchange(Slot(0), None);
+        if is_left_empty {
+            case.world.disk.exchange(Slot(0), file.clone());
+            case.cut(Slot(0), 0);
+        }
+        assert!(!case.crash().is_empty());
+        for _ in 0..2 {
+            case.publish(b".");
+            assert!(!case.clean_and_crash().is_empty());
+        }
+        case.world.disk.exchange(Slot(0), file);
+        assert_eq!(case.crash(), []);
+        assert_eq!(case.clean_and_crash(), []);
+        assert_eq!(case.holding(b".").len(), 14);
+    }
+}
+
+#[test]
 fn a_damaged_run_of_a_group_costs_only_its_own_messages() {
     let mut case = Case::new(Config::default());
     case.group(3, 70_000);

@@ -147,7 +147,19 @@ impl Log {
             // Recovery knows of at least so many records; what was written after the checkpoint may be missing.
             segment.records += record_bytes.saturating_sub(segment.dead);
             segment.dead = segment.dead.saturating_sub(record_bytes);
+        } else if record_bytes > 0 {
+            self.segments.missing.insert(segment);
         }
+    }
+
+    /// Segments that are [occupied](Log::occupied), and whose files were not found.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = SegmentNo> {
+        self.segments.missing.iter().copied()
+    }
+
+    /// A log that was just opened lacks files, or has these `empty` ones in their place: they may be put back.
+    pub(crate) fn expect_files_back(&mut self, empty: &[Slot]) {
+        self.segments.leave_missing_slots(empty);
     }
 
     /// What has been removed from these segments is to be overwritten soon: the commit that follows ends the one that

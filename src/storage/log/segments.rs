@@ -1,6 +1,6 @@
 //! Which files a log has: segments in use, spare ones made ready ahead of need, and how large the next is to be.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ids::{BLOCK_BYTES, SegmentNo, Slot};
 use super::log::BATCH_BYTES;
@@ -14,6 +14,9 @@ pub(crate) const RESERVED_SEGMENTS: usize = 2;
 const SPARES_MAX: usize = RESERVED_SEGMENTS + 2;
 /// A disk has plenty of space for checkpoints while this many times what they need is free.
 const PLENTY: u64 = 4;
+
+/// Slots behind the last file that stay unused where a file is missing, as it may have had one of them.
+const SLOTS_FOR_MISSING: u32 = 1000;
 
 /// Each segment is twice as large as the one before it, up to this size.
 const QUICK_BYTES: u32 = 16 << 20;
@@ -79,6 +82,9 @@ pub(super) struct Spare {
 pub(super) struct Segments {
     sizes: Sizes,
     pub(super) in_use: BTreeMap<SegmentNo, Segment>,
+    /// Segments in which streams have messages, and whose files were not found. Checkpoints list them, so that a file
+    /// that is put back is not taken for a spare one.
+    pub(super) missing: BTreeSet<SegmentNo>,
     /// Ready for use.
     spare: VecDeque<Spare>,
     /// Being made ready.
@@ -112,6 +118,7 @@ impl Segments {
         Self {
             sizes,
             in_use: BTreeMap::new(),
+            missing: BTreeSet::new(),
             spare: VecDeque::new(),
             preparing: None,
             erases: false,
@@ -148,6 +155,14 @@ impl Segments {
     /// A file that is not to be touched: its slot is never used.
     pub(super) fn leave_alone(&mut self, slot: Slot) {
         self.next_slot = self.next_slot.max(slot.0 + 1);
+    }
+
+    /// Files are missing: no other gets a name under which one of them may be put back. That includes the `empty` ones.
+    pub(super) fn leave_missing_slots(&mut self, empty: &[Slot]) {
+        self.next_slot = self.next_slot.saturating_add(SLOTS_FOR_MISSING);
+        for files in [&mut self.tainted, &mut self.erasing] {
+            files.retain(|file| !empty.contains(&file.slot));
+        }
     }
 
     /// No segment gets this number or a lower one.

@@ -61,7 +61,8 @@ impl Store {
                 return;
             }
             let is_last = self.stopping == Stopping::Checkpoint;
-            // Whoever stops a damaged store may be about to put a file back, which a new checkpoint would not know.
+            // Whoever stops a damaged store may be about to put a file back. A new checkpoint would give up those of its
+            // messages that no stream counts now.
             let is_skipped = is_last && (self.was_damaged || !self.log.can_spare_checkpoint());
             if is_skipped || !self.has_space_for_checkpoint(now) {
                 // The next start reads more of the log.

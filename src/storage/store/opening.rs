@@ -115,6 +115,7 @@ impl Store {
         opened.streams = opening.streams;
         report.repairs.extend(opened.missing_segments(&report.repairs));
         if report.repairs.iter().any(|repair| matches!(repair, Repair::MissingSegments { .. })) {
+            opened.log.expect_files_back(&recovered.empty);
             report.repairs.extend(recovered.empty.into_iter().map(|slot| Repair::EmptyFile { slot }));
         }
         if report
@@ -173,15 +174,13 @@ impl Store {
     /// Segments in which streams have messages, and which are not there: recovery misses only those behind the
     /// checkpoint.
     fn missing_segments(&self, told: &[Repair]) -> Vec<Repair> {
-        let occupied = self.streams.values().flat_map(|slot| slot.stream.occupied());
-        let needed = occupied.filter(|(_, bytes)| *bytes > 0).map(|(segment, _)| segment).collect::<BTreeSet<_>>();
         let is_told = |segment: SegmentNo| {
             told.iter().any(|repair| match repair {
                 Repair::MissingSegments { first, last } => (*first..=*last).contains(&segment),
                 _ => false,
             })
         };
-        let missing = needed.into_iter().filter(|no| self.log.segment_end(*no).is_none() && !is_told(*no));
+        let missing = self.log.missing().filter(|no| !is_told(*no));
         missing.map(|no| Repair::MissingSegments { first: no, last: no }).collect()
     }
 }
