@@ -133,6 +133,34 @@ fn erased_messages_leave_the_disk_after_a_crash() {
     }
 }
 
+/// Erasing one message makes the cleaner move its neighbour, which is erased some steps later.
+#[test]
+fn a_message_that_is_being_moved_is_erased_in_both_places() {
+    let mut has_waited = false;
+    for steps in 0..12 {
+        let mut world = World::new(7, Faults::default(), Shape::Bare);
+        let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
+        for payload in [b"first secret", b"other secret"] {
+            let message = Inbound { subject: b"s", payload, ..Default::default() };
+            world.store.publish(&Clock::at(world.now), of, &message).unwrap();
+        }
+        world.settle();
+        world.store.erase(&Clock::at(world.now), of, 1).unwrap().unwrap();
+        (0..steps).for_each(|_| world.step());
+        world.turn();
+        while world.store.erase(&Clock::at(world.now), of, 2).unwrap().is_none() {
+            has_waited = true;
+            world.step();
+        }
+        for _ in 0..40 {
+            world.now += 100_000_000;
+            world.settle();
+        }
+        assert!(!world.disk.contains(b" secret"), "after {steps} steps");
+    }
+    assert!(has_waited);
+}
+
 fn erases(seed: u64, crash_after_steps: Option<u32>) {
     let mut world = World::new(seed, Faults::default(), Shape::Plain);
     let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;

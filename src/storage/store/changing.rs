@@ -145,8 +145,8 @@ impl Store {
     }
 
     /// Removes one message and sees to it that it is overwritten on disk: in the background, when what else is needed
-    /// of its segments has been moved, after a crash too. `Ok(None)` while the message has no place on disk: ask again
-    /// after the next turn.
+    /// of its segments has been moved, after a crash too. `Ok(None)` while the message or a copy of it is on its way to
+    /// the disk: ask again after the next turn.
     ///
     /// # Errors
     /// As [`Store::remove`].
@@ -156,6 +156,14 @@ impl Store {
             return Ok(None);
         }
         let segments = slot.stream.segments_of(seq).collect::<Vec<_>>();
+        if let Some(copy) = self.cleaner.moving(of, seq) {
+            // The stream forgets the old place when it learns the new one.
+            if !segments.iter().all(|segment| self.log.is_to_be_erased(*segment)) {
+                self.log.erase(now, &segments);
+            }
+            self.log.expedite(copy);
+            return Ok(None);
+        }
         let after = self.remove(now, of, seq)?;
         if segments.is_empty() {
             return Ok(Some(after));

@@ -1,6 +1,7 @@
 //! Cleaning: what is still needed of old segments is written again, so that their files can be used again.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use super::reads::cache::{DecodedRun, Looked, NotMessages};
 use super::{Stopping, Store, Wake, reads};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
-use crate::storage::log::{Incarnation, Pending, Position, SegmentNo};
+use crate::storage::log::{Durable, Incarnation, Pending, Position, SegmentNo};
 
 /// Segments without messages that one turn retires while the disk is full.
 const RETIRED_AT_ONCE: usize = 16;
@@ -25,6 +26,8 @@ pub(super) struct Cleaner {
     work: Option<Work>,
     /// The last message that was moved.
     last: Option<(Incarnation, u64)>,
+    /// Runs whose copies are not flushed yet.
+    copies: Vec<(Pending, Incarnation, RangeInclusive<u64>)>,
 }
 
 #[derive(Debug)]
@@ -45,7 +48,20 @@ struct Work {
 
 impl Cleaner {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), awake: true, not_before: Tick::MIN, work: None, last: None }
+        let bytes_per_second = bytes_per_second.max(1);
+        Self { bytes_per_second, awake: true, not_before: Tick::MIN, work: None, last: None, copies: Vec::new() }
+    }
+
+    /// What was moved may be flushed now.
+    pub(super) fn flushed(&mut self, proof: &Durable) {
+        self.awake = true;
+        self.copies.retain(|(pending, ..)| !proof.covers(*pending));
+    }
+
+    /// The flush that gives a message its new place, if it is being moved.
+    pub(super) fn moving(&self, of: Incarnation, seq: u64) -> Option<Pending> {
+        let copy = self.copies.iter().find(|(_, stream, seqs)| *stream == of && seqs.contains(&seq));
+        copy.map(|(pending, ..)| *pending)
     }
 
     /// When it goes on, if it has anything to do.
@@ -228,7 +244,7 @@ impl Store {
     /// Appends again what is needed of a run, if the stream's index points to it.
     fn move_run(&mut self, now: &Clock, of: Incarnation, run: &DecodedRun) -> Option<Pending> {
         let slot = self.streams.get(&of)?;
-        let mut pending = None;
+        let (mut first, mut last) = (None, None);
         for index in 0.. {
             let Some((message, _)) = run.get(index) else { break };
             if !slot.stream.is_valid_at(message.seq, run.position) {
@@ -242,9 +258,12 @@ impl Store {
             }
             self.cleaner.last = Some((of, message.seq));
             let births = run.births().unwrap_or(std::slice::from_ref(&run.position));
-            pending = Some(self.log.moved(now, of, births, first_live, &message).0);
+            first.get_or_insert(message.seq);
+            last = Some((message.seq, self.log.moved(now, of, births, first_live, &message).0));
         }
-        pending
+        let (first, (last, pending)) = first.zip(last)?;
+        self.cleaner.copies.push((pending, of, first..=last));
+        Some(pending)
     }
 }
 

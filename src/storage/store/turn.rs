@@ -175,8 +175,7 @@ impl Store {
     fn proven(&mut self, proof: &Durable) {
         assert!(self.proof.is_none_or(|before| before <= *proof), "{proof:?} comes after {:?}", self.proof);
         self.proof = Some(*proof);
-        // What was moved may be flushed now.
-        self.cleaner.awake = true;
+        self.cleaner.flushed(proof);
         while let Some((_, wake)) = pop_covered(&mut self.unproven, proof) {
             match wake {
                 Wake::Stream(of) => {
