@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::js_api::JsApi;
-use crate::worker::{Worker, request};
+use crate::worker::{Worker, request, seq_of};
 
 /// The messages of the filter have to be searched for, and another one is stored meanwhile.
 #[test]
@@ -16,6 +16,24 @@ fn a_filtered_purge_beyond_the_end_spares_what_comes_after_it() {
     let answer = api.0.next_msg();
     assert!(answer.text().contains(r#""purged":3"#), "{}", answer.text());
     assert_eq!(api.expect("STREAM.MSG.GET.S", &json!({"next_by_subj": "s.a"}))["message"]["seq"], 5);
+}
+
+#[test]
+fn a_purge_moves_consumers_to_the_first_message() {
+    let mut worker = Worker::start(1, "limits");
+    worker.api.store("s.a", 5);
+    worker.consumer("idle", &json!({"ack_policy": "explicit"}));
+    worker.consumer("busy", &json!({"ack_policy": "explicit", "filter_subject": "s.a"}));
+    worker.fetch("busy");
+    worker.api.expect("STREAM.PURGE.S", &json!({"keep": 2}));
+    worker.across_restarts(|worker| {
+        for name in ["idle", "busy"] {
+            let info = worker.info(name);
+            let shown = [&info["delivered"]["stream_seq"], &info["ack_floor"]["stream_seq"], &info["num_pending"]];
+            assert_eq!(shown, [3, 3, 2], "{info}");
+        }
+    });
+    assert_eq!(seq_of(&worker.fetch("busy")), 4);
 }
 
 #[test]

@@ -190,6 +190,8 @@ struct StreamSlot {
     armed: Option<Tick>,
     /// The last flush that it is going to hear of.
     awaited: Pending,
+    /// What commits its last purge, until its consumers have moved on behind that.
+    purge: Option<Pending>,
     /// What was read of a block that it wants details of.
     gathering: Option<Box<reads::Gathering>>,
     /// Messages that may be needed no longer: see `interest.rs`.
@@ -474,6 +476,7 @@ impl StreamSlot {
             dirty: false,
             armed: None,
             awaited: Pending::NONE,
+            purge: None,
             gathering: None,
             doubtful: Candidates::default(),
         })

@@ -297,11 +297,22 @@ impl Store {
         self.wake_these(of, &concerned);
     }
 
+    /// After a purge consumers stand at the stream's first message at least, and show that. Other removals do not move them.
+    pub(super) fn pass_purged(&mut self, of: Incarnation) {
+        let is_last = self.slot(of).and_then(|slot| slot.purge).is_some_and(|after| self.is_committed(after));
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        slot.purge.take_if(|_| is_last);
+        for entry in slot.consumers.values_mut() {
+            entry.consumer.removed_below(slot.stream.first_seq());
+        }
+        self.consumers_changed(of);
+    }
+
     fn wake_these(&mut self, of: Incarnation, numbers: &[u32]) {
         numbers.iter().for_each(|number| self.wake(Wake::Consumer(ConsumerKey { stream: of, number: *number })));
     }
 
-    /// The configuration of a stream has changed.
+    /// Something has changed for all consumers of a stream.
     pub(super) fn consumers_changed(&mut self, of: Incarnation) {
         for key in self.consumers(of).collect::<Vec<_>>() {
             self.note_held(key);
