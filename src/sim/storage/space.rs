@@ -122,6 +122,22 @@ fn removals_go_through_the_reserve_in_steps() {
     }
 }
 
+/// The segment of the erased message is full of others, which there is no room to move. Requests then fill the reserve
+/// with segments that have no messages.
+#[test]
+fn erasing_on_a_full_disk_does_not_hold_up_cleaning() {
+    let mut filler = Filler::new(CAPACITY / 4, 1);
+    filler.fill();
+    let last = filler.messages();
+    filler.world.store.erase(&Clock::at(filler.world.now), filler.of, last / 2).expect("is there");
+    for _ in 0..1500 {
+        let (store, now) = (&mut filler.world.store, Clock::at(filler.world.now));
+        let updated = store.update_stream(&now, filler.of, Config::default(), b"").expect("is there");
+        filler.assert_flushed(updated);
+    }
+    filler.assert_recovers_by_deletion();
+}
+
 #[test]
 fn a_start_uses_the_checkpoint_of_the_stop() {
     let mut filler = Filler::new(CAPACITY, 1);

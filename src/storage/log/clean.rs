@@ -210,16 +210,16 @@ impl Log {
                 && !is_held(**no)
         };
         let sealed = self.segments.in_use.iter().filter(may_be_cleaned);
+        let movable = self.movable();
+        // Moving comes before recycling: a segment with more live bytes than there is room for could be moved in part
+        // only, and would give nothing back.
+        let sealed = sealed.filter(|(_, segment)| segment.records.saturating_sub(segment.dead) <= movable);
         // Erased messages must leave the disk soon, whatever that gains.
         let to_erase = sealed.clone().find(|(_, segment)| segment.erase);
         if let Some((no, segment)) = to_erase {
             return Some(Candidate::of(*no, segment));
         }
         let share = if self.is_full() { WORTHWHILE_WHEN_FULL } else { WORTHWHILE };
-        let movable = self.movable();
-        // Moving comes before recycling: a segment with more live bytes than there is room for could be moved in part
-        // only, and would give nothing back.
-        let sealed = sealed.filter(|(_, segment)| segment.records.saturating_sub(segment.dead) <= movable);
         let worthwhile = sealed.filter(|(_, segment)| segment.reclaimable() as f64 >= share * f64::from(segment.end));
         let (no, segment) = worthwhile.max_by_key(|(_, segment)| segment.reclaimable())?;
         Some(Candidate::of(*no, segment))
