@@ -45,6 +45,10 @@ impl Consumer {
     pub(crate) fn removed_below(&mut self, first: u64) {
         let Some(last) = first.checked_sub(1) else { return };
         self.forget_each(0, last);
+        if self.next_seq < first || self.delivered.stream_seq < last {
+            // A record of the floor must not come without it: `first` goes back when a missing file is put back.
+            self.changes.moved_along();
+        }
         self.next_seq = self.next_seq.max(first);
         self.delivered.stream_seq = self.delivered.stream_seq.max(last);
         if !self.exhausted.is_empty() {
