@@ -179,8 +179,8 @@ impl Store {
     pub fn purge(&mut self, now: &Clock, of: Incarnation, purge: &Purge<'_>) -> Result<Option<Purged>, Refused> {
         let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
         let purged = draft.on(stream).purge(purge, &mut recorder);
-        if let (Ok(Some(purged)), Some(slot)) = (&purged, self.streams.get_mut(&of)) {
-            slot.purge = Some(purged.after);
+        if let (Ok(Some(_)), Some(slot)) = (&purged, self.streams.get_mut(&of)) {
+            slot.purged_below = slot.draft.first_seq();
         }
         self.decided(of, &[]);
         self.expedite(of);
@@ -248,16 +248,13 @@ impl Store {
     /// Applies the entries of a stream that are committed, and tells its consumers. They hear of the messages of a log
     /// when those are placed; `stored` are the new ones of a stream in memory.
     pub(super) fn commit(&mut self, of: Incarnation, proof: Option<&Durable>, stored: &[Inbound<'_>]) {
-        let is_purged = self.slot(of).is_some_and(|slot| slot.purge.is_some());
         let Some((stream, draft, mut observer)) = self.observe(of) else { return };
         let before = stream.last_seq();
         draft.commit(stream, proof, &mut observer);
         let counted_upto = if stream.config().is_memory() { stream.last_seq() } else { before };
         self.appeared(of, stored);
         self.heed_removals(of, counted_upto);
-        if is_purged {
-            self.pass_purged(of);
-        }
+        self.pass_purged(of);
     }
 
     /// A stream, its draft, and who hears what happens to it.

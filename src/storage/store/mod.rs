@@ -190,8 +190,10 @@ struct StreamSlot {
     armed: Option<Tick>,
     /// The last flush that it is going to hear of.
     awaited: Pending,
-    /// What commits its last purge, until its consumers have moved on behind that.
-    purge: Option<Pending>,
+    /// Its first message after the last purge that was decided.
+    purged_below: u64,
+    /// How far its consumers have been moved because of that.
+    passed_below: u64,
     /// What was read of a block that it wants details of.
     gathering: Option<Box<reads::Gathering>>,
     /// Messages that may be needed no longer: see `interest.rs`.
@@ -476,7 +478,8 @@ impl StreamSlot {
             dirty: false,
             armed: None,
             awaited: Pending::NONE,
-            purge: None,
+            purged_below: 0,
+            passed_below: 0,
             gathering: None,
             doubtful: Candidates::default(),
         })

@@ -299,20 +299,25 @@ impl Store {
 
     /// After a purge consumers stand at the stream's first message at least, and show that. Other removals do not move them.
     pub(super) fn pass_purged(&mut self, of: Incarnation) {
-        let is_last = self.slot(of).and_then(|slot| slot.purge).is_some_and(|after| self.is_committed(after));
         let Some(slot) = self.streams.get_mut(&of) else { return };
-        slot.purge.take_if(|_| is_last);
-        for entry in slot.consumers.values_mut() {
-            entry.consumer.removed_below(slot.stream.first_seq());
+        let first = slot.purged_below.min(slot.stream.first_seq());
+        if first <= slot.passed_below {
+            return;
         }
-        self.consumers_changed(of);
+        slot.passed_below = first;
+        let mut to_record = Numbers::new();
+        for (number, entry) in &mut slot.consumers {
+            entry.consumer.removed_below(first);
+            to_record.extend(entry.consumer.changed().map(|_| *number));
+        }
+        self.wake_these(of, &to_record);
     }
 
     fn wake_these(&mut self, of: Incarnation, numbers: &[u32]) {
         numbers.iter().for_each(|number| self.wake(Wake::Consumer(ConsumerKey { stream: of, number: *number })));
     }
 
-    /// Something has changed for all consumers of a stream.
+    /// The configuration of a stream has changed.
     pub(super) fn consumers_changed(&mut self, of: Incarnation) {
         for key in self.consumers(of).collect::<Vec<_>>() {
             self.note_held(key);
