@@ -16,6 +16,9 @@ use crate::jetstream::api::time::WireTime;
 use crate::shard::neighbours::replies::name_hash;
 use crate::shard::service::purpose::ApiSubject;
 
+/// The header of requests and answers with the identity of a stream.
+pub(crate) const IDENTITY_HEADER: &str = "Nats-Stream-Identity";
+
 /// What becomes of a subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]

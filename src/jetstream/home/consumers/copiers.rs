@@ -18,7 +18,7 @@ use super::push::Push;
 use super::{ConsumerEntry, ceilings, random_name};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
-use crate::jetstream::api::config::origins::reference_hash;
+use crate::jetstream::api::config::origins::{IDENTITY_HEADER, reference_hash};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
@@ -29,9 +29,6 @@ use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
 
-/// The header of requests and answers with the identity of a stream.
-pub(super) const IDENTITY: &str = "Nats-Stream-Identity";
-
 /// The same as in nats-server, so that copiers go on when a stream moves between the two.
 fn identity(created: Time) -> String {
     reference_hash(&WireTime(Some(created)).text())
@@ -39,7 +36,7 @@ fn identity(created: Time) -> String {
 
 /// The headers of an answer that names the identity of a stream.
 pub(super) fn identity_headers(stream: &StreamEntry) -> Vec<u8> {
-    format!("NATS/1.0\r\n{IDENTITY}: {}\r\n\r\n", identity(stream.created)).into_bytes()
+    format!("NATS/1.0\r\n{IDENTITY_HEADER}: {}\r\n\r\n", identity(stream.created)).into_bytes()
 }
 
 /// Turns what a copier asks for into the consumer that suits `stream`. `headers` are those of the request.
@@ -52,7 +49,7 @@ pub(super) fn adapt(
     headers: &[u8],
     random: &mut fastrand::Rng,
 ) -> Result<(), ApiError> {
-    if let Some(expected) = header_value(headers, IDENTITY).filter(|expected| !expected.is_empty()) {
+    if let Some(expected) = header_value(headers, IDENTITY_HEADER).filter(|expected| !expected.is_empty()) {
         let identity = identity(stream.created);
         if expected != identity.as_bytes() {
             return Err(ApiError::stream_identity(&identity));

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::{copiers, info_of, shown};
 use crate::jetstream::api::answers::ConsumerInfo;
 use crate::jetstream::api::config::consumer::DeliverPolicy;
+use crate::jetstream::api::config::origins::IDENTITY_HEADER;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::requests::{self, ResetRequest};
@@ -48,7 +49,7 @@ impl Home {
         let Some(key) = of.and_then(|of| self.find_consumer(of, name.as_bytes())) else { return };
         match document::read::<ResetRequest>(body, &requests::RESET, false) {
             Ok(ResetRequest { seq }) => {
-                let names_identity = header_value(headers, copiers::IDENTITY).is_some();
+                let names_identity = header_value(headers, IDENTITY_HEADER).is_some();
                 self.go_on_resetting(context, Box::new(Reset { asker, key, seq, names_identity, done: None }));
             }
             Err(text) => self.leader.answers.refuse(context, &asker, &ApiError::json(text)),

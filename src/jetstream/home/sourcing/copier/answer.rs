@@ -3,8 +3,7 @@
 use serde::Deserialize;
 
 use super::Mail;
-use super::requests::IDENTITY_HEADER;
-use crate::jetstream::api::config::origins::is_identity;
+use crate::jetstream::api::config::origins::{IDENTITY_HEADER, is_identity};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors::ApiError;

@@ -6,12 +6,10 @@ use serde_json::{Value, json};
 use super::{PROBE_NS, Position};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer_rules::COPIER;
-use crate::jetstream::api::config::origins::{StreamSource, reference_hash};
+use crate::jetstream::api::config::origins::{IDENTITY_HEADER, StreamSource, reference_hash};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
-
-pub(super) const IDENTITY_HEADER: &str = "Nats-Stream-Identity";
 
 /// The only interval that consumers with the ack policy `flow_control` may have.
 pub(super) const HEARTBEAT_NS: i64 = 2 * PROBE_NS;
