@@ -30,6 +30,8 @@ pub(super) struct Copy {
     pub(super) committed: Vec<Copied>,
     /// A crash has taken the name of a consumer off its list.
     pub(super) has_forgotten: bool,
+    /// Where the answer to the latest request for a description goes, until it has come.
+    description_inbox: Option<String>,
     config: StreamConfig,
     /// Changes with the configuration.
     key: u64,
@@ -59,6 +61,7 @@ impl Copy {
             sent: Vec::new(),
             committed: Vec::new(),
             has_forgotten: false,
+            description_inbox: None,
             copier: new_copier(Tick::new(0), &config, 0, saved.clone(), Pending::NONE, seed),
             config,
             key: 0,
@@ -84,6 +87,11 @@ impl Copy {
         self.copier.info(now)
     }
 
+    /// Whether it listens for a description that has not come.
+    pub(super) fn awaits_description(&self) -> bool {
+        self.description_inbox.as_ref().is_some_and(|inbox| self.subscriptions.contains(inbox))
+    }
+
     pub(super) fn crash(&mut self, now: Tick, seed: u64) {
         self.has_forgotten |= self.written.consumers.iter().any(|name| !self.flushed.consumers.contains(name));
         (self.written, self.flush_at) = (self.flushed.clone(), None);
@@ -107,6 +115,7 @@ impl Copy {
         if !self.subscriptions.contains(&message.subject) {
             return;
         }
+        self.description_inbox.take_if(|inbox| *inbox == message.subject);
         let [subject, reply, headers, payload] =
             [&message.subject, &message.reply, &message.headers, &message.payload].map(String::as_bytes);
         let mut actions = Vec::new();
@@ -171,6 +180,9 @@ impl Copy {
                     self.sent.push(Upward::Unsubscribe(subject));
                 }
                 Action::Ask { request, reply } => {
+                    if request.subject.contains(".STREAM.INFO.") {
+                        self.description_inbox = Some(reply.clone());
+                    }
                     let message =
                         Message { subject: request.subject, reply, headers: request.headers, payload: request.body };
                     self.sent.push(Upward::Message(message));

@@ -275,7 +275,8 @@ impl World {
         }
         check(self.origin.consumer_count() == 1, "consumers are left at the origin")?;
         // It may go on waiting for the answers to a deletion and a description, which are not exported or are lost.
-        check(self.copy.subscriptions.len() <= 2 + usize::from(self.origin.is_narrow), "subscriptions are left")?;
+        let inboxes = usize::from(self.origin.is_narrow) + usize::from(self.copy.awaits_description());
+        check(self.copy.subscriptions.len() <= 1 + inboxes, "subscriptions are left")?;
         let may_keep =
             retention == RetentionPolicy::Limits || retention == RetentionPolicy::WorkQueue && self.may_keep_copied;
         check(may_keep || self.origin.messages.is_empty(), "the origin holds copied messages")
