@@ -349,8 +349,7 @@ impl Copier {
 
     /// Remembers a durable consumer, so that it is deleted when another takes its place.
     fn note_consumer(&mut self, name: &str, out: &mut Vec<Action>) {
-        if !self.consumers.iter().any(|known| known == name) {
-            self.consumers.push(name.to_owned());
+        if self.remember(name) {
             out.push(Action::SaveConsumers);
         }
     }

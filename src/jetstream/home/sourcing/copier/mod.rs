@@ -43,6 +43,8 @@ const RETRY_NS: i64 = 250_000_000;
 const RETRY_NS_MAX: i64 = 8_000_000_000;
 /// The shortest wait for a commit or for room in the log.
 const POLL_NS: i64 = 1_000_000;
+/// Names of consumers that are remembered. They add up where an origin is out of reach or does not export the deletion.
+const CONSUMERS_MAX: usize = 16;
 
 /// What the copier wants to be done, in this order.
 #[derive(Debug)]
@@ -264,13 +266,11 @@ impl Copier {
     pub(crate) fn suspend(&mut self, out: &mut Vec<Action>) -> Saved {
         self.leave(Tick::MAX, out);
         self.due = Tick::MAX;
-        let mut consumers = self.consumers.clone();
         // The answer that would have put it on the list may be under way.
-        let sourcing = self.requests.sourcing_name();
-        if self.origin().consumer.is_none() && !consumers.contains(&sourcing) {
-            consumers.push(sourcing);
+        if self.origin().consumer.is_none() {
+            self.remember(&self.requests.sourcing_name());
         }
-        Saved { position: self.position.clone(), consumers }
+        Saved { position: self.position.clone(), consumers: self.consumers.clone() }
     }
 
     /// Ends the copy for good, and its consumers when `after` is committed.
@@ -278,6 +278,19 @@ impl Copier {
         for name in self.suspend(out).consumers {
             self.delete_consumer(&name, after, out);
         }
+    }
+
+    /// Puts a consumer on the list. Returns whether it is new there.
+    fn remember(&mut self, name: &str) -> bool {
+        if self.consumers.iter().any(|known| known == name) {
+            return false;
+        }
+        if self.consumers.len() >= CONSUMERS_MAX {
+            // The first are from before an outage, and the last from its end. Those between are the least likely to exist.
+            self.consumers.remove(CONSUMERS_MAX / 2);
+        }
+        self.consumers.push(name.to_owned());
+        true
     }
 
     /// Deletes a consumer without asking for an answer.
@@ -371,6 +384,18 @@ mod tests {
             copier.hear(Tick::new(0), &mail, &mut out);
         }
         request(&mut copier, &mut out).map(|(body, _)| serde_json::from_str(&body).unwrap())
+    }
+
+    #[test]
+    fn the_first_and_the_last_of_many_consumers_are_remembered() {
+        let config = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
+        let owner = Owner { config: &config, account: "$G", domain: None, created: 1 };
+        let requests = |key| Requests::new(&owner, &config.sources[0], key);
+        let update =
+            |saved, key| Copier::new(Tick::new(0), requests(key), saved, Pending::NONE, 0).suspend(&mut vec![]);
+        let names = (0..100).fold(Saved::default(), update).consumers;
+        assert_eq!(names.len(), CONSUMERS_MAX);
+        assert!([0, 99].iter().all(|key| names.contains(&requests(*key).sourcing_name())), "{names:?}");
     }
 
     #[test]
