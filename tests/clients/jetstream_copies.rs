@@ -393,6 +393,7 @@ fn another_consumer_brings_older_jobs_too(shards: usize) {
     let server = server(shards);
     let mut api = JsApi::new(server.client());
     api.expect("STREAM.CREATE.Q", &json!({ "name": "Q", "subjects": ["Q.*"], "retention": "workqueue" }));
+    api.store("Q.oldest", 5);
     for name in ["older", "newer"] {
         let (to, filter) = (format!("to.{name}"), format!("Q.{name}"));
         let config = json!({
@@ -401,11 +402,12 @@ fn another_consumer_brings_older_jobs_too(shards: usize) {
         api.expect(&format!("CONSUMER.CREATE.Q.{name}"), &json!({ "stream_name": "Q", "config": config }));
         api.store(&filter, 5);
     }
-    for (call, name, copied) in [("CREATE", "newer", 5), ("UPDATE", "older", 10)] {
-        let source = json!({ "name": "Q", "consumer": { "name": name, "deliver_subject": format!("to.{name}") } });
+    for (call, name, copied) in [("CREATE", Some("newer"), 5), ("UPDATE", Some("older"), 10), ("UPDATE", None, 15)] {
+        let consumer = name.map(|name| json!({ "name": name, "deliver_subject": format!("to.{name}") }));
+        let source = json!({ "name": "Q", "consumer": consumer });
         api.expect(&format!("STREAM.{call}.C"), &json!({ "name": "C", "sources": [source] }));
         await_messages(&mut api, "C", copied);
-        await_messages(&mut api, "Q", 10 - copied);
+        await_messages(&mut api, "Q", 15 - copied);
     }
 }
 

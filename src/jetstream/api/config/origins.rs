@@ -178,11 +178,16 @@ impl StreamSource {
         }
     }
 
+    /// The same with its configured consumer.
+    pub(crate) fn name_with_consumer(&self) -> String {
+        let consumer = self.consumer.as_ref().map(|consumer| format!(":C={}", reference_hash(&consumer.name)));
+        format!("{}{}", self.full_name(), consumer.unwrap_or_default())
+    }
+
     /// What tells it from the other sources of a stream, as nats-server writes it.
     pub(crate) fn index_name(&self) -> String {
-        let consumer = self.consumer.as_ref().map(|consumer| format!(":C={}", reference_hash(&consumer.name)));
         let (filters, destinations) = self.way();
-        format!("{}{} {filters} {destinations}", self.full_name(), consumer.unwrap_or_default())
+        format!("{} {filters} {destinations}", self.name_with_consumer())
     }
 
     fn check_external(&self, subjects: &[String], steps: &mut usize) -> Result<(), ApiError> {

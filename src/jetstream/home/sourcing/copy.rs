@@ -28,10 +28,12 @@ pub(super) struct Delivery<'a> {
 }
 
 /// The header in which a copy says which message it was in its source:
-/// `Nats-Stream-Source: <stream> <number> <filters> <destinations> <subject> [<identity>]`.
+/// `Nats-Stream-Source: <stream>[:C=<consumer>] <number> <filters> <destinations> <subject> [<identity>]`.
 #[derive(Debug)]
 pub(super) struct SourceHeader {
     stream: String,
+    /// With the configured consumer, if there is one.
+    source: String,
     filters: String,
     destinations: String,
 }
@@ -132,23 +134,23 @@ impl<'a> MessageCopy<'a> {
 impl SourceHeader {
     pub(super) fn new(origin: &StreamSource) -> Self {
         let (filters, destinations) = origin.way();
-        Self { stream: origin.full_name().into_owned(), filters, destinations }
+        Self { stream: origin.full_name().into_owned(), source: origin.name_with_consumer(), filters, destinations }
     }
 
     /// The position that a message with these headers stands for; `None` if it has come from elsewhere.
     pub(super) fn read(&self, headers: &[u8]) -> Option<Position> {
         let mut words = std::str::from_utf8(header_value(headers, "Nats-Stream-Source")?).ok()?.split(' ');
-        // nats-server adds the name of a configured consumer, and before 2.10 it wrote two words.
-        let (stream, last) = (words.next()?.split(":C=").next()?, words.next()?.parse().ok()?);
+        // nats-server before 2.10 wrote two words, and an earlier Leat did not name the consumer.
+        let (name, last) = (words.next()?, words.next()?.parse().ok()?);
         let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(&self.destinations));
         let identity = words.nth(1).filter(|word| is_identity(word.as_bytes())).unwrap_or_default().to_owned();
-        let is_its = stream == self.stream && way == (&*self.filters, &*self.destinations);
+        let is_its = (name == self.source || name == self.stream) && way == (&*self.filters, &*self.destinations);
         is_its.then_some(Position { last, identity, ..Position::default() })
     }
 
     fn line(&self, subject: &[u8], seq: u64, identity: &str) -> String {
-        let Self { stream, filters, destinations } = self;
+        let Self { source, filters, destinations, .. } = self;
         let (subject, space) = (String::from_utf8_lossy(subject), if identity.is_empty() { "" } else { " " });
-        format!("Nats-Stream-Source: {stream} {seq} {filters} {destinations} {subject}{space}{identity}\r\n")
+        format!("Nats-Stream-Source: {source} {seq} {filters} {destinations} {subject}{space}{identity}\r\n")
     }
 }

@@ -142,7 +142,7 @@ impl Sourcers {
     }
 
     /// Ends a sourcer whose place another takes. That one deletes its consumers once it has its own, so an interest stream
-    /// lets nothing go in between. With the same filters it also goes on where this one was.
+    /// lets nothing go in between. With the same filters and consumer it also goes on where this one was.
     fn inherit(
         &mut self,
         context: &mut Context<'_>,
@@ -151,7 +151,8 @@ impl Sourcers {
         origin: &StreamSource,
     ) -> Saved {
         let mut saved = predecessor.copier.suspend(&mut self.actions);
-        if predecessor.copier.origin().filters() != origin.filters() {
+        let old = predecessor.copier.origin();
+        if old.filters() != origin.filters() || consumer_of(old) != consumer_of(origin) {
             saved.position = unknown();
         }
         self.dismiss(context, home, predecessor);
