@@ -36,6 +36,9 @@ pub(crate) struct Position {
     /// The latest time of the messages that were taken; 0 if that is not known.
     #[prost(sfixed64, tag = "4")]
     pub(crate) time: i64,
+    /// A durable consumer has begun behind this number. From there to `last` all is copied, but perhaps not acknowledged.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) floor: Option<u64>,
 }
 
 /// The notes of all copiers of one log.

@@ -29,8 +29,6 @@ pub(super) struct World {
     is_named: bool,
     /// The origin has been created again.
     is_replaced: bool,
-    /// A consumer has been replaced, so a work queue may keep jobs whose acknowledgements were lost.
-    may_keep_copied: bool,
     /// The generation that the copier may take the origin for.
     oldest: Generation,
     published: u64,
@@ -59,8 +57,9 @@ impl World {
             source["consumer"] = json!({ "name": "C", "deliver_subject": "to.copy" });
             origin.add_durable(Tick::new(0), "C", "to.copy");
         } else if !is_narrow && retention != RetentionPolicy::Limits && random.u8(..4) == 0 {
-            // As an earlier Leat has left it.
+            // As an earlier Leat has left it, with copies that are not acknowledged.
             origin.add_durable(Tick::new(0), "JS_COPY_S_0", "$JS.S.0");
+            (1..=random.u64(..4)).for_each(|id| saved.position.last = origin.publish(Tick::new(0), id));
             saved.consumers.push("JS_COPY_S_0".to_owned());
             saved.position.identity = format!("{:08x}", xxhash_rust::xxh3::xxh3_64(origin.created().as_bytes()) as u32);
         }
@@ -69,6 +68,7 @@ impl World {
         } else {
             json!({ "name": "C", "sources": [source] })
         };
+        let published = saved.position.last;
         let copy =
             Copy::new(serde_json::from_value(config).expect("a configuration"), saved, flush_time, random.u64(..));
         Self {
@@ -79,11 +79,10 @@ impl World {
             copy,
             is_named,
             is_replaced: false,
-            may_keep_copied: false,
             oldest: generation,
-            published: 0,
+            published,
             owed: BTreeMap::new(),
-            last_committed: 0,
+            last_committed: published,
         }
     }
 
@@ -166,12 +165,11 @@ impl World {
             17 if !is_narrow && self.random.u8(..4) == 0 => {
                 self.link.die(until);
                 self.origin.restart();
-                (self.origin.generation, self.may_keep_copied) = (Generation::Nats215, true);
+                self.origin.generation = Generation::Nats215;
             }
             // Where the exports are narrow, nobody can delete the consumer that is left.
             18 if !is_narrow && !self.copy.is_mirror() => {
                 self.copy.reconfigure(self.now, self.random.u64(..));
-                self.may_keep_copied = true;
             }
             19 if self.origin.retention == RetentionPolicy::Limits && !self.is_named => {
                 for _ in 0..self.random.u8(..20) {
@@ -183,7 +181,6 @@ impl World {
                 for id in self.origin.released.drain(..) {
                     self.owed.remove(&id);
                 }
-                self.may_keep_copied = true;
             }
             // Only an identity or a description tells a stream from the one before.
             21 if !self.is_named && (!is_narrow || generation == Generation::Nats215) && self.random.bool() => {
@@ -277,8 +274,9 @@ impl World {
         // It may go on waiting for the answers to a deletion and a description, which are not exported or are lost.
         let inboxes = usize::from(self.origin.is_narrow) + usize::from(self.copy.awaits_description());
         check(self.copy.subscriptions.len() <= 1 + inboxes, "subscriptions are left")?;
-        let may_keep =
-            retention == RetentionPolicy::Limits || retention == RetentionPolicy::WorkQueue && self.may_keep_copied;
-        check(may_keep || self.origin.messages.is_empty(), "the origin holds copied messages")
+        check(
+            retention == RetentionPolicy::Limits || self.origin.messages.is_empty(),
+            "the origin holds copied messages",
+        )
     }
 }

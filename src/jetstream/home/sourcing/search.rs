@@ -38,7 +38,8 @@ pub(super) fn search(
             _ => {}
         }
         if let Some(position) = found {
-            return Searched::Found(position);
+            let floor = noted.floor.filter(|_| position.identity == noted.identity);
+            return Searched::Found(Position { floor, ..position });
         }
         seq = match context.store.stream(of).map(|stream| stream.prev(seq - 1)) {
             Some(Lookup::Found { seq: before, .. }) => before,

@@ -11,6 +11,9 @@
 //!
 //! To verify is to describe again: the stream may have been replaced since the first time. An account that exports only
 //! its consumers describes nothing, and there both steps are left out.
+//!
+//! A sourcing consumer that replaces a durable one begins at [`Position::floor`], so that it acknowledges what the other
+//! has left in a work queue.
 
 use super::answer::Answer;
 use super::requests::{Kind, Request, Start};
@@ -186,6 +189,8 @@ impl Copier {
         let identity = reference_hash(&answer.created);
         if self.position.identity == earlier_identity(&answer.created) {
             self.position.identity.clear();
+            // An earlier Leat has copied a work queue from its beginning.
+            self.position.floor = (retention == RetentionPolicy::WorkQueue).then_some(0);
         }
         let floor = answer.state.first_seq.saturating_sub(1);
         if let Err(error) = self.follow(&identity, floor, retention != RetentionPolicy::Limits, out) {
@@ -225,11 +230,13 @@ impl Copier {
     fn create(&mut self, now: Tick, kind: Kind, out: &mut Vec<Action>) {
         let name = self.requests.name(kind, &mut self.random);
         let subject = self.requests.deliver_subject(&mut self.random);
+        let unacknowledged = self.position.floor.filter(|floor| *floor < self.position.last);
         let start = match kind {
             // Its start cannot be changed later, and older work queues admit no other.
             Kind::FlowAcks => Start::First,
             Kind::ExplicitAcks if self.retention == Some(RetentionPolicy::WorkQueue) => Start::First,
             _ if self.is_estranged => self.requests.start(&Position::default()),
+            Kind::Sourcing => unacknowledged.map_or(self.requests.start(&self.position), |floor| Start::Seq(floor + 1)),
             _ => self.requests.start(&self.position),
         };
         let mut request = self.requests.create(kind, &name, &subject, start);
@@ -262,16 +269,22 @@ impl Copier {
         if !is_own && is_earlier_identity(&self.position.identity) {
             self.position.identity.clear();
         }
-        let (floor, is_durable, was_estranged) = (answer.floor(), acks != Acks::None, self.is_estranged);
+        let (floor, is_durable) = (answer.floor(), acks != Acks::None);
+        let has_asked_for_more = self.is_estranged || self.position.floor.is_some();
         if let Err(error) = self.follow(&answer.identity, floor.unwrap_or(0), is_durable, out) {
             if is_own {
                 self.delete_consumer(&answer.name, Pending::NONE, out);
             }
             return self.fail(now, Some(error), out);
         }
-        // An ephemeral consumer begins before the position only if the stream ends there, or the mirror has asked for all.
+        // A configured consumer may have filters that its successor lacks.
+        let durable_floor = floor.or(self.position.floor).filter(|_| is_durable && is_own);
+        if durable_floor != self.position.floor {
+            self.move_to(Position { floor: durable_floor, ..self.position.clone() }, out);
+        }
+        // An ephemeral consumer begins before the position only if it was asked to, or the stream ends there.
         if let Some(floor) = floor.filter(|floor| !is_durable && *floor < self.position.last)
-            && (was_estranged || self.notice_end(floor, out))
+            && (has_asked_for_more || self.notice_end(floor, out))
         {
             return self.delete_consumer(&answer.name, Pending::NONE, out);
         }
@@ -309,6 +322,7 @@ impl Copier {
         }
         let mut position = Position { identity: identity.to_owned(), ..self.position.clone() };
         let is_replaced = !self.position.identity.is_empty();
+        position.floor.take_if(|_| is_replaced);
         if is_replaced && !self.requests.is_mirror() {
             (position.last, position.time) = (0, 0);
         } else if is_replaced && floor < position.last {
