@@ -152,17 +152,20 @@ fn an_ephemeral_consumer_makes_way_when_messages_depend_on_it(shards: usize) {
         return;
     }
     let mut worker = Worker::start(shards, "limits");
-    worker.api.store("s.a", 1);
-    join(&mut worker, "a", "", &Value::Null);
-    join(&mut worker, "nobody", "", &json!({"name": "JS_SRC_gone"}));
+    worker.api.store("s.a", 2);
+    // The first message is copied, and the second is only sent.
+    let lasting = json!({"deliver_policy": "by_start_sequence", "opt_start_seq": 2, "inactive_threshold": HOUR});
+    join(&mut worker, "a", "", &lasting);
     let mut copier = listen(&worker, "a");
     copier.next_msg();
+    copier.send("UNSUB 1\r\n");
+    copier.messages_to_fence();
     worker.api.expect("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["s.*"], "retention": "interest"}));
     assert_eq!(listed(&mut worker), json!([NAME]));
     worker.api.store("s.a", 1);
-    assert_eq!(until_question(&mut copier).0, [2]);
-    worker.across_restarts(|worker| await_messages(worker, 1));
-    assert_eq!(join(&mut worker, "b", "", &Value::Null).0["num_pending"], 1);
+    worker.across_restarts(|worker| await_messages(worker, 2));
+    join(&mut worker, "b", "", &Value::Null);
+    assert_eq!(until_question(&mut listen(&worker, "b")).0[0], 2);
 }
 
 fn copiers_of_earlier_versions_are_served(shards: usize) {

@@ -200,6 +200,12 @@ impl Home {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
+        let gets_interest = config.retention == RetentionPolicy::Interest
+            && self.streams[&of].config.retention != RetentionPolicy::Interest;
+        // Before the update, so that no crash leaves that without them.
+        if gets_interest {
+            self.make_copiers_durable(context, of);
+        }
         let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
         let record = StreamRecord::new(&entry.account_name, entry.created, &config);
@@ -217,12 +223,7 @@ impl Home {
         self.listen(context, asker.account, of, now, before);
         self.ignore(context, asker.account, of, before, now);
         let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Updated);
-        let gets_interest =
-            entry.config.retention == RetentionPolicy::Interest && old.retention != RetentionPolicy::Interest;
         self.streams.insert(of, entry);
-        if gets_interest {
-            self.make_copiers_durable(context, of);
-        }
         let has_lost_interest = gets_interest && self.streams[&of].consumers.is_empty();
         let config = &self.streams[&of].config;
         if config.sealed != old.sealed || config.mirror != old.mirror || config.sources != old.sources {

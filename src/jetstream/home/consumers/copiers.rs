@@ -100,18 +100,16 @@ impl Home {
         self.reset_consumer(context, key, floor + 1)
     }
 
-    /// A stream has ceased to keep messages by limits. An ephemeral consumer would now remove each message by sending it,
-    /// so the durable one that its copier will ask for takes its place.
+    /// A stream is about to get the retention `interest`. An ephemeral consumer would then remove each message by sending
+    /// it, so the durable one that its copier will ask for takes its place. That holds also if nobody listens at present:
+    /// the copy may be full, or its link down.
     pub(in crate::jetstream::home) fn make_copiers_durable(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let is_ephemeral = |entry: &ConsumerEntry| entry.config.direct && entry.config.sourcing;
         let keys = context.store.consumers(of);
         let keys = keys.filter(|key| self.consumers.get(key).is_some_and(|entry| is_ephemeral(entry)));
         for key in keys.collect::<Vec<_>>() {
-            let entry = &self.consumers[&key];
-            // One that nobody listens to may be left from a copy that no longer exists.
-            let is_in_use = entry.push.as_ref().is_some_and(|push| push.member.is_some());
-            let name = entry.name.rsplit_once('-').map(|(name, _)| name.to_owned());
-            if let Some(name) = name.filter(|name| is_in_use && self.find_consumer(of, name.as_bytes()).is_none()) {
+            let name = self.consumers[&key].name.rsplit_once('-').map(|(name, _)| name.to_owned());
+            if let Some(name) = name.filter(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
                 // It stays as it is if the limits of the stream allow no other.
                 if self.add_successor(context, key, name).is_none() {
                     continue;
@@ -121,11 +119,11 @@ impl Home {
         }
     }
 
-    /// Adds a durable consumer that goes on behind the last delivery of an ephemeral one. Its copier meets deliveries
-    /// that it has not asked for, and asks again.
+    /// Adds a durable consumer that begins where an ephemeral one has begun, since what was sent need not be stored. Its
+    /// copier meets deliveries that it has not asked for, and asks again.
     fn add_successor(&mut self, context: &mut Context<'_>, key: ConsumerKey, name: String) -> Option<()> {
         let entry = &self.consumers[&key];
-        let next = context.store.consumer(key)?.info().delivered.stream_seq + 1;
+        let next = entry.first_seq.max(context.draft(key.stream).first_seq()).max(1);
         let mut config = ConsumerConfig {
             name: name.clone(),
             deliver_policy: DeliverPolicy::ByStartSequence,

@@ -52,6 +52,8 @@ pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) name: Arc<str>,
     pub(super) config: Arc<ConsumerConfig>,
     pub(super) created: Time,
+    /// The number at which it has begun; 0 if it was restored or is from before a restart.
+    first_seq: u64,
     /// What the subjects for acknowledgements begin with.
     pub(super) ack_head: Box<[u8]>,
     /// Its messages are of this flow.
@@ -95,6 +97,7 @@ impl ConsumerEntry {
             name: name.into(),
             config: Arc::new(config),
             created,
+            first_seq: 0,
             ack_head: format!("$JS.ACK.{}.{name}.", stream.name).into_bytes().into(),
             flow,
             held_until: None,
@@ -319,7 +322,7 @@ impl Home {
         config: ConsumerConfig,
         origin: Origin,
     ) -> Result<(ConsumerKey, Pending), ApiError> {
-        let created = context.now.time();
+        let (created, first_seq) = (context.now.time(), origin.from);
         let record = ConsumerRecord { name, created, config: &config }.encode();
         let operation = Operation::CreateConsumer { of, config: config.engine(), origin, meta: &record };
         let (key, pending) = match context.store.apply(context.now, operation) {
@@ -328,6 +331,7 @@ impl Home {
             Err(denied) => return Err(ApiError::consumer(denied.of_consumer())),
         };
         self.add_consumer(context, key, name, config, created);
+        self.consumers.get_mut(&key).expect("it has just been added").first_seq = first_seq;
         let ConsumerEntry { account, stream, .. } = &*self.consumers[&key];
         let pending = self.leader.answers.consumer_changed(*account, stream, of, pending);
         let advisory = advisories::consumer(context, *account, stream, name, "CREATED", "create");

@@ -101,6 +101,9 @@ pub(crate) struct Copier {
     requests: Requests,
     position: Position,
     consumers: Vec<String>,
+    /// The ephemeral consumer of the last session. It stays until the next is there: should its stream get the retention
+    /// `interest` meanwhile, it holds what is not copied.
+    ephemeral: Option<String>,
     /// What commits the last copy.
     after: Pending,
     stage: Stage,
@@ -154,6 +157,7 @@ impl Copier {
             requests,
             position: saved.position,
             consumers: saved.consumers,
+            ephemeral: None,
             after,
             stage: Stage::Resting { since: now },
             probe: None,
@@ -266,6 +270,7 @@ impl Copier {
     pub(crate) fn suspend(&mut self, out: &mut Vec<Action>) -> Saved {
         self.leave(Tick::MAX, out);
         self.due = Tick::MAX;
+        self.delete_ephemeral(out);
         // The answer that would have put it on the list may be under way.
         if self.origin().consumer.is_none() {
             self.remember(&self.requests.sourcing_name());
@@ -297,6 +302,12 @@ impl Copier {
     fn delete_consumer(&self, name: &str, after: Pending, out: &mut Vec<Action>) {
         let subject = self.requests.delete(name).subject.into_bytes();
         out.push(Action::Tell { subject, headers: String::new(), after });
+    }
+
+    fn delete_ephemeral(&mut self, out: &mut Vec<Action>) {
+        if let Some(name) = self.ephemeral.take() {
+            self.delete_consumer(&name, Pending::NONE, out);
+        }
     }
 
     /// Subscribes to a new subject for answers.
@@ -384,6 +395,28 @@ mod tests {
             copier.hear(Tick::new(0), &mail, &mut out);
         }
         request(&mut copier, &mut out).map(|(body, _)| serde_json::from_str(&body).unwrap())
+    }
+
+    #[test]
+    fn an_ephemeral_consumer_stays_until_the_next_is_there() {
+        let config = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
+        let owner = Owner { config: &config, account: "$G", domain: None, created: 1 };
+        let requests = Requests::new(&owner, &config.sources[0], 0);
+        let mut copier = Copier::new(Tick::new(0), requests, Saved::default(), Pending::NONE, 0);
+        let deleted = ["first", "second"].map(|name| {
+            let mut out = Vec::new();
+            let inbox = request(&mut copier, &mut out).unwrap().1;
+            let payload = json!({ "name": name, "config": { "sourcing": true } }).to_string();
+            let mail = Mail { subject: inbox.as_bytes(), reply: b"", headers: b"", payload: payload.as_bytes() };
+            copier.hear(Tick::new(0), &mail, &mut out);
+            copier.fail(Tick::new(0), None, &mut out);
+            let told = out.into_iter().filter_map(|action| match action {
+                Action::Tell { subject, .. } => String::from_utf8(subject).ok(),
+                _ => None,
+            });
+            told.collect::<Vec<_>>()
+        });
+        assert_eq!(deleted, [vec![], vec!["$JS.API.CONSUMER.DELETE.O.first"]]);
     }
 
     #[test]

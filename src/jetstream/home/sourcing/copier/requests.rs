@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{PROBE_NS, Position};
+use super::{PROBE_NS, Position, RETRY_NS_MAX};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer_rules::COPIER;
 use crate::jetstream::api::config::origins::{IDENTITY_HEADER, StreamSource, reference_hash};
@@ -15,6 +15,7 @@ use crate::jetstream::api::time::WireTime;
 pub(super) const HEARTBEAT_NS: i64 = 2 * PROBE_NS;
 /// An ephemeral consumer goes when nobody has listened for so long.
 const INACTIVE_NS: i64 = 10 * HEARTBEAT_NS;
+const _: () = assert!(INACTIVE_NS > RETRY_NS_MAX, "a copier that is held up has a consumer all the time");
 /// An explicit acknowledgement that is lost shows as a redelivery after this time.
 const ACK_WAIT_NS: i64 = 60 * HEARTBEAT_NS;
 const TOKEN_CHARS: usize = 12;

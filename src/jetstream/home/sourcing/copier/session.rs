@@ -152,14 +152,15 @@ impl Copier {
 
     pub(super) fn begin_session(&mut self, now: Tick, session: Session, out: &mut Vec<Action>) {
         out.push(Action::Subscribe(session.subject.clone()));
+        self.delete_ephemeral(out);
         (self.stage, self.heard, self.due) = (Stage::Copying(Box::new(session)), Some(now), now);
     }
 
-    pub(super) fn end_session(&self, session: Session, out: &mut Vec<Action>) {
+    pub(super) fn end_session(&mut self, session: Session, out: &mut Vec<Action>) {
         out.push(Action::Unsubscribe(session.subject));
         out.extend(session.deletion.inbox.into_iter().chain(session.end_inbox).map(Action::Unsubscribe));
         if session.acks == Acks::None {
-            self.delete_consumer(&session.consumer, Pending::NONE, out);
+            self.ephemeral = Some(session.consumer);
         }
     }
 
