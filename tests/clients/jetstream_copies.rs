@@ -25,6 +25,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_work_queue_of_another_account_is_emptied,
     a_consumer_that_is_there_brings_the_copy,
     another_consumer_brings_older_jobs_too,
+    consumers_with_one_deliver_subject_copy_nothing,
     a_mirror_answers_for_an_origin_that_has_gone,
 });
 
@@ -409,6 +410,28 @@ fn another_consumer_brings_older_jobs_too(shards: usize) {
         await_messages(&mut api, "C", copied);
         await_messages(&mut api, "Q", 15 - copied);
     }
+}
+
+fn consumers_with_one_deliver_subject_copy_nothing(shards: usize) {
+    let server = server(shards);
+    if !server.is_leat() {
+        return;
+    }
+    let mut api = JsApi::new(server.client());
+    let [a, b] = ["A", "B"].map(|name| {
+        api.create_stream(name, &json!({ "retention": "workqueue" }));
+        api.store(name, 3);
+        json!({ "name": name, "consumer": { "name": "c", "deliver_subject": "shared" } })
+    });
+    api.create_consumer("A", "c", &json!({ "deliver_subject": "shared", "ack_policy": "flow_control" }));
+    let both = api.expect("STREAM.CREATE.C", &json!({ "name": "C", "sources": [a, b] }));
+    for place in 0..2 {
+        assert_eq!(both["sources"][place]["error"]["description"], "another source has the same deliver subject");
+    }
+    api.expect("STREAM.UPDATE.C", &json!({ "name": "C", "sources": [a] }));
+    await_messages(&mut api, "C", 3);
+    let refusal = api.refusal("STREAM.CREATE.M", &json!({ "name": "M", "mirror": b }));
+    assert_eq!(refusal, (10052, "deliver subject shared is in use by stream C".to_owned()));
 }
 
 /// Whoever reads directly need not know that another stream has the messages now.

@@ -165,6 +165,12 @@ impl StreamSource {
         (all(|change| &change.src), all(|change| &change.dest))
     }
 
+    /// Where its configured consumer delivers. Consumers that share a subject cannot be told apart: their names may be
+    /// equal, and an import hides them. So an answer to flow control could acknowledge the messages of the other.
+    pub(crate) fn deliver_subject(&self) -> Option<&str> {
+        self.consumer.as_ref().map(|consumer| &*consumer.deliver_subject)
+    }
+
     /// What requests to its server begin with.
     pub(crate) fn api(&self) -> &str {
         self.external.as_ref().map_or("$JS.API", |external| &external.api)
@@ -324,6 +330,28 @@ impl StreamConfig {
             }
             if !sources.insert((source.full_name(), source.way())) {
                 return Err(fixed(10140, 400, "duplicate source configuration detected"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The deliver subjects that several of its origins have.
+    pub(crate) fn repeated_deliver_subjects(&self) -> HashSet<&str> {
+        let mut seen = HashSet::new();
+        self.origins().filter_map(StreamSource::deliver_subject).filter(|subject| !seen.insert(*subject)).collect()
+    }
+
+    /// Checks its deliver subjects against the other streams of its account.
+    ///
+    /// # Errors
+    /// One of them has the same.
+    pub(crate) fn check_deliver_subjects<'a>(&self, others: impl Iterator<Item = &'a Self>) -> Result<(), ApiError> {
+        let own: HashSet<&str> = self.origins().filter_map(StreamSource::deliver_subject).collect();
+        for other in others.take_while(|_| !own.is_empty()).filter(|other| other.name != self.name) {
+            if let Some(subject) = other.origins().filter_map(StreamSource::deliver_subject).find(|it| own.contains(it))
+            {
+                let text = format!("deliver subject {subject} is in use by stream {}", other.name);
+                return Err(ApiError::stream_config(text));
             }
         }
         Ok(())

@@ -57,8 +57,11 @@ impl Sourcers {
         // What is sealed does not change any more.
         let keys = if owner.config.sealed { Vec::new() } else { keys_of(owner.config) };
         let origins: HashMap<u64, &StreamSource> = keys.iter().copied().zip(owner.config.origins()).collect();
+        let repeated = owner.config.repeated_deliver_subjects();
+        let is_barred = |origin: &StreamSource| origin.deliver_subject().is_some_and(|to| repeated.contains(to));
         let is_changed = |key: &u64, by_key: &HashMap<u64, Box<Sourcer>, RandomState>| {
-            origins.get(key).is_none_or(|origin| by_key[key].copier.origin() != *origin)
+            let copier = &by_key[key].copier;
+            origins.get(key).is_none_or(|origin| copier.origin() != *origin || copier.is_barred() != is_barred(origin))
         };
         // By the stream that they copy.
         let mut leaving: HashMap<String, Vec<Box<Sourcer>>> = HashMap::new();
@@ -109,7 +112,10 @@ impl Sourcers {
                 self.actions.extend([Action::SavePosition, Action::SaveConsumers]);
             }
             let requests = Requests::new(owner, origin, key);
-            let copier = Copier::new(context.now.tick(), requests, saved, after, context.random.u64(..));
+            let mut copier = Copier::new(context.now.tick(), requests, saved, after, context.random.u64(..));
+            if is_barred(origin) {
+                copier.bar("another source has the same deliver subject");
+            }
             let mut sourcer = Box::new(Sourcer::new(key, copier, is_mirror, last));
             sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
             self.by_key.insert(key, sourcer);

@@ -191,6 +191,16 @@ impl Copier {
         self.position = position;
     }
 
+    /// Copies nothing and says why. Comes before the first [`Copier::tick`].
+    pub(crate) fn bar(&mut self, why: &str) {
+        assert!(matches!(self.stage, Stage::Resting { .. }), "a session would go on");
+        (self.error, self.due) = (Some(self.requests.failure(why)), Tick::MAX);
+    }
+
+    pub(crate) fn is_barred(&self) -> bool {
+        self.due == Tick::MAX
+    }
+
     pub(crate) fn consumers(&self) -> &[String] {
         &self.consumers
     }
