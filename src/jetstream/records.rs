@@ -15,6 +15,9 @@ pub(crate) struct StreamRecord<'a> {
     pub(crate) account: &'a str,
     pub(crate) created: Time,
     pub(crate) config: &'a StreamConfig,
+    /// A random number of a restored stream. Those from one backup are equal in all else.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) salt: Option<u64>,
     /// Its messages have not all come yet: if the server ends before that, it is to be deleted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_restoring: bool,
@@ -26,6 +29,7 @@ pub(crate) struct KnownStream {
     pub(crate) account: String,
     pub(crate) created: Time,
     pub(crate) config: StreamConfig,
+    pub(crate) salt: Option<u64>,
     #[serde(default)]
     pub(crate) is_restoring: bool,
     /// It is a channel of NATS Streaming, see [`super::channels`].
@@ -51,7 +55,7 @@ pub(crate) struct KnownConsumer {
 
 impl<'a> StreamRecord<'a> {
     pub(crate) fn new(account: &'a str, created: Time, config: &'a StreamConfig) -> Self {
-        Self { account, created, config, is_restoring: false }
+        Self { account, created, config, salt: None, is_restoring: false }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

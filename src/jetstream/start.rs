@@ -53,7 +53,11 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
         let mut config = channel_config(&log.store, of)?;
         config.subjects.retain(|subject| !taken.overlaps(subject.as_bytes()));
         let account = DEFAULT_ACCOUNT.to_owned();
-        Some(known(log.id, of, KnownStream { account, created, config, is_restoring: false, is_channel: true }))
+        Some(known(
+            log.id,
+            of,
+            KnownStream { account, created, config, salt: None, is_restoring: false, is_channel: true },
+        ))
     });
     let channels = channels.collect::<Vec<_>>();
     own.extend(channels);

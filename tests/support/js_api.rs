@@ -91,6 +91,28 @@ impl JsApi {
         let config = merged(json!({"durable_name": name, "name": name, "ack_policy": "explicit"}), more);
         self.request(&format!("CONSUMER.CREATE.{stream}.{name}"), &json!({"stream_name": stream, "config": config}))
     }
+
+    /// The request that restores a stream, and the data for it.
+    pub(crate) fn backup(&mut self, stream: &str) -> (Value, Vec<Vec<u8>>) {
+        let request = json!({ "deliver_subject": "_JS", "chunk_size": 4096 });
+        let answer = self.expect(&format!("STREAM.SNAPSHOT.{stream}"), &request);
+        let chunks = std::iter::from_fn(|| {
+            let chunk = self.0.next_msg();
+            chunk.reply.inspect(|reply| self.0.publish(reply, ""));
+            Some(chunk.payload).filter(|payload| !payload.is_empty())
+        });
+        (json!({ "config": answer["config"], "state": answer["state"] }), chunks.collect())
+    }
+
+    pub(crate) fn restore(&mut self, stream: &str, request: &Value, chunks: &[Vec<u8>]) {
+        let begun = self.expect(&format!("STREAM.RESTORE.{stream}"), request);
+        let subject = begun["deliver_subject"].as_str().expect("a subject for the data");
+        for chunk in chunks {
+            self.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+            assert_eq!(self.0.next_msg().text(), "");
+        }
+        assert_eq!(self.ask(subject, "")["error"], Value::Null, "{stream}");
+    }
 }
 
 fn stream(name: &str, more: &Value) -> Value {

@@ -9,7 +9,7 @@ use crate::jetstream::catalog::{CATALOG, ChannelNews};
 use crate::jetstream::channels::config_of;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::Source;
-use crate::storage::log::Incarnation;
+use crate::storage::log::{Incarnation, Pending};
 use crate::storage::shared::ChannelChange;
 use crate::storage::store::{ConsumerKey, Store};
 
@@ -47,7 +47,7 @@ impl Home {
         entry.is_channel = true;
         self.streams.insert(of, entry);
         if let Some(number) = context.server.accounts.with_streams(DEFAULT_ACCOUNT) {
-            self.serve(context, of, number);
+            self.serve(context, of, number, Pending::NONE);
         }
     }
 

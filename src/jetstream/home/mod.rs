@@ -132,6 +132,8 @@ struct StreamEntry {
     account_name: Arc<str>,
     config: Arc<StreamConfig>,
     created: Time,
+    /// Tells it from other streams that were restored from the same backup.
+    salt: Option<u64>,
     /// It is a channel of NATS Streaming.
     is_channel: bool,
     /// What acknowledgements of publishes begin with.

@@ -10,7 +10,7 @@ use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::start::KnownChannel;
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::store::{ConsumerKey, Store};
 
 impl Home {
@@ -30,8 +30,9 @@ impl Home {
         let is_certain = |of: &Incarnation| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
         let schedule_notes = Notes::open(store, schedules::IDENTITY);
         let streams = known.into_iter().filter(|(of, _)| has_name(*of)).map(|(of, known)| {
-            let KnownStream { account, created, config, .. } = known;
+            let KnownStream { account, created, config, salt, .. } = known;
             let mut entry = StreamEntry::new(None, account.into(), config, created, domain);
+            entry.salt = salt;
             entry.schedules = Schedules::from_notes(schedule_notes.of_stream(store, of));
             (of, entry)
         });
@@ -81,7 +82,7 @@ impl Home {
                 }
             }
             match number {
-                Some(number) => self.serve(context, of, number),
+                Some(number) => self.serve(context, of, number, Pending::NONE),
                 None => {
                     if let Some(entry) = self.streams.get_mut(&of) {
                         entry.account = None;
@@ -91,8 +92,8 @@ impl Home {
         }
     }
 
-    /// Serves a stream that the store has, and its consumers.
-    pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo) {
+    /// Serves a stream that the store has, and its consumers. It copies when `after` is committed.
+    pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo, after: Pending) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.account = Some(number);
         entry.charge.assign_to(number);
@@ -101,7 +102,7 @@ impl Home {
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
         self.listen(context, number, of, &config.subjects, &[]);
         if !context.server.options.is_importing {
-            self.configure_sourcing(context, of, Occasion::Found);
+            self.configure_sourcing(context, of, Occasion::Found(after));
         }
         self.note_growth(of);
         for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {

@@ -67,6 +67,7 @@ impl StreamEntry {
             charge: Charge::new(account, &config),
             config: Arc::new(config),
             created,
+            salt: None,
             is_channel: false,
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
@@ -208,7 +209,8 @@ impl Home {
         }
         let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
-        let record = StreamRecord::new(&entry.account_name, entry.created, &config);
+        let record =
+            StreamRecord { salt: entry.salt, ..StreamRecord::new(&entry.account_name, entry.created, &config) };
         let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
         let pending = context.store.force(context.now, operation).after;
         let old = std::mem::replace(&mut entry.config, Arc::new(config));

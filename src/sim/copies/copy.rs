@@ -47,7 +47,7 @@ pub(super) struct Copy {
 }
 
 fn new_copier(now: Tick, config: &StreamConfig, key: u64, saved: Saved, after: Pending, seed: u64) -> Copier {
-    let owner = Owner { config, account: "A", domain: Some("edge"), created: 1 };
+    let owner = Owner { config, account: "A", domain: Some("edge"), created: 1, salt: 0 };
     let origin = config.origins().next().expect("it copies one stream");
     Copier::new(now, Requests::new(&owner, origin, key), saved, after, seed)
 }

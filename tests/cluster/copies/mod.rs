@@ -5,6 +5,7 @@
 //! from the reference, and the reference from Leat. Where the reference copies only after one of its long timeouts, that
 //! way is a test of its own, which is ignored.
 
+mod backups;
 mod exports;
 mod fleets;
 mod outages;

@@ -35,7 +35,7 @@ impl Home {
     ) {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
-        let record = StreamRecord { account: &name, created, config: &config, is_restoring: true };
+        let record = StreamRecord { account: &name, created, config: &config, salt: None, is_restoring: true };
         let engine = while_restoring(&config);
         let applied =
             context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
@@ -100,7 +100,8 @@ impl Home {
             Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
             Change::LiftLimits => {
                 let StreamEntry { account_name: account, created, config, .. } = &*self.streams[&of];
-                let meta = &StreamRecord { account, created: *created, config, is_restoring: true }.encode();
+                let meta =
+                    &StreamRecord { account, created: *created, config, salt: None, is_restoring: true }.encode();
                 let config = stream::Config {
                     max_messages: None,
                     max_bytes: None,
@@ -133,13 +134,13 @@ impl Home {
             }
         }
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
-        entry.created = created;
+        (entry.created, entry.salt) = (created, Some(context.random.u64(..)));
         let config = entry.config.clone();
-        let record = StreamRecord::new(&entry.account_name, created, &config);
+        let record = StreamRecord { salt: entry.salt, ..StreamRecord::new(&entry.account_name, created, &config) };
         let first_seq = Some(context.draft(of).config().first_seq);
         let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
         let updated = context.store.force(context.now, operation).after;
-        self.serve(context, of, account);
+        self.serve(context, of, account, updated);
         let pending = pending.max(updated);
         let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
         let asker = self.leader.restores.finish(context, &mut self.leader.answers, of, pending);

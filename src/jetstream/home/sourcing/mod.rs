@@ -41,9 +41,10 @@ impl Home {
     /// Copies what the configuration of a stream names, and nothing else.
     pub(super) fn configure_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, occasion: Occasion) {
         let entry = &self.streams[&of];
-        let (config, account, created) = (entry.config.clone(), entry.account_name.clone(), entry.created);
-        let server = context.server;
-        let owner = Owner { config: &config, account: &account, domain: server.options.domain.as_deref(), created };
+        let (config, account) = (entry.config.clone(), entry.account_name.clone());
+        let (server, created, salt) = (context.server, entry.created, entry.salt.unwrap_or(0));
+        let owner =
+            Owner { config: &config, account: &account, domain: server.options.domain.as_deref(), created, salt };
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.configure(context, &mut home, &owner, occasion);
         }

@@ -25,10 +25,10 @@ pub(in crate::jetstream::home) struct Sourcers {
 }
 
 /// Why the sourcers of a stream are set up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(in crate::jetstream::home) enum Occasion {
-    /// The stream was there before, perhaps under other software.
-    Found,
+    /// The stream was there before, perhaps under other software. If it has just been restored, this commits that.
+    Found(Pending),
     /// Its creation, update or deletion is decided, and this commits it.
     Configured(Pending),
 }
@@ -72,10 +72,11 @@ impl Sourcers {
             }
         }
         let after = match occasion {
-            Occasion::Found => context.store.pending_of(home.of, context.draft(home.of).last_seq()),
+            Occasion::Found(after) => after.max(context.store.pending_of(home.of, context.draft(home.of).last_seq())),
             Occasion::Configured(after) => after,
         };
-        let counts = Counts::of(owner, occasion);
+        let is_found = matches!(occasion, Occasion::Found(_));
+        let counts = is_found.then(|| Counts::of(owner));
         for key in self.keys.clone() {
             if self.by_key.contains_key(&key) {
                 continue;
@@ -96,7 +97,7 @@ impl Sourcers {
                 None => recall(context, home, owner, origin, key, counts.as_ref()),
             };
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
-            if origin.consumer.is_some() && !keeps_consumer && occasion != Occasion::Found {
+            if origin.consumer.is_some() && !keeps_consumer && !is_found {
                 saved.position = Position::default();
             }
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
@@ -104,7 +105,7 @@ impl Sourcers {
             if is_mirror {
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
                 // Whatever software has run it so far, a mirror has copied all since its start, which cannot be changed.
-                let is_taken_over = occasion == Occasion::Found && noted.is_none() && origin.opt_start_time.is_none();
+                let is_taken_over = is_found && noted.is_none() && origin.opt_start_time.is_none();
                 let floor = saved.position.floor.or(is_taken_over.then(|| origin.opt_start_seq.saturating_sub(1)));
                 saved.position = Position { last, time, floor, searched: None, ..saved.position };
             }
@@ -200,14 +201,13 @@ struct Counts<'a> {
 }
 
 impl<'a> Counts<'a> {
-    fn of(owner: &Owner<'a>, occasion: Occasion) -> Option<Self> {
-        let mut counts =
-            (occasion == Occasion::Found).then(|| Self { names: HashMap::new(), earlier_keys: HashMap::new() })?;
+    fn of(owner: &Owner<'a>) -> Self {
+        let mut counts = Self { names: HashMap::new(), earlier_keys: HashMap::new() };
         for origin in owner.config.origins() {
             *counts.names.entry(&origin.name).or_default() += 1;
             *counts.earlier_keys.entry(owner.earlier_key(origin)).or_default() += 1;
         }
-        Some(counts)
+        counts
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct Owner<'a> {
     pub(crate) account: &'a str,
     pub(crate) domain: Option<&'a str>,
     pub(crate) created: Time,
+    /// Differs between streams that were restored from one backup.
+    pub(crate) salt: u64,
 }
 
 /// A kind of consumer.
@@ -104,13 +106,18 @@ impl Owner<'_> {
 impl Requests {
     /// `key` tells `origin` from the other origins of the stream.
     pub(crate) fn new(owner: &Owner<'_>, origin: &StreamSource, key: u64) -> Self {
-        let Owner { config, account, domain, created } = *owner;
+        let Owner { config, account, domain, created, salt } = *owner;
         let is_mirror = config.mirror.is_some();
         let parts = format!("{}\0{account}\0{}\0{created}\0{key}", config.name, domain.unwrap_or_default());
         let kind = if is_mirror { "mirror" } else { "src" };
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
-        Self { origin: origin.clone(), is_mirror, id: xxhash_rust::xxh3::xxh3_64(parts.as_bytes()), metadata }
+        Self {
+            origin: origin.clone(),
+            is_mirror,
+            id: xxhash_rust::xxh3::xxh3_64_with_seed(parts.as_bytes(), salt),
+            metadata,
+        }
     }
 
     pub(super) fn origin(&self) -> &StreamSource {
@@ -273,7 +280,7 @@ mod tests {
     }
 
     fn owner(config: &StreamConfig) -> Owner<'_> {
-        Owner { config, account: "$G", domain: Some("edge"), created: 1 }
+        Owner { config, account: "$G", domain: Some("edge"), created: 1, salt: 0 }
     }
 
     /// The names are those that the last release of Leat and nats-server 2.15 have given.
