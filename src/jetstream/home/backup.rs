@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::consumers::pull::status;
 use super::messages::status_of;
+use super::positions::ArchivedPositions;
 use super::{Asker, Context, Home, Task, Timer, Timers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
@@ -86,6 +87,8 @@ pub(super) struct BackupWish {
     /// Consumers run ahead of the committed messages. Taken later, they would have acknowledged jobs that are still among
     /// those, and that nothing removes after a restore.
     progress: BTreeMap<u32, Progress>,
+    /// So do copiers.
+    positions: ArchivedPositions,
 }
 
 /// What is told before the data.
@@ -95,12 +98,15 @@ struct Begun<'a> {
     state: &'a StreamState,
 }
 
-/// The state as its entry has it: with the time that tells whether a stream was made anew.
+/// The state as its entry has it: with the time that tells whether a stream was made anew, and with the positions of its
+/// copiers. nats-server ignores members that it does not know, but refuses entries.
 #[derive(Serialize)]
 struct ArchivedState<'a> {
     #[serde(flatten)]
     state: &'a StreamState,
     created: WireTime,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    positions: ArchivedPositions,
 }
 
 impl Backup {
@@ -153,12 +159,9 @@ impl Home {
         match found {
             Ok((of, request)) => {
                 let progress = context.store.progress_of_consumers(context.now, of);
-                self.begin_backup(
-                    context,
-                    asker,
-                    of,
-                    Box::new(BackupWish { request, barrier: Barrier::default(), progress }),
-                );
+                let positions = self.streams[&of].intake.sourcers.positions(context.draft(of).last_seq());
+                let wish = BackupWish { request, barrier: Barrier::default(), progress, positions };
+                self.begin_backup(context, asker, of, Box::new(wish));
             }
             Err(error) => self.leader.answers.refuse(context, &asker, &error),
         }
@@ -178,7 +181,7 @@ impl Home {
         let Ok(Some(state)) = context.store.state_after(of, &mut wish.barrier) else {
             return self.leader.tasks.push(Task::Snapshot(asker, of, wish));
         };
-        let BackupWish { request, progress, .. } = *wish;
+        let BackupWish { request, progress, positions, .. } = *wish;
         let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
         let mut others = self.leader.backups.by_number.values();
         // A backup keeps what a stream in memory removes, and no limit counts that: so only one state of it is kept.
@@ -191,7 +194,7 @@ impl Home {
         self.leader.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, asker.account, &stream, &state);
         let mut archive = ArchiveWriter::new();
-        let archived = ArchivedState { state: &state, created: WireTime(Some(created)) };
+        let archived = ArchivedState { state: &state, created: WireTime(Some(created)), positions };
         let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");
         let time = context.now.time();
         archive.add(&ArchiveEntry { name: STATE, time, payload: &json, ..ArchiveEntry::default() });

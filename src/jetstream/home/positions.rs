@@ -9,9 +9,10 @@
 //! | `C` and the key | names of consumers, each followed by a line feed |
 //! | `$JS.S.` and eight hexadecimal digits | the [`Position`] that an earlier Leat has written; replaced at the first start |
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use prost::Message as _;
+use serde::{Deserialize, Serialize};
 
 use super::Context;
 use super::notes::Notes;
@@ -22,7 +23,7 @@ const POSITION: u8 = b'P';
 const CONSUMERS: u8 = b'C';
 
 /// Where the copy of an origin goes on.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 pub(crate) struct Position {
     /// The last message of the origin that was taken.
     #[prost(uint64, tag = "1")]
@@ -40,6 +41,9 @@ pub(crate) struct Position {
     #[prost(uint64, optional, tag = "5")]
     pub(crate) floor: Option<u64>,
 }
+
+/// The positions of one stream in a backup, by the keys of its origins.
+pub(super) type ArchivedPositions = BTreeMap<u64, Position>;
 
 /// The notes of all copiers of one log.
 #[derive(Debug)]

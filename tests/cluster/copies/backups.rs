@@ -26,3 +26,29 @@ fn copies_from_one_backup_have_consumers_of_their_own() {
     pair.copier.await_joined("C");
     assert_eq!(pair.origin.api.expect("CONSUMER.NAMES.O", &Value::Null)["consumers"], names);
 }
+
+#[test]
+fn a_restored_copy_does_not_fetch_what_it_has_given_away() {
+    let mut pair = Pair::start(LEAT_FROM_REFERENCE);
+    for name in ["file", "memory"] {
+        pair.origin.create(name, "limits");
+        pair.origin.publish(&numbered(name, 1..=3));
+        let sources = [external(name, &Value::Null)];
+        pair.copier.copy(name, json!({"sources": sources, "retention": "workqueue", "storage": name}));
+        pair.copier.await_messages(name, 3);
+        pair.copier.api.expect(&format!("STREAM.PURGE.{name}"), &Value::Null);
+        let (mut request, chunks) = pair.copier.api.backup(name);
+        pair.copier.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+        pair.copier.api.restore(name, &request, &chunks);
+        pair.origin.publish(&numbered(name, 4..=4));
+        pair.copier.await_subjects(name, &numbered(name, 4..=4));
+
+        // The reference takes such a backup too.
+        if crate::nodes::reference_version() >= (2, 15) {
+            pair.origin.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+            request["config"]["sources"] = Value::Null;
+            pair.origin.api.restore(name, &request, &chunks);
+            assert_eq!(pair.origin.api.stream_state(name)["last_seq"], 3);
+        }
+    }
+}

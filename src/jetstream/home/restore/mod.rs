@@ -116,6 +116,7 @@ impl Home {
                 }
             }
             Change::Source { index_name, seq, identity } => self.adopt_position(context, of, index_name, seq, identity),
+            Change::Positions(positions) => self.adopt_positions(context, of, positions),
             Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
         }
         Ok(())

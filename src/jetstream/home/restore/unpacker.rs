@@ -20,6 +20,7 @@ use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::Context;
+use crate::jetstream::home::positions::ArchivedPositions;
 use crate::jetstream::home::publish::append::Rejection;
 use crate::jetstream::home::publish::hash;
 use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
@@ -44,6 +45,7 @@ pub(super) enum Change<'a> {
         seq: u64,
         identity: &'a str,
     },
+    Positions(&'a ArchivedPositions),
     Schedule {
         subject: &'a [u8],
         due: Time,
@@ -85,6 +87,8 @@ struct KnownState {
     last_ts: WireTime,
     #[serde(default)]
     created: WireTime,
+    #[serde(default)]
+    positions: ArchivedPositions,
 }
 
 /// Why a restore has stopped.
@@ -153,7 +157,8 @@ impl Unpacker {
         if entry.seq > 0 {
             take_message(context, &entry, self.allows_ttl, apply)?;
         } else if entry.name == STATE {
-            self.contents.take_state(entry.payload, self.begun)?;
+            let positions = self.contents.take_state(entry.payload, self.begun)?;
+            apply(context, Change::Positions(&positions))?;
         } else if entry.name == HISTORY && std::mem::take(&mut self.has_limits) {
             apply(context, Change::LiftLimits)?;
         } else if let (REMOVAL, Ok(seq)) = (entry.name, entry.payload.try_into()) {
@@ -182,14 +187,17 @@ impl Unpacker {
 }
 
 impl Contents {
-    fn take_state(&mut self, json: &[u8], begun: Time) -> Result<(), Halt> {
-        let state: KnownState = serde_json::from_slice(json).map_err(|_| "its state is damaged")?;
+    /// Returns the positions that the state has.
+    fn take_state(&mut self, json: &[u8], begun: Time) -> Result<ArchivedPositions, Halt> {
+        let mut state: KnownState = serde_json::from_slice(json).map_err(|_| "its state is damaged")?;
         if state.last_seq > SEQ_MAX {
             return Err("its last sequence number is too large".into());
         }
+        // A position may come from the header of a copy, which may say anything.
+        state.positions.retain(|_, position| position.last <= SEQ_MAX && is_identity(position.identity.as_bytes()));
         self.created = state.created.0.unwrap_or(self.created);
         self.last = Stamp { seq: state.last_seq, time: state.last_ts.0.filter(|time| *time >= 0).unwrap_or(begun) };
-        Ok(())
+        Ok(state.positions)
     }
 
     fn take_consumer(&mut self, context: &Context<'_>, name: &[u8], json: &[u8]) -> Result<(), Halt> {

@@ -25,7 +25,7 @@ use self::copier::{Mail, Owner};
 use self::copy::{Delivery, MessageCopy};
 use self::sourcer::Surroundings;
 pub(super) use self::sourcers::{Occasion, Sourcers};
-use super::positions::Position;
+use super::positions::{ArchivedPositions, Position};
 use super::publish::append::{Origin, Rejection};
 use super::publish::{Objection, Publish, Undecided, refusal_of};
 use super::{Context, Home, Leader};
@@ -195,5 +195,20 @@ impl Home {
         let Some(place) = config.sources.iter().position(|source| source.index_name() == index_name) else { return };
         let position = Position { last: seq, identity: identity.to_owned(), ..Position::default() };
         self.positions.set(context, of, sourcers::keys_of(config)[place], &position);
+    }
+
+    /// Takes over the positions in a backup, before the stream is served.
+    pub(super) fn adopt_positions(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        positions: &ArchivedPositions,
+    ) {
+        let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
+        for key in sourcers::keys_of(&entry.config) {
+            let Some(position) = positions.get(&key) else { continue };
+            self.positions.set(context, of, key, position);
+            entry.intake.sourcers.restored.insert(key, position.clone());
+        }
     }
 }

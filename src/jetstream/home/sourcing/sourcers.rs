@@ -10,7 +10,7 @@ use crate::base::clock::Tick;
 use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::home::Context;
-use crate::jetstream::home::positions::Position;
+use crate::jetstream::home::positions::{ArchivedPositions, Position};
 use crate::storage::log::Pending;
 
 /// One sourcer for each origin of a stream; none while it does not copy.
@@ -20,6 +20,8 @@ pub(in crate::jetstream::home) struct Sourcers {
     /// In the order of the configuration.
     keys: Vec<u64>,
     pub(super) routes: Routes,
+    /// The positions from a backup, until the sourcers begin: a stream in memory has no notes.
+    pub(super) restored: ArchivedPositions,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
 }
@@ -96,6 +98,7 @@ impl Sourcers {
                 Some(predecessor) => self.inherit(context, home, predecessor, origin),
                 None => recall(context, home, owner, origin, key, counts.as_ref()),
             };
+            saved.position = self.restored.remove(&key).unwrap_or(saved.position);
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
             if origin.consumer.is_some() && !keeps_consumer && !is_found {
                 saved.position = Position::default();
@@ -150,6 +153,13 @@ impl Sourcers {
     ) -> (Option<StreamSourceInfo>, Vec<StreamSourceInfo>) {
         let mut all: Vec<_> = self.keys.iter().map(|key| self.by_key[key].copier.info(now)).collect();
         if config.mirror.is_some() { (all.pop(), Vec::new()) } else { (None, all) }
+    }
+
+    /// The positions for a backup that has the messages up to `last`, and perhaps later ones.
+    pub(in crate::jetstream::home) fn positions(&self, last: u64) -> ArchivedPositions {
+        let archived =
+            |position: &Position| Position { searched: position.searched.or(Some(last)), ..position.clone() };
+        self.by_key.iter().map(|(key, sourcer)| (*key, archived(sourcer.copier.position()))).collect()
     }
 
     /// Ends a sourcer whose place another takes. That one deletes its consumers once it has its own, so an interest stream
