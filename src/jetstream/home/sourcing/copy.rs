@@ -154,3 +154,24 @@ impl SourceHeader {
         format!("Nats-Stream-Source: {source} {seq} {filters} {destinations} {subject}{space}{identity}\r\n")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_that_names_a_consumer_tells_only_the_position_of_that() {
+        let headers = [Some("a"), Some("b"), None].map(|name| {
+            let consumer = name.map(|name| json!({ "name": name }));
+            SourceHeader::new(&serde_json::from_value(json!({ "name": "O", "consumer": consumer })).unwrap())
+        });
+        let readers = |writer: &SourceHeader| {
+            let block = format!("NATS/1.0\r\n{}\r\n", writer.line(b"s", 7, ""));
+            headers.each_ref().map(|reader| reader.read(block.as_bytes()).is_some())
+        };
+        assert_eq!(readers(&headers[0]), [true, false, false]);
+        assert_eq!(readers(&headers[2]), [true; 3]);
+    }
+}
