@@ -84,6 +84,8 @@ pub(in crate::sim) struct World {
     served: Served,
     /// Of NATS Streaming.
     pub(in crate::sim) options: Options,
+    /// Of JetStream, from the next start on.
+    pub(in crate::sim) jetstream: jetstream::Options,
     clock: Clock,
     /// What the calendar is ahead of the monotonic clock.
     ahead: i64,
@@ -143,6 +145,7 @@ impl World {
         let mut world = Self {
             served,
             options,
+            jetstream: jetstream::Options::default(),
             clock: Clock::new(Tick::default(), BEGIN),
             ahead: BEGIN,
             instances: Vec::new(),
@@ -166,10 +169,9 @@ impl World {
     fn start(&mut self, stores: Vec<(LogId, Store)>, shards: u16) -> Result<(), CannotStart> {
         let latest = stores.iter().filter_map(|(_, store)| store.latest_time()).max();
         self.clock = Clock::new(self.clock.tick(), self.calendar()).go_on_from(latest);
-        let of_jetstream = jetstream::Options::default();
         let protocols = Protocols {
             streaming: Some(&self.options).filter(|_| self.served != Served::JetStream),
-            jetstream: Some(&of_jetstream).filter(|_| self.served != Served::Streaming),
+            jetstream: Some(&self.jetstream).filter(|_| self.served != Served::Streaming),
         };
         let assembled = assemble(&self.clock, protocols, stores, shards)?;
         let instance = |(service, logs): (Box<dyn Service + Send>, Vec<LogId>)| Instance {

@@ -32,7 +32,8 @@ pub struct Options {
     pub(crate) batch: BatchLimits,
     /// The block says that there is nothing to be served.
     pub(crate) is_disabled: bool,
-    /// The server only takes imported streams: it copies nothing, fires no schedule and deletes no idle consumer.
+    /// The server only takes imported streams: it stores no publish, copies nothing, fires no schedule, deletes no idle
+    /// consumer, and waits for the data of a restore for any time.
     pub(crate) is_importing: bool,
     /// Channels of NATS Streaming are served as streams.
     pub(crate) serves_channels: bool,

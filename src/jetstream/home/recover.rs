@@ -100,8 +100,8 @@ impl Home {
         entry.schedules.await_next(context.now, &mut self.leader.timers, of);
         let config = entry.config.clone();
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
-        self.listen(context, number, of, &config.subjects, &[]);
         if !context.server.options.is_importing {
+            self.listen(context, number, of, &config.subjects, &[]);
             self.configure_sourcing(context, of, Occasion::Found(after));
         }
         self.note_growth(of);

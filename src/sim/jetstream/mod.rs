@@ -20,6 +20,7 @@
 mod audit;
 mod cold_reads;
 mod crashes;
+mod importing;
 mod model;
 mod notes;
 mod promises;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 
@@ -16,6 +17,9 @@ use crate::config::jetstream::{self, StorageLimits};
 use crate::config::{DEFAULT_ACCOUNT, IoMethod, Options, PortSpec, Secret};
 use crate::jetstream::api::archive::BODY_BYTES_MAX;
 use crate::server::Server;
+
+/// The client answers no ping while it waits for its files, so no second one may come.
+const PING_INTERVAL: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Dropping it stops the server and closes the store.
 #[derive(Debug)]
@@ -63,6 +67,7 @@ fn options(to: &Destination, access: Access) -> Options {
         // The other server may have allowed any size.
         max_payload: BODY_BYTES_MAX as usize,
         max_pending: BODY_BYTES_MAX as usize,
+        ping_interval: PING_INTERVAL,
         // The kernel is slow to give back the locked memory of rings, which the server after this one needs at once.
         io: Some(IoMethod::Epoll),
         cores: to.server.cores.clone(),

@@ -15,8 +15,8 @@ const UNANSWERED_BYTES_MAX: usize = 16 << 20;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
-/// Where answers come, and the number of that subscription.
-const INBOX: &str = "answers";
+/// Where answers come. An imported push consumer must not take this client for its own.
+const INBOX: &str = "_INBOX.leat.import";
 
 #[derive(Debug)]
 pub(super) struct Client {

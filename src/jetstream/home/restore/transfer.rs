@@ -202,7 +202,7 @@ impl Restores {
         }
     }
 
-    /// Gives up if nothing has come for too long.
+    /// Gives up if nothing has come for too long. An import may read for any time without finding a message to send.
     pub(in crate::jetstream::home) fn check(
         &mut self,
         context: &mut Context<'_>,
@@ -210,7 +210,7 @@ impl Restores {
         timers: &mut Timers,
         of: Incarnation,
     ) {
-        let Some(restore) = self.0.get(&of) else { return };
+        let Some(restore) = self.0.get(&of).filter(|_| !context.server.options.is_importing) else { return };
         let due = restore.heard_at + PATIENCE_NS;
         if due > context.now.tick() || !restore.waiting.is_empty() {
             let next = due.max(context.now.tick() + PATIENCE_NS / 5);
