@@ -62,6 +62,7 @@ use crate::config::{DEFAULT_ACCOUNT, IoMethod, Options, Secret};
 use crate::host;
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::store_directory;
+use crate::jetstream::api::config::stream_rules::is_valid_name;
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
 
 /// Chunks that wait for their way.
@@ -196,8 +197,8 @@ impl OldStore {
 
 /// Deletes a stream that an interrupted import may have left without some of its consumers.
 fn forget(broker: &Broker, stream: &Found) -> io::Result<()> {
-    // No stream has such a name, and it would end the protocol line.
-    if stream.name.contains(char::is_whitespace) {
+    // No stream has such a name, and it may end the protocol line.
+    if !is_valid_name(&stream.name) {
         return Ok(());
     }
     // Mostly the answer is that there is none. If one stays, its restore is refused.
@@ -251,12 +252,12 @@ struct Taken {
     /// Messages that were sent.
     sent: u64,
     damages: Damages,
-    /// What is other than it was.
-    changes: Vec<String>,
+    /// How many the stream had.
+    replicas: i64,
 }
 
 fn tell(taken: &Taken, stream: &Found, report: &mut dyn Report) -> Result<(), Failure> {
-    let Taken { outcome, sent, damages, changes } = taken;
+    let Taken { outcome, sent, damages, replicas } = taken;
     report.damages(damages)?;
     match outcome {
         Ok((messages, consumers)) => {
@@ -269,14 +270,17 @@ fn tell(taken: &Taken, stream: &Found, report: &mut dyn Report) -> Result<(), Fa
         }
         Err(why) => report.tell(Event::LeftOut, format_args!("{stream}: left out: {why}"))?,
     }
-    changes.iter().try_for_each(|change| report.tell(Event::Note, format_args!("{stream}: {change}")))
+    if *replicas > 1 {
+        report.tell(Event::Note, format_args!("{stream}: it had {replicas} replicas, and has 1 now"))?;
+    }
+    Ok(())
 }
 
 fn take(broker: &Broker, found: &Found) -> Taken {
     let mut damages = Damages::default();
-    let mut taken = Taken { outcome: Ok((0, 0)), sent: 0, damages: Damages::default(), changes: Vec::new() };
-    taken.outcome = Stored::open(found, &mut damages).and_then(|mut stored| {
-        taken.changes = stored.single_replica();
+    let mut taken = Taken { outcome: Ok((0, 0)), sent: 0, damages: Damages::default(), replicas: 1 };
+    taken.outcome = Stored::open(found, &mut damages).and_then(|stored| {
+        taken.replicas = stored.replicas;
         let mut client = broker.connect(&found.account).map_err(|error| lost(&error))?;
         let (outcome, sent) = send(&mut client, &stored, &mut damages);
         taken.sent = sent;

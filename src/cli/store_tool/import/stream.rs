@@ -20,6 +20,7 @@ use crate::base::clock::Time;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, SCHEDULE, STATE};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
+use crate::jetstream::api::config::stream_rules::is_valid_name;
 use crate::jetstream::api::filestore::index::{self, Index};
 use crate::jetstream::api::filestore::records::{Record, checksum, is_stored_subject, key_of};
 use crate::jetstream::api::filestore::sources::Sources;
@@ -123,6 +124,8 @@ enum Live {
 #[derive(Debug)]
 pub(super) struct Stored {
     pub(super) config: StreamConfig,
+    /// How many it had.
+    pub(super) replicas: i64,
     created: Value,
     path: PathBuf,
     keyring: Keyring,
@@ -144,16 +147,29 @@ impl Stored {
         let (keyring, key) = (Keyring::of(found), key_of_stream(found)?);
         let mut config = meta(&found.path, &found.name, key.as_ref(), damages)?;
         let created = config.remove("Created").unwrap_or_default();
-        let config: StreamConfig = serde_json::from_value(Value::Object(config)).map_err(|error| error.to_string())?;
+        let mut config: StreamConfig =
+            serde_json::from_value(Value::Object(config)).map_err(|error| error.to_string())?;
         // The name becomes part of protocol lines.
-        if config.name.contains([' ', '\t', '\r', '\n']) {
+        if !is_valid_name(&config.name) {
             return Err(format!("{:?} is not a valid name of a stream", config.name));
         }
+        // Before the consumers are checked against it: those of a work queue need as many as their stream.
+        let replicas = std::mem::replace(&mut config.num_replicas, 1);
         let blocks = Blocks::find(&found.path, &config.name, &keyring)?;
         let (path, consumers) = (found.path.clone(), Vec::new());
         let live = Live::AllBut(RoaringTreemap::new(), None);
-        let mut stored =
-            Self { config, created, path, keyring, consumers, has_all_consumers: false, blocks, live, last: (0, 0) };
+        let mut stored = Self {
+            config,
+            replicas,
+            created,
+            path,
+            keyring,
+            consumers,
+            has_all_consumers: false,
+            blocks,
+            live,
+            last: (0, 0),
+        };
         let mut index = stored.index(key.as_ref());
         let newest = stored.blocks.numbers.last().copied().unwrap_or(0);
         for (block, extent) in index.iter().flat_map(|index| &index.blocks) {
@@ -171,12 +187,6 @@ impl Stored {
         stored.consumers = consumers::read(&stored.config, &found.path, &stored.keyring, stored.last.0, damages);
         stored.has_all_consumers = damages.count() == before;
         Ok(stored)
-    }
-
-    /// Leaves one copy of the stream. Returns what has changed.
-    pub(super) fn single_replica(&mut self) -> Vec<String> {
-        let had = std::mem::replace(&mut self.config.num_replicas, 1);
-        (had > 1).then(|| format!("it had {had} replicas, and has 1 now")).into_iter().collect()
     }
 
     /// Consumers that are not in the archive: they begin when the messages are there.

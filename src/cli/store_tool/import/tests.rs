@@ -60,6 +60,12 @@ impl Copy {
         fs::write(self.file(name), content).unwrap();
     }
 
+    fn replace(&self, name: &str, old: &str, new: &str) {
+        let text = fs::read_to_string(self.file(name)).unwrap();
+        assert!(text.contains(old), "{text}");
+        fs::write(self.file(name), text.replace(old, new)).unwrap();
+    }
+
     fn read(&self) -> Result<Read, String> {
         let mut damages = Damages::default();
         let stored = Stored::open(&self.found, &mut damages)?;
@@ -238,8 +244,7 @@ fn what_is_beside_the_messages_may_be_damaged() {
 fn what_all_consumers_of_an_interest_stream_are_done_with_stays_out() {
     let stream = Copy::of("SHOP", "ORDERS");
     let whole = stream.read().unwrap().seqs();
-    stream
-        .change("meta.inf", |meta| *meta = String::from_utf8_lossy(meta).replace("\"limits\"", "\"interest\"").into());
+    stream.replace("meta.inf", r#""limits""#, r#""interest""#);
     assert_eq!(stream.read().unwrap().seqs(), whole, "one consumer has got nothing yet");
     ["obs/fresh", "obs/late"].into_iter().for_each(|consumer| fs::remove_dir_all(stream.file(consumer)).unwrap());
     let state = consumer::read(&fs::read(stream.file("obs/shipping/o.dat")).unwrap(), u64::MAX).unwrap();
@@ -249,6 +254,16 @@ fn what_all_consumers_of_an_interest_stream_are_done_with_stays_out() {
         left.len() < whole.len() && whole.iter().filter(|seq| needed(seq)).all(|seq| left.contains(seq)),
         "{left:?}"
     );
+}
+
+#[test]
+fn a_replicated_work_queue_keeps_its_consumers() {
+    let stream = Copy::of("SHOP", "ORDERS");
+    stream.replace("meta.inf", r#""limits""#, r#""workqueue""#);
+    stream.replace("meta.inf", r#""num_replicas":1"#, r#""num_replicas":3"#);
+    stream.replace("obs/shipping/meta.inf", r#""num_replicas":1"#, r#""num_replicas":3"#);
+    let read = stream.read().unwrap();
+    assert!(read.notes.iter().any(|note| note.starts_with("consumers/shipping")), "{:?}", read.damages);
 }
 
 #[test]

@@ -54,8 +54,7 @@ fn import(files: &Files) -> Option<Imported> {
     let directory = files.write();
     let found = Found { account: "A".into(), name: "S".into(), path: directory.path().to_owned(), keys: Vec::new() };
     let (mut damages, mut archive) = (Damages::default(), Vec::new());
-    let mut stored = Stored::open(&found, &mut damages).ok()?;
-    stored.single_replica();
+    let stored = Stored::open(&found, &mut damages).ok()?;
     let count = stored.archive(&mut damages, &mut |chunk| {
         archive.extend(chunk);
         true
