@@ -5,11 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::cipher::Keyring;
+use super::found::MESSAGES;
 use super::packed::{BLOCK_BYTES_MAX, Content};
 use crate::io::disk::regular_file;
 use crate::jetstream::api::filestore::records::Records;
 
-const MESSAGES: &str = "msgs";
 /// What takes the place of the messages when they are purged. If the server ended before that, it counts already.
 const MESSAGES_AFTER_PURGE: &str = "__new_msgs__";
 

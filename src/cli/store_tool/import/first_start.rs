@@ -149,8 +149,7 @@ fn served_of(directory: &Path, options: &Options) -> Result<Option<OldStore>, St
         return Ok(None);
     }
     let mut old = OldStore::find(directory).map_err(path_error(directory))?;
-    // Any program may have a folder `streams`.
-    if options.jetstream.is_none() || !old.streams.iter().any(Found::has_configuration) {
+    if options.jetstream.is_none() {
         old.streams.clear();
     }
     let serves_channels = options.streaming.as_ref().is_some_and(|streaming| streaming.store == StoreType::File);

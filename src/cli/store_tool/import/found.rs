@@ -21,6 +21,10 @@ use crate::config::Secret;
 pub(super) const FOLDER: &str = "jetstream";
 pub(super) const STREAMS: &str = "streams";
 pub(super) const RAFT_GROUPS: &str = "_js_";
+pub(super) const META: &str = "meta.inf";
+pub(super) const MESSAGES: &str = "msgs";
+/// Levels of folders in the name of an account: each slash in it makes one.
+const ACCOUNT_DEPTH_MAX: usize = 4;
 /// What a file system keeps for itself where it is mounted.
 const OF_FILE_SYSTEM: &str = "lost+found";
 
@@ -32,13 +36,6 @@ pub(super) struct Found {
     pub(super) path: PathBuf,
     /// The keys that it may be encrypted with.
     pub(super) keys: Vec<Secret>,
-}
-
-impl Found {
-    /// Whether its folder is that of a stream, unless that cannot be told.
-    pub(super) fn has_configuration(&self) -> bool {
-        self.path.join("meta.inf").try_exists().unwrap_or(true)
-    }
 }
 
 impl fmt::Display for Found {
@@ -53,22 +50,47 @@ impl fmt::Display for Found {
 /// A directory cannot be read; the error names it if it is not this one.
 pub(super) fn streams(directory: &Path) -> io::Result<Vec<Found>> {
     let list = |folder: &Path| {
-        folders(folder).map_err(|error| match folder.strip_prefix(directory) {
+        all_folders(folder).map_err(|error| match folder.strip_prefix(directory) {
             Ok(below) if folder != directory => io::Error::new(error.kind(), format!("{}: {error}", below.display())),
             _ => error,
         })
     };
-    let (mut found, accounts) = (Vec::new(), accounts_folder(directory));
-    for (account, path) in list(&accounts)?.into_iter().filter(|(name, _)| name != OF_FILE_SYSTEM) {
+    let top = accounts_folder(directory);
+    // Anything may be in another folder than nats-server's own.
+    let is_own = top != directory;
+    let (mut found, mut accounts) = (Vec::new(), list(&top)?);
+    while let Some((account, path)) = accounts.pop() {
+        if account == OF_FILE_SYSTEM {
+            continue;
+        }
         let streams = path.join(STREAMS);
-        // In nats-server's own folder, an account that this user may not enter is not one without streams.
-        let is_closed = accounts != directory && streams.try_exists().is_err();
-        if streams.is_dir() || is_closed {
-            let streams = list(&streams)?.into_iter();
+        // An account that this user may not enter is not one without streams.
+        if streams.is_dir() || is_own && streams.try_exists().is_err() {
+            let streams = list(&streams)?.into_iter().filter(|(name, path)| !is_hidden(name) && is_stream(path));
             found.extend(streams.map(|(name, path)| Found { account: account.clone(), name, path, keys: Vec::new() }));
         }
+        // File systems show their snapshots in hidden folders.
+        if is_own && !is_hidden(&account) && account.split('/').count() < ACCOUNT_DEPTH_MAX {
+            let below = list(&path)?.into_iter().filter(|(name, _)| name != STREAMS && name != RAFT_GROUPS);
+            accounts.extend(
+                below.filter(|(name, _)| !is_hidden(name)).map(|(name, path)| (format!("{account}/{name}"), path)),
+            );
+        }
     }
+    found.sort_by(|one, other| one.account.cmp(&other.account));
     Ok(found)
+}
+
+/// A server that is killed as it creates a stream leaves a folder with neither a configuration nor messages.
+fn is_stream(folder: &Path) -> bool {
+    let is_block =
+        |entry: fs::DirEntry| entry.file_name().as_encoded_bytes().ends_with(b".blk") && has_content(&entry.path());
+    has_content(&folder.join(META)) || fs::read_dir(folder.join(MESSAGES)).into_iter().flatten().flatten().any(is_block)
+}
+
+/// Whether a file is there and not empty, or that cannot be told.
+pub(super) fn has_content(file: &Path) -> bool {
+    fs::metadata(file).map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |found| found.len() > 0)
 }
 
 /// Whether the nats-server of a directory was a node of a cluster.
@@ -89,13 +111,21 @@ pub(super) fn channels(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     Ok(folders(directory)?.into_iter().filter(|(name, _)| name != OF_FILE_SYSTEM).collect())
 }
 
-/// The folders in a directory by their names. What has been deleted but for its files begins with a dot.
+/// The folders in a directory by their names, without hidden ones.
 pub(super) fn folders(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
+    Ok(all_folders(directory)?.into_iter().filter(|(name, _)| !is_hidden(name)).collect())
+}
+
+/// A stream that has been deleted but for its files is hidden.
+fn is_hidden(name: &str) -> bool {
+    name.starts_with('.')
+}
+
+fn all_folders(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let mut folders = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if let Some(name) = path.file_name().map(|name| name.to_string_lossy().into_owned())
-            && !name.starts_with('.')
             && path.is_dir()
         {
             folders.push((name, path));

@@ -13,7 +13,7 @@ use super::batch::{self, Staged};
 use super::blocks::Blocks;
 use super::cipher::{FileKey, Keyring, opened};
 use super::consumers::{self, Consumer, Interest};
-use super::found::Found;
+use super::found::{Found, META};
 use super::packed::Content;
 use super::schedules;
 use crate::base::clock::Time;
@@ -28,7 +28,6 @@ use crate::jetstream::api::time::WireTime;
 use crate::storage::log::format::varint::ReadError;
 use crate::wire::headers::header_value;
 
-const META: &str = "meta.inf";
 const META_SUM: &str = "meta.sum";
 pub(super) const META_KEY: &str = "meta.key";
 const META_BYTES_MAX: usize = 16 << 20;

@@ -111,6 +111,28 @@ fn streams_are_found_from_either_directory() {
     assert!(names("jetstream/SHOP").is_empty());
 }
 
+#[test]
+fn accounts_have_any_name_and_streams_a_configuration_or_messages() {
+    let directory = TempDir::new().unwrap();
+    let files = [
+        (".dot/streams/S/meta.inf", "{}"),
+        (".snapshot/hourly/team/streams/S/meta.inf", "{}"),
+        ("team/prod/streams/S/meta.inf", "{}"),
+        ("team/streams/.DELETED/meta.inf", "{}"),
+        ("team/streams/BEGUN/meta.inf", ""),
+        ("team/streams/BEGUN/msgs/1.blk", ""),
+        ("team/streams/BEGUN/msgs/1.key", "key"),
+        ("team/streams/DAMAGED/msgs/1.blk", "a message"),
+    ];
+    for (name, content) in files {
+        let path = directory.path().join("jetstream").join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+    let names: Vec<_> = found::streams(directory.path()).unwrap().iter().map(Found::to_string).collect();
+    assert_eq!(names, [".dot > S", "team > DAMAGED", "team/prod > S"]);
+}
+
 /// A server that is killed leaves no index, or an old one.
 #[test]
 fn without_the_index_deleted_messages_are_known_all_the_same() {
