@@ -49,6 +49,25 @@ fn if_a_stream_cannot_be_taken() {
 }
 
 #[test]
+fn if_a_block_or_a_consumer_has_another_key() {
+    let volume = Volume::new();
+    volume.configure("key: word", "");
+    volume.with_nats_server(|server| fill(&mut api(server), "ORDERS", 5));
+    let stream = volume.join("jetstream/$G/streams/ORDERS");
+    for name in ["msgs/1.key", "obs/worker/meta.key"] {
+        let key = fs::read(stream.join(name)).expect("it is there");
+        fs::copy(stream.join("meta.key"), stream.join(name)).expect("the file is writable");
+        let refusal = volume.refusal();
+        assert!(refusal.contains(name) && refusal.contains("nothing is imported"), "{refusal}");
+        assert_eq!(volume.new_names(), [""; 0]);
+        fs::write(stream.join(name), key).expect("the file is writable");
+    }
+    // This is what a kill leaves of a consumer that was being created.
+    fs::create_dir(stream.join("obs/begun")).expect("there is none");
+    assert_eq!(api(&volume.leat().start()).messages("ORDERS"), 5);
+}
+
+#[test]
 fn on_one_node_of_a_cluster() {
     let volume = Volume::with_orders();
     // The other node never comes. This one has its Raft log all the same.

@@ -182,7 +182,7 @@ impl Target {
         }
         if unreadable > 0 {
             let key = format!("the key in {KEY_OF_STREAMING} does not fit");
-            damages.add(folder, format_args!("{} cannot be decrypted: {key}", count(unreadable, "message")));
+            damages.omit(folder, format_args!("{} cannot be decrypted: {key}", count(unreadable, "message")));
         }
         let groups = groups(channel_files::subscriptions(folder, damages), clients);
         for group in &groups {

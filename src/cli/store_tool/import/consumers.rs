@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::cipher::{Keyring, opened};
-use super::found::folders;
+use super::found::{META, folders, has_content};
 use super::stream::{Damages, META_KEY, meta};
 use crate::base::subject::PatternMap;
 use crate::io::disk::regular_file;
@@ -85,14 +85,18 @@ pub(super) fn read(
         return Vec::new();
     }
     let folders = folders(&path).unwrap_or_else(|error| {
-        damages.add(&path, format_args!("{error}; the consumers are left out"));
+        damages.omit(&path, format_args!("{error}; the consumers are left out"));
         Vec::new()
     });
     let mut consumers = Vec::new();
     for (name, path) in folders {
         match consumer(stream, name, &path, keyring, last_seq, damages) {
             Ok(consumer) => consumers.extend(consumer),
-            Err(why) => damages.add(&path, format_args!("{why}; the consumer is left out")),
+            // A kill may leave such a folder, and nats-server passes over it too.
+            Err(why) if !has_content(&path.join(META)) => {
+                damages.add(&path, format_args!("{why}; the consumer is left out"))
+            }
+            Err(why) => damages.omit(&path, format_args!("{why}; the consumer is left out")),
         }
     }
     consumers
@@ -121,14 +125,17 @@ fn consumer(
     checked.map_err(|error| error.description.into_owned())?;
     let file = path.join(STATE);
     // Versions before 2.11 write it when something has been delivered.
-    let decode = |file| filestore::consumer::read(&opened(key.as_ref(), file)?, last_seq).ok();
-    let state = match regular_file::read(&file, STATE_BYTES_MAX) {
-        Ok(state) => state.map(|state| decode(state).ok_or_else(|| "it makes no sense".to_owned())).transpose(),
-        Err(error) => Err(error.to_string()),
-    };
-    let state = state.unwrap_or_else(|why| {
-        damages.add(&file, format_args!("{why}; the consumer begins anew"));
+    let content = regular_file::read(&file, STATE_BYTES_MAX).unwrap_or_else(|error| {
+        damages.omit(&file, format_args!("{error}; the consumer begins anew"));
         None
+    });
+    let state = content.and_then(|content| {
+        let state =
+            opened(key.as_ref(), content).and_then(|content| filestore::consumer::read(&content, last_seq).ok());
+        if state.is_none() {
+            damages.add(&file, "it makes no sense; the consumer begins anew");
+        }
+        state
     });
     Ok(Some(Consumer { name, config, state, created }))
 }

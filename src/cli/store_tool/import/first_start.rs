@@ -249,6 +249,11 @@ fn command(directory: &Path) -> String {
     format!("leat store import {0} --store_dir {0}", shell_word(directory))
 }
 
+/// The refusal of a start that cannot take what `line` is about.
+fn left_out(line: impl fmt::Display, directory: &Path) -> String {
+    format!("{line}; nothing is imported; to take all the rest, run: {}", command(directory))
+}
+
 /// Tells the log, and ends the import when something is left out.
 struct Logged<'a> {
     label: &'static str,
@@ -262,10 +267,7 @@ impl Report for Logged<'_> {
             Event::Taken => tracing::info!("{label}: Imported {line}"),
             Event::Note => tracing::warn!("{label}: {line}"),
             Event::Damage => tracing::error!("{label}: Damage found by the import: {line}"),
-            Event::LeftOut => {
-                let rest = command(self.directory);
-                return Err(Failure::Other(format!("{line}; nothing is imported; to take all the rest, run: {rest}")));
-            }
+            Event::Omission | Event::LeftOut => return Err(left_out(line, self.directory).into()),
         }
         Ok(())
     }

@@ -288,7 +288,7 @@ fn take(broker: &Broker, found: &Found) -> Taken {
         for consumer in stored.new_consumers() {
             match begin(&mut client, &stored.config.name, consumer) {
                 Ok(()) => consumers += 1,
-                Err(why) => damages.add(&found.path, format_args!("consumer {} is left out: {why}", consumer.name)),
+                Err(why) => damages.omit(&found.path, format_args!("consumer {} is left out: {why}", consumer.name)),
             }
         }
         Ok((messages, consumers))

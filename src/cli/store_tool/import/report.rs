@@ -13,8 +13,11 @@ pub(super) enum Event {
     Taken,
     /// Something is other than it was.
     Note,
-    /// Part of a stream or channel cannot be read.
+    /// Part of a stream or channel is damaged.
     Damage,
+    /// Part of a stream or channel is not in the store, though its files may be sound: a key or a permission may be
+    /// all that is lacking.
+    Omission,
     /// A stream or channel is not in the store.
     LeftOut,
 }
@@ -28,7 +31,7 @@ pub(super) trait Report {
     /// # Errors
     /// As [`Report::tell`].
     fn damages(&mut self, damages: &Damages) -> Result<(), Failure> {
-        damages.lines().try_for_each(|line| self.tell(Event::Damage, format_args!("{line}")))
+        damages.lines().try_for_each(|(event, line)| self.tell(event, format_args!("{line}")))
     }
 }
 
@@ -51,7 +54,7 @@ impl<W: Write> Report for Printed<W> {
         let label = match event {
             Event::Taken | Event::LeftOut => "",
             Event::Note => "note: ",
-            Event::Damage => "damage: ",
+            Event::Damage | Event::Omission => "damage: ",
         };
         writeln!(self.out, "{label}{line}")?;
         Ok(self.out.flush()?)

@@ -15,6 +15,7 @@ use super::cipher::{FileKey, Keyring, opened};
 use super::consumers::{self, Consumer, Interest};
 use super::found::{Found, META};
 use super::packed::Content;
+use super::report::Event;
 use super::schedules;
 use crate::base::clock::Time;
 use crate::io::disk::regular_file;
@@ -41,17 +42,28 @@ const CHUNK_BYTES: usize = 512 << 10;
 /// Damages of one stream that are told one by one.
 const DAMAGES_MAX: usize = 100;
 
-/// What is damaged in a stream.
+/// What is damaged in a stream, or left out of it.
 #[derive(Debug, Default)]
 pub(super) struct Damages {
-    lines: Vec<String>,
+    lines: Vec<(Event, String)>,
     more: usize,
 }
 
 impl Damages {
+    /// Notes what is lost whatever the operator does.
     pub(super) fn add(&mut self, path: &Path, what: impl fmt::Display) {
-        if self.lines.len() < DAMAGES_MAX {
-            self.lines.push(format!("{}: {what}", path.display()));
+        self.note(Event::Damage, path, &what);
+    }
+
+    /// Notes an [`Event::Omission`].
+    pub(super) fn omit(&mut self, path: &Path, what: impl fmt::Display) {
+        self.note(Event::Omission, path, &what);
+    }
+
+    fn note(&mut self, event: Event, path: &Path, what: &dyn fmt::Display) {
+        let is_first = || self.lines.iter().all(|(known, _)| *known != event);
+        if self.lines.len() < DAMAGES_MAX || is_first() {
+            self.lines.push((event, format!("{}: {what}", path.display())));
         } else {
             self.more += 1;
         }
@@ -66,8 +78,8 @@ impl Damages {
         self.lines.is_empty()
     }
 
-    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
-        let more = (self.more > 0).then(|| format!("{} more places of this stream", self.more));
+    pub(super) fn lines(&self) -> impl Iterator<Item = (Event, String)> {
+        let more = (self.more > 0).then(|| (Event::Damage, format!("{} more places of this stream", self.more)));
         self.lines.iter().cloned().chain(more)
     }
 }
@@ -169,7 +181,7 @@ impl Stored {
             live,
             last: (0, 0),
         };
-        let mut index = stored.index(key.as_ref());
+        let mut index = stored.index(key.as_ref(), damages);
         let newest = stored.blocks.numbers.last().copied().unwrap_or(0);
         for (block, extent) in index.iter().flat_map(|index| &index.blocks) {
             if let Some((first, last)) = extent.ends().filter(|_| *block > newest) {
@@ -193,8 +205,8 @@ impl Stored {
         self.consumers.iter().filter(|consumer| consumer.state.is_none())
     }
 
-    fn index(&self, key: Option<&FileKey>) -> Option<Index> {
-        let file = regular_file::read(&self.blocks.folder.join(INDEX), INDEX_BYTES_MAX).ok()??;
+    fn index(&self, key: Option<&FileKey>, damages: &mut Damages) -> Option<Index> {
+        let file = optional_file(&self.blocks.folder.join(INDEX), damages)?;
         index::read(&opened(key, index::checked(&self.config.name, &file)?.to_vec())?)
     }
 
@@ -286,7 +298,9 @@ impl Stored {
         self.tell_missing(damages);
         for block in &self.blocks.numbers {
             let path = self.blocks.path_of(*block);
-            let Ok(content) = self.blocks.read(*block).inspect_err(|error| damages.add(&path, error)) else { continue };
+            let Ok(content) = self.blocks.read(*block).inspect_err(|error| damages.omit(&path, error)) else {
+                continue;
+            };
             let mut records = self.blocks.records(*block, &content);
             for record in &mut records {
                 let Record::Message { seq, time, subject, headers, payload } = record else { continue };
@@ -325,7 +339,7 @@ impl Stored {
         };
         if self.config.subject_transform.is_some() || self.config.allow_msg_counter || rest.iter().any(is_changed) {
             let what = "the last atomic batch is stored in part; start and stop nats-server once to complete it";
-            return damages.add(&self.path, what);
+            return damages.omit(&self.path, what);
         }
         for (seq, Staged { subject, headers, payload }) in (self.last.0.saturating_add(1)..u64::MAX).zip(&rest) {
             output.add(&ArchiveEntry { name: subject, time: self.last.1, seq, headers, payload });
@@ -391,6 +405,10 @@ impl Output<'_> {
 
 /// Reads a file that nats-server may have written beside the messages.
 fn side_file<T>(path: &Path, read: fn(&[u8]) -> Result<T, ReadError>, damages: &mut Damages) -> Option<T> {
-    let file = regular_file::read(path, INDEX_BYTES_MAX).inspect_err(|error| damages.add(path, error)).ok()??;
+    let file = optional_file(path, damages)?;
     read(&file).inspect_err(|_| damages.add(path, "it makes no sense; only the messages count")).ok()
+}
+
+fn optional_file(path: &Path, damages: &mut Damages) -> Option<Vec<u8>> {
+    regular_file::read(path, INDEX_BYTES_MAX).inspect_err(|error| damages.omit(path, error)).ok()?
 }

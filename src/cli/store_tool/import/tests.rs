@@ -11,6 +11,7 @@ use super::blocks::Blocks;
 use super::channel_files;
 use super::cipher::Keyring;
 use super::found::{self, Found};
+use super::report::Event;
 use super::stream::{Damages, Stored};
 use crate::config::Secret;
 use crate::jetstream::api::archive::{ArchiveReader, REMOVAL};
@@ -71,7 +72,8 @@ impl Copy {
         let stored = Stored::open(&self.found, &mut damages)?;
         let mut archive = ArchiveReader::default();
         let sent = stored.archive(&mut damages, &mut |chunk| archive.push(&chunk).is_ok());
-        let mut read = Read { notes: Vec::new(), messages: Vec::new(), damages: damages.lines().collect() };
+        let mut read =
+            Read { notes: Vec::new(), messages: Vec::new(), damages: damages.lines().map(|(_, line)| line).collect() };
         while let Some(entry) = archive.peek().unwrap() {
             let [name, headers, payload] =
                 [entry.name, entry.headers, entry.payload].map(|part| part.escape_ascii().to_string());
@@ -260,6 +262,19 @@ fn what_is_beside_the_messages_may_be_damaged() {
     fs::remove_file(stream.file("meta.key")).unwrap();
     fs::remove_file(stream.file("meta.inf")).unwrap();
     assert!(stream.read().unwrap_err().ends_with("/meta.inf: it is missing"));
+}
+
+/// A folder in the place of a file cannot be read, even by root.
+#[test]
+fn what_cannot_be_read_is_not_taken_for_damage() {
+    for name in ["msgs/1.blk", "msgs/1.key", "msgs/index.db", "obs/late/meta.key", "obs/late/o.dat", "sources.db"] {
+        let (stream, mut damages) = (Copy::of("SHOP", "ORDERS"), Damages::default());
+        _ = fs::remove_file(stream.file(name));
+        fs::create_dir(stream.file(name)).unwrap();
+        (0..1000).for_each(|_| damages.add(&stream.found.path, "more than is told"));
+        Stored::open(&stream.found, &mut damages).unwrap().archive(&mut damages, &mut |_| true);
+        assert!(damages.lines().any(|(event, _)| event == Event::Omission), "{name}");
+    }
 }
 
 #[test]
