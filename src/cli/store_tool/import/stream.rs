@@ -22,7 +22,7 @@ use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, SCHEDULE, STATE};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::config::stream_rules::is_valid_name;
-use crate::jetstream::api::filestore::index::{self, Index};
+use crate::jetstream::api::filestore::index::{self, Extent, Index};
 use crate::jetstream::api::filestore::records::{Record, checksum, is_stored_subject, key_of};
 use crate::jetstream::api::filestore::sources::Sources;
 use crate::jetstream::api::time::WireTime;
@@ -182,15 +182,19 @@ impl Stored {
             last: (0, 0),
         };
         let mut index = stored.index(key.as_ref(), damages);
-        let newest = stored.blocks.numbers.last().copied().unwrap_or(0);
+        let is_current = index.as_ref().is_some_and(|index| stored.is_current(index));
+        // An earlier index may have blocks that were emptied since, but none behind the last one.
+        let is_missing = |block: &u32| {
+            stored.blocks.numbers.binary_search(block).is_err_and(|at| is_current || at == stored.blocks.numbers.len())
+        };
         for (block, extent) in index.iter().flat_map(|index| &index.blocks) {
-            if let Some((first, last)) = extent.ends().filter(|_| *block > newest) {
+            if let Some((first, last)) = extent.ends().filter(|_| is_missing(block)) {
                 damages.add(&stored.blocks.path_of(*block), format_args!("missing, with messages {first} to {last}"));
             }
         }
         // However old it is: a number that was given once is not given again.
         stored.last = index.as_ref().map_or((0, 0), |index| index.last);
-        match index.take_if(|index| stored.is_current(index)) {
+        match index.take_if(|_| is_current) {
             Some(index) => stored.live = Live::Indexed(index),
             None => stored.find_deletions(index, damages),
         }
@@ -217,7 +221,7 @@ impl Stored {
     }
 
     /// Without an index the blocks have to tell which messages are gone, and how far the numbers went. What an `index` of
-    /// before has behind the end of a block is lost, unless it was deleted since.
+    /// before has behind the end of a block is lost, unless it may have been removed since.
     fn find_deletions(&mut self, index: Option<Index>, damages: &mut Damages) {
         let (mut deleted, mut last) = (RoaringTreemap::new(), self.last);
         let mut ends = BTreeMap::new();
@@ -233,16 +237,22 @@ impl Stored {
                 }
             }
         }
-        for (block, extent) in index.iter().flat_map(|index| &index.blocks) {
+        let is_earlier = |index: &Index| ends.values().any(|end| *end >= index.last.0);
+        // Compacting a block drops removed messages from its end too, and limits remove without a record.
+        let has_gaps = !deleted.is_empty() || self.config.max_msgs_per_subject > 0 || self.config.allow_msg_ttl;
+        for (block, extent) in
+            index.iter().filter(|index| !has_gaps || !is_earlier(index)).flat_map(|index| &index.blocks)
+        {
             if let Some(end) = ends.get(block) {
-                self.report_cut(*block, *end, extent.count_after(*end, &deleted), damages);
+                self.report_cut(*block, *end, extent, damages);
             }
         }
-        let earlier = index.filter(|index| ends.values().any(|end| *end >= index.last.0));
+        let earlier = index.filter(is_earlier);
         (self.live, self.last) = (Live::AllBut(deleted, earlier), last);
     }
 
-    fn report_cut(&self, block: u32, end: u64, lost: u64, damages: &mut Damages) {
+    fn report_cut(&self, block: u32, end: u64, extent: &Extent, damages: &mut Damages) {
+        let lost = extent.count_after(end);
         if lost > 0 {
             damages.add(
                 &self.blocks.path_of(block),
@@ -295,7 +305,6 @@ impl Stored {
         let is_of_interest = self.config.retention == RetentionPolicy::Interest && self.has_all_consumers;
         let interest = is_of_interest.then(|| Interest::of(&self.consumers));
         let (mut last, mut last_headers) = (0, Vec::new());
-        self.tell_missing(damages);
         for block in &self.blocks.numbers {
             let path = self.blocks.path_of(*block);
             let Ok(content) = self.blocks.read(*block).inspect_err(|error| damages.omit(&path, error)) else {
@@ -354,7 +363,7 @@ impl Stored {
             && let Live::Indexed(index) = &self.live
             && let Some(extent) = index.blocks.get(&block)
         {
-            self.report_cut(block, last, extent.count_after(last, &RoaringTreemap::new()), damages);
+            self.report_cut(block, last, extent, damages);
         }
         let of_content = if content.is_packed { " of what is packed in it" } else { "" };
         let places = content.damaged.iter().map(|place| (place, ""));
@@ -363,16 +372,6 @@ impl Stored {
                 &self.blocks.path_of(block),
                 format_args!("damaged from byte {} to {}{of}", place.start, place.end),
             );
-        }
-    }
-
-    /// Blocks that should be there.
-    fn tell_missing(&self, damages: &mut Damages) {
-        let Live::Indexed(index) = &self.live else { return };
-        for (block, extent) in &index.blocks {
-            if let Some((first, last)) = extent.ends().filter(|_| self.blocks.numbers.binary_search(block).is_err()) {
-                damages.add(&self.blocks.path_of(*block), format_args!("missing, with messages {first} to {last}"));
-            }
         }
     }
 }

@@ -11,6 +11,7 @@ use super::blocks::Blocks;
 use super::channel_files;
 use super::cipher::Keyring;
 use super::found::{self, Found};
+use super::packed::Content;
 use super::report::Event;
 use super::stream::{Damages, Stored};
 use crate::config::Secret;
@@ -235,6 +236,21 @@ fn an_emptied_block_is_reported() {
     stream.change("msgs/2.blk", Vec::clear);
     let [damage] = &stream.read().unwrap().damages[..] else { panic!("one damage") };
     assert!(damage.contains("/msgs/2.blk: cut off behind message 20: "), "{damage}");
+}
+
+/// The index is out of date, and the end of its first block is gone.
+#[test]
+fn a_block_that_may_have_been_compacted_is_not_reported() {
+    let stream = Copy::of("LAB", "PACKED");
+    fs::write(stream.file("msgs/4.blk"), "").unwrap();
+    stream.change("msgs/1.blk", |block| {
+        *block = Content::of(block.clone()).bytes;
+        block.truncate(record_bytes(block).unwrap());
+    });
+    let is_reported = || stream.read().unwrap().damages.iter().any(|damage| damage.contains("cut off"));
+    assert!(is_reported());
+    stream.replace("meta.inf", r#""max_msgs_per_subject":-1"#, r#""max_msgs_per_subject":50"#);
+    assert!(!is_reported());
 }
 
 #[test]

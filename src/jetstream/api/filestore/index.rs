@@ -17,8 +17,6 @@
 
 use std::collections::BTreeMap;
 
-use roaring::RoaringTreemap;
-
 use super::records::{checksum, key_of};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader};
@@ -43,8 +41,8 @@ impl Extent {
         (self.first..=self.last).contains(&seq) && !is_deleted
     }
 
-    /// How many messages it has after `seq`, without those that were `deleted_since`.
-    pub(crate) fn count_after(&self, seq: u64, deleted_since: &RoaringTreemap) -> u64 {
+    /// How many messages it has after `seq`.
+    pub(crate) fn count_after(&self, seq: u64) -> u64 {
         let seq = seq.max(self.first.saturating_sub(1));
         if seq >= self.last {
             return 0;
@@ -53,8 +51,7 @@ impl Extent {
             (0..64).filter(move |bit| (bits >> bit) & 1 == 1).map(move |bit| base.saturating_add(bit))
         };
         let deleted = self.deleted.iter().flat_map(numbers).filter(|gone| (seq + 1..=self.last).contains(gone));
-        let since = deleted_since.iter().filter(|gone| *gone > seq && self.has(*gone));
-        (self.last - seq).saturating_sub(deleted.chain(since).count() as u64)
+        (self.last - seq).saturating_sub(deleted.count() as u64)
     }
 
     /// First and last number, if there are messages.
