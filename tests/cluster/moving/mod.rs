@@ -254,3 +254,19 @@ fn encrypted_files_are_read_with_the_configured_keys() {
         assert_eq!(seen(&mut api(&volume.leat().start()), "ORDERS"), expected);
     }
 }
+
+/// The figure is the one from which the need for space is computed.
+#[test]
+fn blocks_count_as_large_as_they_are_decrypted_and_unpacked() {
+    let volume = Volume::new();
+    volume.configure("key: word", "");
+    volume.with_nats_server(|server| {
+        let mut api = api(server);
+        // With this limit each of these messages has a block of its own.
+        api.create_stream("S", &json!({ "compression": "s2", "max_bytes": 120_000 }));
+        (0..3).for_each(|_| drop(api.ask("S", &"x".repeat(30_000))));
+        let first = volume.join("jetstream/$G/streams/S/msgs/1.blk");
+        wait_until("it is compressed", PATIENCE, || fs::metadata(&first).is_ok_and(|block| block.len() < 1000));
+    });
+    volume.leat().start().await_stderr(&format!("1 stream of nats-server in {} (87.98 KiB)", volume.path()));
+}

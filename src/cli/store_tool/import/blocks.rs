@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::cipher::Keyring;
 use super::found::MESSAGES;
-use super::packed::{BLOCK_BYTES_MAX, Content};
+use super::packed::{self, BLOCK_BYTES_MAX, Content, HEAD_BYTES_MAX};
+use super::path_error;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::filestore::records::Records;
 
@@ -47,8 +48,25 @@ impl Blocks {
     /// # Errors
     /// It cannot be read or decrypted.
     pub(super) fn read(&self, block: u32) -> Result<Content, String> {
+        self.decrypted(block, BLOCK_BYTES_MAX).map(Content::of)
+    }
+
+    /// Bytes of all blocks when they are unpacked.
+    ///
+    /// # Errors
+    /// One cannot be read or decrypted.
+    pub(super) fn unpacked_bytes(&self) -> Result<u64, String> {
+        self.numbers.iter().try_fold(0_u64, |sum, block| {
+            let path = self.path_of(*block);
+            let head = self.decrypted(*block, HEAD_BYTES_MAX).map_err(|why| format!("{}: {why}", path.display()))?;
+            let file_bytes = fs::metadata(&path).map_err(path_error(&path))?.len();
+            Ok(sum.saturating_add(packed::unpacked_bytes(&head).unwrap_or(file_bytes)))
+        })
+    }
+
+    fn decrypted(&self, block: u32, bytes_max: usize) -> Result<Vec<u8>, String> {
         let path = self.path_of(block);
-        let file = regular_file::read(&path, BLOCK_BYTES_MAX).map_err(|error| error.to_string())?;
+        let file = regular_file::read(&path, bytes_max).map_err(|error| error.to_string())?;
         let mut file = file.ok_or("it is missing")?;
         // A server that is killed as it begins a block may leave an empty key file.
         if !file.is_empty()
@@ -56,7 +74,7 @@ impl Blocks {
         {
             key.decrypt(&mut file);
         }
-        Ok(Content::of(file))
+        Ok(file)
     }
 
     pub(super) fn records<'a>(&self, block: u32, content: &'a Content) -> Records<'a> {

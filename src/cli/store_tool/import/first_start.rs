@@ -17,11 +17,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use indicatif::HumanBytes;
 
+use super::blocks::Blocks;
+use super::cipher::Keyring;
 use super::found::{self, Found};
 use super::report::{Event, Report};
 use super::staging::{self, Staging};
 use super::survey::{self, Survey};
-use super::{Destination, Failure, OldStore, lock, path_error, stream};
+use super::{Destination, Failure, OldStore, channel_files, lock, path_error, stream};
 use crate::auth::AccessTable;
 use crate::cli::store_tool::describe::count;
 use crate::config::Options;
@@ -29,6 +31,7 @@ use crate::config::streaming::StoreType;
 use crate::host::patience::{self, UNTIL_DRAINED, tried_while};
 use crate::io::disk::layout::IMPORTED;
 use crate::io::disk::log_directory::free_bytes;
+use crate::io::disk::regular_file;
 use crate::io::disk::store_directory::StoreDirectory;
 use crate::server::control::Import;
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, shell_word};
@@ -81,7 +84,7 @@ impl FirstStart {
         from.channel_key = streaming.and_then(|options| options.key(key_in_environment(KEY_OF_STREAMING)).ok()?);
         check_importable(&from)?;
         let survey = Survey::of(directory, &from.streams)?;
-        let message_bytes = survey.message_bytes()?;
+        let message_bytes = message_bytes(&from).map_err(|why| left_out(why, directory))?;
         let overhead = message_bytes / OVERHEAD_SHARE + options.cores.len() as u64 * LOG_BYTES;
         let store_bytes = message_bytes.saturating_add(overhead);
         let staging = Staging::lock(directory, &survey)?;
@@ -177,6 +180,26 @@ fn check_importable(from: &OldStore) -> Result<(), String> {
         ));
     }
     from.streams.iter().try_for_each(|found| stream::check_key(found).map_err(|why| format!("{found}: {why}")))
+}
+
+/// Bytes of all messages with their heads, deleted ones too unless their file has been compacted.
+fn message_bytes(from: &OldStore) -> Result<u64, String> {
+    let mut sum = 0_u64;
+    for found in &from.streams {
+        sum = sum.saturating_add(Blocks::find(&found.path, &found.name, &Keyring::of(found))?.unpacked_bytes()?);
+    }
+    if from.has_channels {
+        for (_, channel) in found::channels(&from.directory).map_err(path_error(&from.directory))? {
+            // Of some only the index is left.
+            for slice in
+                channel_files::slices(&channel).map_err(path_error(&channel))?.iter().filter(|slice| slice.exists())
+            {
+                let file = regular_file::open_to_read(slice).and_then(|file| file.metadata());
+                sum = sum.saturating_add(file.map_err(path_error(slice))?.len());
+            }
+        }
+    }
+    Ok(sum)
 }
 
 fn check_space(directory: &Path, needed: u64) -> Result<(), String> {

@@ -15,7 +15,7 @@ use crate::wire::s2;
 
 const PACKED: &[u8] = b"cmp\x01";
 /// The first frame is within so many bytes.
-const HEAD_BYTES_MAX: usize = 20;
+pub(super) const HEAD_BYTES_MAX: usize = 20;
 
 /// The largest block that is believed. The server begins another one at 8 MiB, and messages have 64 MiB at most.
 pub(super) const BLOCK_BYTES_MAX: usize = 256 << 20;
@@ -68,12 +68,19 @@ impl Content {
 /// Where the frames with data begin, if the block is packed. Either of its two marks will do.
 fn first_data(file: &[u8]) -> Option<usize> {
     let head = &file[..file.len().min(HEAD_BYTES_MAX)];
-    let first_frame = memchr::memmem::find(head, s2::IDENTIFIER).or_else(|| {
-        let mut reader = Reader::new(file.strip_prefix(PACKED)?);
-        reader.number().ok()?;
-        Some(file.len() - reader.rest().len())
-    });
+    let first_frame = memchr::memmem::find(head, s2::IDENTIFIER).or_else(|| Some(read_head(head)?.1));
     Some(first_frame? + s2::IDENTIFIER.len())
+}
+
+/// The length that a block with this beginning had, if it is packed and that is believed.
+pub(super) fn unpacked_bytes(head: &[u8]) -> Option<u64> {
+    Some(read_head(head)?.0).filter(|bytes| *bytes <= BLOCK_BYTES_MAX as u64)
+}
+
+/// The length in the head of a packed block, and where the head ends.
+fn read_head(head: &[u8]) -> Option<(u64, usize)> {
+    let mut reader = Reader::new(head.strip_prefix(PACKED)?);
+    Some((reader.number().ok()?, head.len() - reader.rest().len()))
 }
 
 /// The frame that begins here, if it is whole and claims to have data.

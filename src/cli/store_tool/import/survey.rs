@@ -1,4 +1,4 @@
-//! How much there is in the files of the other server, and whether they have changed.
+//! Whether the files of the other server have changed.
 //!
 //! Each stream and channel has a digest. A store that was imported beside those files keeps the digests in
 //! [`IMPORTED`], one a line in hexadecimal digits, and each start compares them. So a digest covers what is cheap to
@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,6 @@ use super::found::{self, Found};
 use super::path_error;
 use crate::io::disk::layout::{IMPORTED, log_named};
 use crate::io::disk::regular_file;
-use crate::storage::log::format::varint::Reader;
 
 /// Files with configurations and positions.
 const STATE_FILES: [&str; 3] = ["meta.inf", "o.dat", "subs.dat"];
@@ -39,7 +38,6 @@ pub(super) struct Survey(Vec<Folder>);
 struct Folder {
     name: String,
     digest: u64,
-    files: Vec<File>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,17 +81,6 @@ impl Survey {
         let known: BTreeSet<u64> = record.lines().filter_map(|line| u64::from_str_radix(line, 16).ok()).collect();
         self.0.iter().filter(|folder| !known.contains(&folder.digest)).map(|folder| &*folder.name).collect()
     }
-
-    /// Bytes of all messages with their heads, deleted ones too unless their block has been compacted.
-    ///
-    /// # Errors
-    /// A block cannot be read.
-    pub(super) fn message_bytes(&self) -> Result<u64, String> {
-        let mut blocks = self.0.iter().flat_map(|folder| &folder.files).filter(|file| file.block.is_some());
-        blocks.try_fold(0_u64, |sum, block| {
-            Ok(sum.saturating_add(block.unpacked_bytes().map_err(path_error(&block.path))?))
-        })
-    }
 }
 
 /// The record in the directory of a store; `None` if there is none.
@@ -121,7 +108,7 @@ impl Folder {
                 digest.update(&file.ends().map_err(path_error(&file.path))?);
             }
         }
-        Ok(Self { name, digest: digest.digest(), files })
+        Ok(Self { name, digest: digest.digest() })
     }
 }
 
@@ -149,16 +136,5 @@ impl File {
         file.read_exact_at(first, 0)?;
         file.read_exact_at(last, self.bytes - length)?;
         Ok(ends)
-    }
-
-    /// A compressed block begins with its length of before, see [`super::packed`].
-    fn unpacked_bytes(&self) -> io::Result<u64> {
-        let mut head = Vec::new();
-        regular_file::open_to_read(&self.path)?.take(16).read_to_end(&mut head)?;
-        let length = match &head[..] {
-            [b'c', b'm', b'p', _method, length @ ..] => Reader::new(length).number().ok(),
-            _ => None,
-        };
-        Ok(length.filter(|length| *length <= super::packed::BLOCK_BYTES_MAX as u64).unwrap_or(self.bytes))
     }
 }
