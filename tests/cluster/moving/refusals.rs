@@ -1,6 +1,7 @@
 //! A start that cannot serve all that nats-server had says why, and leaves no store behind.
 
 use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 
 use serde_json::json;
 
@@ -21,6 +22,25 @@ fn while_nats_server_runs() {
     let refused = run(&["store", "import", volume.path(), "--store_dir", volume.path()]);
     assert!(refused.code == Some(2) && refused.stderr.contains(&in_use(&server)), "{}", refused.stderr);
     assert_eq!(volume.new_names(), [""; 0]);
+}
+
+#[test]
+fn while_nats_server_runs_on_a_directory_that_its_environment_names() {
+    let (volume, temporary) = (Volume::with_orders(), Volume::new());
+    let directory = temporary.join("nats");
+    symlink(volume.path(), &directory).expect("there is none");
+    for (text, name, value) in
+        [("store_dir: $DATA", "DATA", format!("{directory:?}")), ("", "TMPDIR", temporary.path().into())]
+    {
+        volume.config.rewrite(&format!("jetstream {{ {text} }}"));
+        let server = volume.config.server().reference(&reference()).env(name, &value).start();
+        let refused = run(&["store", "import", volume.path(), "--store_dir", volume.path()]);
+        assert!(
+            refused.stderr.contains(&format!("is in use by process {}", server.pid())),
+            "{name}: {}",
+            refused.stderr
+        );
+    }
 }
 
 #[test]

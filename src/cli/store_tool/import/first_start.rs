@@ -258,7 +258,7 @@ fn tell_of_unserved_accounts(streams: &[Found], options: &Options) {
 /// unasked.
 fn tell_of_default_directory(options: &Options) {
     let is_default = options.jetstream.as_ref().is_some_and(|jetstream| jetstream.store_dir.is_none());
-    let theirs: PathBuf = std::env::temp_dir().join("nats");
+    let theirs: PathBuf = std::env::temp_dir().join(found::DEFAULT_DIRECTORY);
     if is_default && options.store_dir.is_none() && found::streams(&theirs).is_ok_and(|streams| !streams.is_empty()) {
         let (text, word) = (theirs.display(), shell_word(&theirs));
         tracing::warn!(

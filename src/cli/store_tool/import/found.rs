@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 
 use crate::config::Secret;
 
+/// The `store_dir` of a nats-server that is given none, among the temporary files.
+pub(super) const DEFAULT_DIRECTORY: &str = "nats";
 /// The folder below `store_dir` in which nats-server has its streams.
 pub(super) const FOLDER: &str = "jetstream";
 pub(super) const STREAMS: &str = "streams";

@@ -6,15 +6,16 @@
 #![expect(unsafe_code, reason = "a system call without a safe wrapper")]
 
 use std::fs;
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::channel_files::SERVER;
-use super::found::{FOLDER, RAFT_GROUPS, STREAMS};
-use crate::config::{self, grammar::System};
+use super::found::{DEFAULT_DIRECTORY, FOLDER, RAFT_GROUPS, STREAMS};
+use crate::config;
+use crate::config::grammar::{Sources, System};
 use crate::io::disk::regular_file;
-use crate::server::store_directory;
 
 /// The file that the active server of a group for fault tolerance locks.
 const LOCK: &str = ".rootdir.lck";
@@ -81,13 +82,38 @@ fn store_dir_of(process: &Path) -> Option<PathBuf> {
         Ok(below_root) => process.join("root").join(below_root),
         Err(_) => process.join("cwd").join(path),
     };
-    let configured = || {
-        let file = as_it_sees(Path::new(flag(arguments, ["c", "config"])?));
-        // Reading a pipe would take what is meant for that process.
-        let loaded = file.is_file().then(|| config::load(&file, &System))?.ok()?;
-        loaded.options.store_dir.clone().or_else(|| store_directory(&loaded.options))
+    let sources = SourcesOf(process);
+    let loaded =
+        flag(arguments, ["c", "config"]).and_then(|file| config::load(&as_it_sees(Path::new(file)), &sources).ok());
+    let (beside, jetstream) =
+        loaded.map(|loaded| (loaded.options.store_dir, loaded.options.jetstream)).unwrap_or_default();
+    let is_flag = |word: &&str| {
+        word.strip_prefix('-').is_some_and(|name| matches!(name.trim_start_matches('-'), "js" | "jetstream"))
     };
-    flag(arguments, ["sd", "store_dir"]).map(PathBuf::from).or_else(configured).map(|path| as_it_sees(&path))
+    let default = (jetstream.is_some() || arguments.iter().any(is_flag)).then(|| {
+        let temporary = sources.environment("TMPDIR").filter(|path| !path.is_empty());
+        Path::new(temporary.as_deref().unwrap_or("/tmp")).join(DEFAULT_DIRECTORY)
+    });
+    let given = flag(arguments, ["sd", "store_dir"]).map(PathBuf::from);
+    given.or(beside).or(jetstream.and_then(|jetstream| jetstream.store_dir)).or(default).map(|path| as_it_sees(&path))
+}
+
+/// Files, and the variables of the process with this folder in `/proc`.
+struct SourcesOf<'a>(&'a Path);
+
+impl Sources for SourcesOf<'_> {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        // Reading a pipe would take what is meant for that process.
+        if path.is_file() { System.read(path) } else { Err(io::ErrorKind::InvalidInput.into()) }
+    }
+
+    fn environment(&self, name: &str) -> Option<String> {
+        let all = fs::read(self.0.join("environ")).ok()?;
+        String::from_utf8_lossy(&all)
+            .split('\0')
+            .find_map(|variable| variable.strip_prefix(name)?.strip_prefix('='))
+            .map(str::to_owned)
+    }
 }
 
 /// The last value of a flag in Go's style. The other server has flags that this one refuses, so all else is skipped.
