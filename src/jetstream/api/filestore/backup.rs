@@ -49,7 +49,6 @@ pub(crate) struct Backup {
     /// The name and the configuration of the consumer whose state comes next.
     consumer: Option<(String, Box<RawValue>)>,
     index: Option<Index>,
-    index_bytes: usize,
     sources: Sources,
     /// The messages that were passed on, with their blocks.
     passed: VecDeque<(u32, RangeInclusive<u64>)>,
@@ -103,7 +102,7 @@ impl Backup {
     pub(crate) fn held_bytes(&self) -> usize {
         let passed = self.passed.capacity() * size_of::<(u32, RangeInclusive<u64>)>();
         let consumer = self.consumer.as_ref().map_or(0, |(_, config)| config.get().len());
-        passed + consumer + 2 * self.index_bytes + self.sources.held_bytes()
+        passed + consumer + self.index.as_ref().map_or(0, |index| index.held_bytes) + self.sources.held_bytes()
     }
 
     /// Takes what it can from the beginning of `input`, and appends entries to `entries`. Returns whether there are any.
@@ -213,7 +212,7 @@ impl Backup {
             }
             Kind::Index => {
                 let content = self.stream.as_ref().and_then(|stream| index::checked(&stream.name, file));
-                (self.index, self.index_bytes) = (content.and_then(index::read), file.len());
+                self.index = content.and_then(index::read);
             }
             Kind::Consumer(name) => self.consumer = Some((name, serde_json::from_slice(file).map_err(|_| DAMAGED)?)),
             Kind::ConsumerState(name) => {

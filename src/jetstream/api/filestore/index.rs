@@ -24,6 +24,10 @@ use crate::storage::log::format::varint::{ReadError, Reader};
 const MAGIC: u8 = 11;
 const VERSION_MAX: u8 = 4;
 const SET_MAGIC: u8 = 22;
+/// Terabytes of messages. A block takes ten times as much memory as it needs bytes in the file.
+const BLOCKS_MAX: u64 = 1 << 20;
+/// What a block takes in memory, in a tree whose nodes are half full.
+const BLOCK_HELD_BYTES: usize = 2 * size_of::<(u32, Extent)>();
 
 /// What there is in a block.
 #[derive(Debug)]
@@ -68,6 +72,8 @@ pub(crate) struct Index {
     pub(crate) blocks: BTreeMap<u32, Extent>,
     /// The number of the last block, and how it ended.
     end: (u32, [u8; 8]),
+    /// The memory that it takes.
+    pub(crate) held_bytes: usize,
 }
 
 impl Index {
@@ -111,7 +117,11 @@ fn decode(version: u8, content: &[u8]) -> Result<Index, ReadError> {
         }
     }
     let mut blocks = BTreeMap::new();
-    for _ in 0..reader.number()? {
+    let count = reader.number()?;
+    if count > BLOCKS_MAX {
+        return Err(ReadError::TooLarge);
+    }
+    for _ in 0..count {
         let (block, _bytes) = (reader.small()?, reader.number()?);
         let (first, _time) = (reader.number()?, reader.signed()?);
         let (last, _time) = (reader.number()?, reader.signed()?);
@@ -122,7 +132,9 @@ fn decode(version: u8, content: &[u8]) -> Result<Index, ReadError> {
         let deleted = if deleted > 0 { set(&mut reader)? } else { Vec::new() };
         blocks.insert(block, Extent { first, last: last.min(u64::MAX - 1), deleted });
     }
-    Ok(Index { last, blocks, end: (reader.small()?, reader.array()?) })
+    let held_bytes =
+        blocks.values().map(|extent| BLOCK_HELD_BYTES + extent.deleted.capacity() * size_of::<(u64, u64)>()).sum();
+    Ok(Index { last, blocks, end: (reader.small()?, reader.array()?), held_bytes })
 }
 
 /// A set of numbers: 22, the version, counts of nodes and of numbers (4 bytes each), and the nodes: the number at which
@@ -145,4 +157,22 @@ fn set(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, ReadError> {
     }
     set.sort_unstable();
     Ok(set)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Any user who may restore a backup can send an index.
+    #[test]
+    fn blocks_are_bounded_and_their_memory_is_counted() {
+        let with_blocks = |count: u64| {
+            let mut content = vec![MAGIC, 1, 0, 0, 0, 0, 0, 0, 0];
+            crate::storage::log::format::varint::put(&mut content, count);
+            content.resize(content.len() + 7 * count as usize + 9, 0);
+            read(&content)
+        };
+        assert_eq!(with_blocks(1).map(|index| index.held_bytes), Some(BLOCK_HELD_BYTES));
+        assert!(with_blocks(BLOCKS_MAX + 1).is_none());
+    }
 }
