@@ -96,6 +96,11 @@ pub(crate) fn pack(data: &[u8], frames: &mut Vec<u8>) {
     pack_by(s2::encode, data.chunks(DATA_BYTES), frames);
 }
 
+/// Appends `data` in frames, as it is.
+pub(crate) fn wrap(data: &[u8], frames: &mut Vec<u8>) {
+    data.chunks(DATA_BYTES).for_each(|data| put_frame(PLAIN, data, data, frames));
+}
+
 /// All of `data` in frames that readers of Snappy understand as well.
 pub(crate) fn snappy(data: &[u8]) -> Vec<u8> {
     let mut frames = b"\xff\x06\0\0sNaPpY".to_vec();
@@ -107,11 +112,15 @@ fn pack_by(encode: fn(&[u8]) -> Vec<u8>, parts: std::slice::Chunks<'_, u8>, fram
     for data in parts {
         let packed = encode(data);
         let (kind, body) = if packed.len() < data.len() { (PACKED, &*packed) } else { (PLAIN, data) };
-        let [low, middle, high, _] = ((CHECKSUM_BYTES + body.len()) as u32).to_le_bytes();
-        frames.extend_from_slice(&[kind, low, middle, high]);
-        frames.extend_from_slice(&checksum(data).to_le_bytes());
-        frames.extend_from_slice(body);
+        put_frame(kind, data, body, frames);
     }
+}
+
+fn put_frame(kind: u8, data: &[u8], body: &[u8], frames: &mut Vec<u8>) {
+    let [low, middle, high, _] = ((CHECKSUM_BYTES + body.len()) as u32).to_le_bytes();
+    frames.extend_from_slice(&[kind, low, middle, high]);
+    frames.extend_from_slice(&checksum(data).to_le_bytes());
+    frames.extend_from_slice(body);
 }
 
 /// Bytes of the frame that begins here, if its length is there.

@@ -112,13 +112,19 @@ pub(crate) struct ArchiveWriter {
     plain: Vec<u8>,
     /// What is to be sent.
     packed: Vec<u8>,
+    frame: fn(&[u8], &mut Vec<u8>),
 }
 
 impl ArchiveWriter {
     pub(crate) fn new() -> Self {
         let mut packed = Vec::new();
         s2::begin(&mut packed);
-        Self { plain: MAGIC.to_vec(), packed }
+        Self { plain: MAGIC.to_vec(), packed, frame: s2::pack }
+    }
+
+    /// For an archive that stays on this machine.
+    pub(crate) fn uncompressed() -> Self {
+        Self { frame: s2::wrap, ..Self::new() }
     }
 
     pub(crate) fn add(&mut self, entry: &ArchiveEntry<'_>) {
@@ -135,7 +141,7 @@ impl ArchiveWriter {
     }
 
     fn pack(&mut self) {
-        s2::pack(&self.plain, &mut self.packed);
+        (self.frame)(&self.plain, &mut self.packed);
         self.plain.clear();
     }
 
@@ -189,8 +195,12 @@ impl ArchiveReader {
     /// # Errors
     /// Too many wait already.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), Damage> {
-        self.packed.drain(..std::mem::take(&mut self.unpacked));
-        if self.packed.len() + bytes.len() > WAITING_BYTES_MAX {
+        let waiting = self.packed.len() - self.unpacked;
+        // A sender that is far ahead must not make each chunk move all that waits.
+        if self.unpacked >= waiting {
+            self.packed.drain(..std::mem::take(&mut self.unpacked));
+        }
+        if waiting + bytes.len() > WAITING_BYTES_MAX {
             return Err(TOO_MUCH);
         }
         self.packed.extend_from_slice(bytes);

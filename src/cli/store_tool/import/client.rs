@@ -1,7 +1,7 @@
 //! A client that waits for its answers.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -43,8 +43,12 @@ impl Client {
     }
 
     fn publish(&mut self, subject: &str, payload: &[u8]) -> io::Result<()> {
-        let head = format!("PUB {subject} {INBOX} {}\r\n", payload.len());
-        self.to.write_all(&[head.as_bytes(), payload, b"\r\n"].concat())
+        // A chunk goes past the buffer, and is not copied.
+        let mut to = BufWriter::new(&self.to);
+        write!(to, "PUB {subject} {INBOX} {}\r\n", payload.len())?;
+        to.write_all(payload)?;
+        to.write_all(b"\r\n")?;
+        to.flush()
     }
 
     /// The next answer.

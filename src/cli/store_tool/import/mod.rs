@@ -66,7 +66,7 @@ use crate::jetstream::api::config::stream_rules::is_valid_name;
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
 
 /// Chunks that wait for their way.
-const CHUNKS_WAITING: usize = 8;
+const CHUNKS_WAITING: usize = 16;
 
 /// `leat store import`: takes all that is in `from` into the store `to`, and tells of each stream or channel. Returns
 /// whether all of all came.

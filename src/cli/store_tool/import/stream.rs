@@ -37,8 +37,9 @@ const SOURCES: &str = "sources.db";
 const SCHEDULES: &str = "sched.db";
 const INDEX_BYTES_MAX: usize = 1 << 30;
 
-/// Bytes that are sent together.
-const CHUNK_BYTES: usize = 512 << 10;
+/// Bytes that are sent together: a frame of the archive as it is, unless it has a large message.
+const CHUNK_BYTES_MIN: usize = 256 << 10;
+const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Damages of one stream that are told one by one.
 const DAMAGES_MAX: usize = 100;
 
@@ -272,7 +273,7 @@ impl Stored {
 
     /// Hands the archive on in chunks, until `push` says that no more are wanted. Returns how many messages are in it.
     pub(super) fn archive(&self, damages: &mut Damages, push: &mut dyn FnMut(Vec<u8>) -> bool) -> u64 {
-        let mut output = Output { writer: ArchiveWriter::new(), push, is_wanted: true, count: 0 };
+        let mut output = Output { writer: ArchiveWriter::uncompressed(), push, is_wanted: true, count: 0 };
         self.add_state(&mut output);
         let sources = side_file(&self.path.join(SOURCES), Sources::read, damages);
         let mut sources = sources.filter(|sources| !sources.is_ahead_of(self.last.0)).unwrap_or_default();
@@ -390,14 +391,14 @@ impl Output<'_> {
         if self.is_wanted {
             self.count += u64::from(entry.seq > 0);
             self.writer.add(entry);
-            self.hand_on(CHUNK_BYTES);
+            self.hand_on(CHUNK_BYTES_MIN);
         }
     }
 
     /// Hands chunks on as long as so many bytes are ready.
     fn hand_on(&mut self, bytes_min: usize) {
         while self.is_wanted && self.writer.ready() >= bytes_min {
-            self.is_wanted = (self.push)(self.writer.take(CHUNK_BYTES));
+            self.is_wanted = (self.push)(self.writer.take(CHUNK_BYTES_MAX));
         }
     }
 }
