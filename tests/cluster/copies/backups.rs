@@ -52,21 +52,3 @@ fn a_restored_copy_does_not_fetch_what_it_has_given_away() {
         }
     }
 }
-
-/// The backup of a plain stream stands for one of other software, which has copied three jobs and acknowledged none.
-#[test]
-fn a_mirror_that_is_taken_over_takes_the_jobs_that_it_has_off_the_queue() {
-    where_leat_copies(|way| {
-        let mut pair = Pair::start(way);
-        pair.origin.create("Q", "workqueue");
-        pair.origin.publish(&numbered("Q", 1..=4));
-        pair.copier.create("M", "limits");
-        pair.copier.publish(&numbered("M", 1..=3));
-        let (mut request, chunks) = pair.copier.api.backup("M");
-        pair.copier.api.expect("STREAM.DELETE.M", &Value::Null);
-        request["config"] = json!({"name": "M", "storage": "file", "mirror": external("Q", &Value::Null)});
-        pair.copier.api.restore("M", &request, &chunks);
-        pair.origin.await_messages("Q", 0);
-        pair.copier.await_subjects("M", &[numbered("M", 1..=3), numbered("Q", [4])].concat());
-    });
-}

@@ -104,15 +104,11 @@ impl Sourcers {
                 saved.position = Position::default();
             }
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
-            let noted = home.positions.consumers(&context.store, home.of, key);
             if is_mirror {
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
-                // Whatever software has run it so far, a mirror has copied all since its start, which cannot be changed.
-                let is_taken_over = is_found && noted.is_none() && origin.opt_start_time.is_none();
-                let floor = saved.position.floor.or(is_taken_over.then(|| origin.opt_start_seq.saturating_sub(1)));
-                saved.position = Position { last, time, floor, searched: None, ..saved.position };
+                saved.position = Position { last, time, searched: None, ..saved.position };
             }
-            if noted.as_ref() != Some(&saved.consumers) {
+            if home.positions.consumers(&context.store, home.of, key).as_ref() != Some(&saved.consumers) {
                 self.actions.extend([Action::SavePosition, Action::SaveConsumers]);
             }
             let requests = Requests::new(owner, origin, key);
