@@ -92,9 +92,9 @@ fn backups_are_restored_as_nats_server_would_restore_them() {
         let long = "c".repeat(200);
         assert_eq!(running.api.create_consumer("KV", &long, &json!({}))["error"], Value::Null);
         for stream in ORIGINS.into_iter().chain(COPIES).chain([FINISHED]) {
-            let (request, chunks) = backup(&mut running.api, stream);
-            restore(&mut reference.api, stream, &request, &chunks);
-            restore(&mut leat.api, stream, &request, &chunks);
+            let (request, chunks) = running.api.backup(stream);
+            reference.api.restore(stream, &request, &chunks);
+            leat.api.restore(stream, &request, &chunks);
         }
         leat.api.expect(&format!("CONSUMER.INFO.KV.{long}"), &Value::Null);
         compare(&mut reference.api, &mut leat.api, version, Way::BackedUp);
@@ -207,28 +207,6 @@ fn agree(reference: &mut JsApi, leat: &mut JsApi, picture: impl Fn(&mut JsApi) -
         }
         assert!(Instant::now() < deadline, "{differences:#?}");
     }
-}
-
-/// The request that restores a stream, and the data for it.
-fn backup(api: &mut JsApi, stream: &str) -> (Value, Vec<Vec<u8>>) {
-    let request = json!({ "deliver_subject": "_JS", "chunk_size": 4096 });
-    let answer = api.expect(&format!("STREAM.SNAPSHOT.{stream}"), &request);
-    let chunks = std::iter::from_fn(|| {
-        let chunk = api.0.next_msg();
-        chunk.reply.inspect(|reply| api.0.publish(reply, ""));
-        Some(chunk.payload).filter(|payload| !payload.is_empty())
-    });
-    (json!({ "config": answer["config"], "state": answer["state"] }), chunks.collect())
-}
-
-fn restore(api: &mut JsApi, stream: &str, request: &Value, chunks: &[Vec<u8>]) {
-    let begun = api.expect(&format!("STREAM.RESTORE.{stream}"), request);
-    let subject = begun["deliver_subject"].as_str().unwrap();
-    for chunk in chunks {
-        api.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
-        assert_eq!(api.0.next_msg().text(), "");
-    }
-    assert_eq!(api.ask(subject, "")["error"], Value::Null, "{stream}");
 }
 
 impl Reference {
