@@ -139,6 +139,35 @@ fn erasing_on_a_full_disk_does_not_hold_up_cleaning() {
 }
 
 #[test]
+fn erasing_on_a_full_disk_leaves_no_copy() {
+    const SECRET: &[u8] = b"the secret that nobody shall find";
+    let mut filler = Filler::new(CAPACITY, 1);
+    // The cleaner need not wait for a read.
+    filler.world.options.cache_bytes = 64 << 20;
+    filler.world.restart(true);
+    let publish = |it: &mut Filler, payload: &[u8]| {
+        let message = Inbound { subject: b"s", payload, ..Default::default() };
+        it.world.store.publish(&Clock::at(it.world.now), it.of, &message).is_ok()
+    };
+    for seq in 1..=40 {
+        assert!(filler.soon(|it| publish(it, if seq == 30 { SECRET } else { &[0; 3500] })));
+    }
+    // These end the segment.
+    while filler.world.store.log().segments().count() < 2 {
+        assert!(filler.soon(|it| publish(it, &[0; 200_000])));
+    }
+    filler.settle();
+    // Another program takes the free space.
+    filler.world.disk.capacity -= filler.world.disk.free();
+    filler.settle();
+    assert!(!publish(&mut filler, &vec![0; 10 << 20]) && filler.world.store.log().is_full());
+    filler.world.store.erase(&Clock::at(filler.world.now), filler.of, 30).expect("is there");
+    filler.settle();
+    filler.world.disk.capacity = CAPACITY;
+    assert!(filler.soon(|it| publish(it, b"") && !it.world.disk.contains(SECRET)));
+}
+
+#[test]
 fn a_start_uses_the_checkpoint_of_the_stop() {
     let mut filler = Filler::new(CAPACITY, 1);
     for _ in 0..30 {

@@ -232,9 +232,9 @@ impl Store {
     }
 
     /// Whether a run has a message that is being erased, and is needed until its removal is committed and accounted for.
-    /// A copy of that would not be overwritten. A full disk cannot wait: accounts may need the space that cleaning frees.
+    /// A copy of that would not be overwritten. A disk without room for accounts cannot wait: cleaning has to free that.
     fn may_hold_erased(&mut self, segment: SegmentNo, of: Incarnation, run: &DecodedRun) -> bool {
-        let is_erased = self.log.is_to_be_erased(segment) && !self.log.is_full();
+        let is_erased = self.log.is_to_be_erased(segment) && self.log.removal_room() > 0;
         let Some(slot) = self.streams.get_mut(&of).filter(|_| is_erased) else { return false };
         let (stream, decider) = (&slot.stream, slot.draft.on(&slot.stream));
         let mut seqs = (0..).map_while(|index| run.get(index)).map(|(message, _)| message.seq);

@@ -75,8 +75,8 @@ impl Store {
         requests.append(&mut self.requests);
         if let Some(full) = self.log.space_changed() {
             self.notices.push(Notice::Space { full });
-            // What is not worth cleaning otherwise may be now.
-            self.cleaner.awake |= full;
+            // What is not worth cleaning otherwise may be now, or there is room again to move what has to be.
+            self.timers.insert((now.tick(), Wake::Cleaner));
         }
         for notice in self.notices.drain(..) {
             outlet.notice(&notice);
