@@ -115,7 +115,6 @@ impl Home {
                     self.note_growth(of);
                 }
             }
-            Change::Source { index_name, seq, identity } => self.adopt_position(context, of, index_name, seq, identity),
             Change::Positions(positions) => self.adopt_positions(context, of, positions),
             Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
         }

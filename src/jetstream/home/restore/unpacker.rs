@@ -3,6 +3,8 @@
 //! An archive is a client's input: its messages keep to the bounds of published ones and count against the account's
 //! storage as they come.
 
+use std::collections::{HashMap, HashSet};
+
 use indexmap::IndexMap;
 use serde::Deserialize;
 
@@ -12,7 +14,7 @@ use crate::base::subject::is_blank;
 use crate::jetstream::api::archive::{
     ArchiveEntry, ArchiveReader, CONSUMERS, Damage, HISTORY, REMOVAL, SCHEDULE, SOURCE, STATE,
 };
-use crate::jetstream::api::config::origins::is_identity;
+use crate::jetstream::api::config::origins::{StreamSource, is_identity};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors::{self, ApiError};
@@ -20,9 +22,10 @@ use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::Context;
-use crate::jetstream::home::positions::ArchivedPositions;
+use crate::jetstream::home::positions::{ArchivedPositions, Position};
 use crate::jetstream::home::publish::append::Rejection;
 use crate::jetstream::home::publish::hash;
+use crate::jetstream::home::sourcing::keys_of;
 use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
 
 /// By how much a stored message may exceed `max_payload`: servers add headers.
@@ -39,12 +42,7 @@ pub(super) enum Change<'a> {
     LiftLimits,
     /// Removes the message of this number, if it is there.
     Remove(u64),
-    /// The source with this index name is copied up to `seq` of the origin with this identity.
-    Source {
-        index_name: &'a str,
-        seq: u64,
-        identity: &'a str,
-    },
+    /// Origins of the stream are copied so far.
     Positions(&'a ArchivedPositions),
     Schedule {
         subject: &'a [u8],
@@ -61,6 +59,9 @@ pub(super) struct Unpacker {
     archive: ArchiveReader,
     allows_ttl: bool,
     has_limits: bool,
+    origin_keys: HashSet<u64>,
+    /// The keys of the sources by their index names.
+    source_keys: HashMap<String, u64>,
     /// When the restore began, for an archive that lacks a time.
     begun: Time,
     contents: Contents,
@@ -128,7 +129,10 @@ impl Unpacker {
     pub(super) fn new(account: AccountNo, config: &StreamConfig, begun: Time) -> Self {
         let last = Stamp { seq: 0, time: begun };
         let contents = Contents { account, created: begun, last, consumers: IndexMap::new() };
+        let keys = keys_of(config);
         Self {
+            source_keys: config.sources.iter().map(StreamSource::index_name).zip(keys.iter().copied()).rev().collect(),
+            origin_keys: keys.into_iter().collect(),
             archive: ArchiveReader::default(),
             allows_ttl: config.allow_msg_ttl,
             has_limits: true,
@@ -157,7 +161,8 @@ impl Unpacker {
         if entry.seq > 0 {
             take_message(context, &entry, self.allows_ttl, apply)?;
         } else if entry.name == STATE {
-            let positions = self.contents.take_state(entry.payload, self.begun)?;
+            let mut positions = self.contents.take_state(entry.payload, self.begun)?;
+            positions.retain(|key, _| self.origin_keys.contains(key));
             apply(context, Change::Positions(&positions))?;
         } else if entry.name == HISTORY && std::mem::take(&mut self.has_limits) {
             apply(context, Change::LiftLimits)?;
@@ -165,7 +170,8 @@ impl Unpacker {
             apply(context, Change::Remove(u64::from_le_bytes(seq)))?;
         } else if entry.name == SOURCE {
             // A header of a copy may say anything. The source then finds its place by itself.
-            source(&entry).map_or(Ok(()), |change| apply(context, change))?;
+            let position = source_position(&entry, &self.source_keys);
+            apply(context, Change::Positions(&position.into_iter().collect()))?;
         } else if entry.name == SCHEDULE {
             apply(context, Change::Schedule { subject: entry.payload, due: entry.time })?;
         } else if let Some(name) = entry.name.strip_prefix(CONSUMERS) {
@@ -216,10 +222,12 @@ impl Contents {
     }
 }
 
-fn source<'a>(entry: &ArchiveEntry<'a>) -> Option<Change<'a>> {
+/// Where nats-server was with a source, and the key of that.
+fn source_position(entry: &ArchiveEntry<'_>, keys: &HashMap<String, u64>) -> Option<(u64, Position)> {
+    let key = *keys.get(str::from_utf8(entry.headers).ok()?)?;
     let (seq, identity) = str::from_utf8(entry.payload).ok()?.split_once(' ')?;
     let seq = seq.parse().ok().filter(|seq| *seq <= SEQ_MAX && is_identity(identity.as_bytes()))?;
-    Some(Change::Source { index_name: str::from_utf8(entry.headers).ok()?, seq, identity })
+    Some((key, Position { last: seq, identity: identity.to_owned(), ..Position::default() }))
 }
 
 fn take_message(

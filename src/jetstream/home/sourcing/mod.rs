@@ -24,8 +24,8 @@ mod sourcers;
 use self::copier::{Mail, Owner};
 use self::copy::{Delivery, MessageCopy};
 use self::sourcer::Surroundings;
-pub(super) use self::sourcers::{Occasion, Sourcers};
-use super::positions::{ArchivedPositions, Position};
+pub(super) use self::sourcers::{Occasion, Sourcers, keys_of};
+use super::positions::ArchivedPositions;
 use super::publish::append::{Origin, Rejection};
 use super::publish::{Objection, Publish, Undecided, refusal_of};
 use super::{Context, Home, Leader};
@@ -182,22 +182,7 @@ impl Home {
         Some((&mut entry.intake.sourcers, home))
     }
 
-    /// Takes over where nats-server was with a source, before the stream is served. `index_name` is its name for that.
-    pub(super) fn adopt_position(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        index_name: &str,
-        seq: u64,
-        identity: &str,
-    ) {
-        let config = &self.streams[&of].config;
-        let Some(place) = config.sources.iter().position(|source| source.index_name() == index_name) else { return };
-        let position = Position { last: seq, identity: identity.to_owned(), ..Position::default() };
-        self.positions.set(context, of, sourcers::keys_of(config)[place], &position);
-    }
-
-    /// Takes over the positions in a backup, before the stream is served.
+    /// Takes over the positions in an archive, before the stream is served.
     pub(super) fn adopt_positions(
         &mut self,
         context: &mut Context<'_>,
@@ -205,10 +190,9 @@ impl Home {
         positions: &ArchivedPositions,
     ) {
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
-        for key in sourcers::keys_of(&entry.config) {
-            let Some(position) = positions.get(&key) else { continue };
-            self.positions.set(context, of, key, position);
-            entry.intake.sourcers.restored.insert(key, position.clone());
+        for (key, position) in positions {
+            self.positions.set(context, of, *key, position);
+            entry.intake.sourcers.restored.insert(*key, position.clone());
         }
     }
 }

@@ -36,7 +36,7 @@ pub(in crate::jetstream::home) enum Occasion {
 }
 
 /// The keys of the origins of a stream, in their order. All that decides which copies an origin yields is in its key.
-pub(super) fn keys_of(config: &StreamConfig) -> Vec<u64> {
+pub(in crate::jetstream::home) fn keys_of(config: &StreamConfig) -> Vec<u64> {
     let mut taken = HashSet::new();
     let key_of = |origin: &StreamSource| {
         let text = format!("{} {}", config.mirror.is_some(), origin.index_name());
