@@ -28,6 +28,22 @@ fn copies_from_one_backup_have_consumers_of_their_own() {
 }
 
 #[test]
+fn a_copy_that_is_restored_with_its_origin_goes_on_with_its_consumer() {
+    let Pair { copier: site, .. } = &mut Pair::start(LEAT_FROM_LEAT);
+    site.create("O", "workqueue");
+    site.copy("C", json!({"sources": [{"name": "O"}]}));
+    site.await_joined("C");
+    let backups = ["O", "C"].map(|name| (name, site.api.backup(name)));
+    for name in ["C", "O"] {
+        site.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+    }
+    backups.iter().for_each(|(name, (request, chunks))| site.api.restore(name, request, chunks));
+    site.publish(&numbered("O", 1..=3));
+    site.await_subjects("C", &numbered("O", 1..=3));
+    site.await_messages("O", 0);
+}
+
+#[test]
 fn a_restored_copy_does_not_fetch_what_it_has_given_away() {
     let mut pair = Pair::start(LEAT_FROM_REFERENCE);
     for name in ["file", "memory"] {

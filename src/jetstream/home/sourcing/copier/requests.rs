@@ -112,6 +112,8 @@ impl Requests {
         let kind = if is_mirror { "mirror" } else { "src" };
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
+        // Beside an origin there is only one stream of this name, and a backup of that origin has its consumer.
+        let salt = if origin.external.is_some() { salt } else { 0 };
         Self {
             origin: origin.clone(),
             is_mirror,
