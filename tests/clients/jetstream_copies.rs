@@ -25,6 +25,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_work_queue_of_another_account_is_emptied,
     a_consumer_that_is_there_brings_the_copy,
     another_consumer_brings_older_jobs_too,
+    two_consumers_of_one_origin_are_two_sources,
     consumers_with_one_deliver_subject_copy_nothing,
     a_mirror_answers_for_an_origin_that_has_gone,
 });
@@ -410,6 +411,22 @@ fn another_consumer_brings_older_jobs_too(shards: usize) {
         await_messages(&mut api, "C", copied);
         await_messages(&mut api, "Q", 15 - copied);
     }
+}
+
+fn two_consumers_of_one_origin_are_two_sources(shards: usize) {
+    let server = server(shards);
+    let mut api = JsApi::new(server.client());
+    api.expect("STREAM.CREATE.Q", &json!({ "name": "Q", "subjects": ["Q.*"], "retention": "workqueue" }));
+    let sources = ["older", "newer"].map(|name| {
+        let (to, filter) = (format!("to.{name}"), format!("Q.{name}"));
+        let config = json!({ "deliver_subject": to, "filter_subject": filter, "ack_policy": "flow_control" });
+        assert_eq!(api.create_consumer("Q", name, &config)["error"], Value::Null);
+        api.store(&filter, 5);
+        json!({ "name": "Q", "consumer": { "name": name, "deliver_subject": to } })
+    });
+    api.expect("STREAM.CREATE.C", &json!({ "name": "C", "sources": sources }));
+    await_messages(&mut api, "C", 10);
+    await_messages(&mut api, "Q", 0);
 }
 
 fn consumers_with_one_deliver_subject_copy_nothing(shards: usize) {

@@ -328,7 +328,7 @@ impl StreamConfig {
             {
                 return Err(fixed(10216, 400, "duplicate stream source consumer detected"));
             }
-            if !sources.insert((source.full_name(), source.way())) {
+            if !sources.insert((source.name_with_consumer(), source.way())) {
                 return Err(fixed(10140, 400, "duplicate source configuration detected"));
             }
         }

@@ -31,8 +31,7 @@ pub(super) struct Delivery<'a> {
 /// `Nats-Stream-Source: <stream>[:C=<consumer>] <number> <filters> <destinations> <subject> [<identity>]`.
 #[derive(Debug)]
 pub(super) struct SourceHeader {
-    stream: String,
-    /// With the configured consumer, if there is one.
+    /// The stream, with the configured consumer if there is one.
     source: String,
     filters: String,
     destinations: String,
@@ -134,44 +133,23 @@ impl<'a> MessageCopy<'a> {
 impl SourceHeader {
     pub(super) fn new(origin: &StreamSource) -> Self {
         let (filters, destinations) = origin.way();
-        Self { stream: origin.full_name().into_owned(), source: origin.name_with_consumer(), filters, destinations }
+        Self { source: origin.name_with_consumer(), filters, destinations }
     }
 
     /// The position that a message with these headers stands for; `None` if it has come from elsewhere.
     pub(super) fn read(&self, headers: &[u8]) -> Option<Position> {
         let mut words = std::str::from_utf8(header_value(headers, "Nats-Stream-Source")?).ok()?.split(' ');
-        // nats-server before 2.10 wrote two words, and an earlier Leat did not name the consumer.
+        // nats-server before 2.10 wrote two words.
         let (name, last) = (words.next()?, words.next()?.parse().ok()?);
         let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(&self.destinations));
         let identity = words.nth(1).filter(|word| is_identity(word.as_bytes())).unwrap_or_default().to_owned();
-        let is_its = (name == self.source || name == self.stream) && way == (&*self.filters, &*self.destinations);
+        let is_its = name == self.source && way == (&*self.filters, &*self.destinations);
         is_its.then_some(Position { last, identity, ..Position::default() })
     }
 
     fn line(&self, subject: &[u8], seq: u64, identity: &str) -> String {
-        let Self { source, filters, destinations, .. } = self;
+        let Self { source, filters, destinations } = self;
         let (subject, space) = (String::from_utf8_lossy(subject), if identity.is_empty() { "" } else { " " });
         format!("Nats-Stream-Source: {source} {seq} {filters} {destinations} {subject}{space}{identity}\r\n")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_copy_that_names_a_consumer_tells_only_the_position_of_that() {
-        let headers = [Some("a"), Some("b"), None].map(|name| {
-            let consumer = name.map(|name| json!({ "name": name }));
-            SourceHeader::new(&serde_json::from_value(json!({ "name": "O", "consumer": consumer })).unwrap())
-        });
-        let readers = |writer: &SourceHeader| {
-            let block = format!("NATS/1.0\r\n{}\r\n", writer.line(b"s", 7, ""));
-            headers.each_ref().map(|reader| reader.read(block.as_bytes()).is_some())
-        };
-        assert_eq!(readers(&headers[0]), [true, false, false]);
-        assert_eq!(readers(&headers[2]), [true; 3]);
     }
 }
