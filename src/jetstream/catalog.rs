@@ -432,7 +432,7 @@ impl Catalog {
         if config.origins().next().is_some() && config.closes_cycle(self.of_account(account))? {
             return Err(ApiError::stream_config("detected cycle"));
         }
-        config.check_deliver_subjects(self.of_account(account))
+        config.check_deliver_subjects(old, self.of_account(account))
     }
 
     /// A mirror that gives out the messages of a stream, which is not there itself.

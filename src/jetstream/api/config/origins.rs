@@ -341,12 +341,19 @@ impl StreamConfig {
         self.origins().filter_map(StreamSource::deliver_subject).filter(|subject| !seen.insert(*subject)).collect()
     }
 
-    /// Checks its deliver subjects against the other streams of its account.
+    /// Checks the deliver subjects that `old` did not have against the other streams of its account.
     ///
     /// # Errors
     /// One of them has the same.
-    pub(crate) fn check_deliver_subjects<'a>(&self, others: impl Iterator<Item = &'a Self>) -> Result<(), ApiError> {
-        let own: HashSet<&str> = self.origins().filter_map(StreamSource::deliver_subject).collect();
+    pub(crate) fn check_deliver_subjects<'a>(
+        &self,
+        old: Option<&Self>,
+        others: impl Iterator<Item = &'a Self>,
+    ) -> Result<(), ApiError> {
+        let mut own: HashSet<&str> = self.origins().filter_map(StreamSource::deliver_subject).collect();
+        for known in old.into_iter().flat_map(Self::origins).filter_map(StreamSource::deliver_subject) {
+            own.remove(known);
+        }
         for other in others.take_while(|_| !own.is_empty()).filter(|other| other.name != self.name) {
             if let Some(subject) = other.origins().filter_map(StreamSource::deliver_subject).find(|it| own.contains(it))
             {
