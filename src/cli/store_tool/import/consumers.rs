@@ -13,8 +13,8 @@ use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::consumer_rules::ConsumerCeilings;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::filestore;
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::api::{errors, filestore};
 
 const FOLDER: &str = "obs";
 const STATE: &str = "o.dat";
@@ -102,7 +102,7 @@ pub(super) fn read(
     consumers
 }
 
-/// `None` if it is that of a copy of the stream, which will have another one.
+/// `None` if it is that of a copy of the stream, which will have another one, or if nats-server would drop it.
 fn consumer(
     stream: &StreamConfig,
     name: String,
@@ -122,6 +122,11 @@ fn consumer(
         serde_json::from_value(Value::Object(config)).map_err(|error| error.to_string())?;
     config.num_replicas = config.num_replicas.min(1);
     let checked = config.clone().checked(stream, None, &ConsumerCeilings::default(), false);
+    // The stream has taken that subject since, and nats-server drops the consumer at its start too.
+    if checked.as_ref().is_err_and(|error| *error == errors::DELIVER_CYCLE) {
+        damages.add(path, "it delivers into its own stream; the consumer is left out");
+        return Ok(None);
+    }
     checked.map_err(|error| error.description.into_owned())?;
     let file = path.join(STATE);
     // Versions before 2.11 write it when something has been delivered.
