@@ -1,6 +1,7 @@
 //! Copies that are restored from a backup.
 
 use super::*;
+use crate::support::{PATIENCE, wait_until};
 
 /// The second has the name, account, domain and time of creation of the first, as an edge server made from its backup has.
 #[test]
@@ -28,19 +29,27 @@ fn copies_from_one_backup_have_consumers_of_their_own() {
 }
 
 #[test]
-fn a_copy_that_is_restored_with_its_origin_goes_on_with_its_consumer() {
+fn a_copy_that_is_restored_with_a_later_backup_of_its_origin_replaces_its_consumer() {
     let Pair { copier: site, .. } = &mut Pair::start(LEAT_FROM_LEAT);
-    site.create("O", "workqueue");
+    site.create("O", "interest");
+    assert_eq!(site.api.create_consumer("O", "idle", &json!({}))["error"], Value::Null);
     site.copy("C", json!({"sources": [{"name": "O"}]}));
     site.await_joined("C");
-    let backups = ["O", "C"].map(|name| (name, site.api.backup(name)));
-    for name in ["C", "O"] {
-        site.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+    // The second time the stream has a salt.
+    for last in [3, 6] {
+        let of_copy = site.api.backup("C");
+        site.publish(&numbered("O", last - 2..=last));
+        site.await_subjects("C", &numbered("O", 1..=last));
+        let of_origin = site.api.backup("O");
+        for name in ["C", "O"] {
+            site.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+        }
+        for (name, (request, chunks)) in [("O", of_origin), ("C", of_copy)] {
+            site.api.restore(name, &request, &chunks);
+        }
+        site.await_subjects("C", &numbered("O", 1..=last));
+        wait_until("one consumer is deleted", PATIENCE, || site.api.stream_state("O")["consumer_count"] == 2);
     }
-    backups.iter().for_each(|(name, (request, chunks))| site.api.restore(name, request, chunks));
-    site.publish(&numbered("O", 1..=3));
-    site.await_subjects("C", &numbered("O", 1..=3));
-    site.await_messages("O", 0);
 }
 
 #[test]

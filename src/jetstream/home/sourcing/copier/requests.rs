@@ -112,8 +112,6 @@ impl Requests {
         let kind = if is_mirror { "mirror" } else { "src" };
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
-        // Beside an origin there is only one stream of this name, and a backup of that origin has its consumer.
-        let salt = if origin.external.is_some() { salt } else { 0 };
         Self {
             origin: origin.clone(),
             is_mirror,
@@ -136,7 +134,7 @@ impl Requests {
         ApiError { code: 500, err_code: if self.is_mirror { 10029 } else { 10045 }, description: why.into().into() }
     }
 
-    pub(super) fn sourcing_name(&self) -> String {
+    pub(crate) fn sourcing_name(&self) -> String {
         format!("JS_{}_{:016x}", if self.is_mirror { "MIRROR" } else { "SRC" }, self.id)
     }
 
