@@ -33,6 +33,8 @@ pub(super) struct Delivery<'a> {
 pub(super) struct SourceHeader {
     /// The stream, with the configured consumer if there is one.
     source: String,
+    /// The stream alone, if that tells the source from the others: an earlier Leat did not name the consumer.
+    stream: Option<String>,
     filters: String,
     destinations: String,
 }
@@ -131,9 +133,11 @@ impl<'a> MessageCopy<'a> {
 }
 
 impl SourceHeader {
-    pub(super) fn new(origin: &StreamSource) -> Self {
+    /// `has_twin` if another source of the stream differs from `origin` only in its consumer.
+    pub(super) fn new(origin: &StreamSource, has_twin: bool) -> Self {
         let (filters, destinations) = origin.way();
-        Self { source: origin.name_with_consumer(), filters, destinations }
+        let stream = (!has_twin).then(|| origin.full_name().into_owned());
+        Self { source: origin.name_with_consumer(), stream, filters, destinations }
     }
 
     /// The position that a message with these headers stands for; `None` if it has come from elsewhere.
@@ -143,13 +147,35 @@ impl SourceHeader {
         let (name, last) = (words.next()?, words.next()?.parse().ok()?);
         let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(&self.destinations));
         let identity = words.nth(1).filter(|word| is_identity(word.as_bytes())).unwrap_or_default().to_owned();
-        let is_its = name == self.source && way == (&*self.filters, &*self.destinations);
+        let is_its = (name == self.source || Some(name) == self.stream.as_deref())
+            && way == (&*self.filters, &*self.destinations);
         is_its.then_some(Position { last, identity, ..Position::default() })
     }
 
     fn line(&self, subject: &[u8], seq: u64, identity: &str) -> String {
-        let Self { source, filters, destinations } = self;
+        let Self { source, filters, destinations, .. } = self;
         let (subject, space) = (String::from_utf8_lossy(subject), if identity.is_empty() { "" } else { " " });
         format!("Nats-Stream-Source: {source} {seq} {filters} {destinations} {subject}{space}{identity}\r\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_tells_the_position_of_no_other_consumer() {
+        let headers = [(Some("a"), false), (Some("b"), true), (None, true)].map(|(name, has_twin)| {
+            let consumer = name.map(|name| json!({ "name": name }));
+            SourceHeader::new(&serde_json::from_value(json!({ "name": "O", "consumer": consumer })).unwrap(), has_twin)
+        });
+        let readers = |writer: &SourceHeader| {
+            let block = format!("NATS/1.0\r\n{}\r\n", writer.line(b"s", 7, ""));
+            headers.each_ref().map(|reader| reader.read(block.as_bytes()).is_some())
+        };
+        assert_eq!(readers(&headers[0]), [true, false, false]);
+        assert_eq!(readers(&headers[2]), [true, false, true]);
     }
 }

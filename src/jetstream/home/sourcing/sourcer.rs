@@ -50,9 +50,8 @@ pub(super) struct Surroundings<'a> {
 
 impl Sourcer {
     /// `last` is the last number of the stream that copies.
-    pub(super) fn new(key: u64, copier: Copier, is_mirror: bool, last: u64) -> Self {
-        let origin = copier.origin();
-        let (mappings, header) = (origin.mappings(), (!is_mirror).then(|| SourceHeader::new(origin)));
+    pub(super) fn new(key: u64, copier: Copier, header: Option<SourceHeader>, last: u64) -> Self {
+        let mappings = copier.origin().mappings();
         let search = copier.position().searched.map(|_| last);
         Self { key, copier, mappings, header, search, armed: None }
     }

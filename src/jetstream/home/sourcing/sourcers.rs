@@ -1,10 +1,12 @@
 //! The sourcers of one stream: which there are as its configuration changes, and which of them a message is for.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::RandomState;
 
 use super::copier::{Action, Copier, Owner, Requests, Saved};
+use super::copy::SourceHeader;
 use super::sourcer::{Routes, Sourcer, Surroundings};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
@@ -49,6 +51,13 @@ pub(in crate::jetstream::home) fn keys_of(config: &StreamConfig) -> Vec<u64> {
     config.origins().map(key_of).collect()
 }
 
+/// The streams and ways of sources that differ only in their consumers.
+fn twins_of(config: &StreamConfig) -> HashSet<(Cow<'_, str>, (String, String))> {
+    let mut seen = HashSet::new();
+    let all = config.sources.iter().map(|source| (source.full_name(), source.way()));
+    all.filter(|source| !seen.insert(source.clone())).collect()
+}
+
 impl Sourcers {
     /// Brings the sourcers in line with the configuration of `owner`. Those whose origins are unchanged notice nothing.
     pub(super) fn configure(
@@ -81,6 +90,7 @@ impl Sourcers {
         };
         let is_found = matches!(occasion, Occasion::Found(_));
         let counts = is_found.then(|| Counts::of(owner));
+        let twins = twins_of(owner.config);
         let earlier_salt = self.earlier_salt.take();
         for key in self.keys.clone() {
             if self.by_key.contains_key(&key) {
@@ -95,6 +105,7 @@ impl Sourcers {
                 let place = free.max_by_key(|(_, old)| likeness(old))?.0;
                 Some(of_stream.remove(place))
             });
+            let (is_new, has_twin) = (predecessor.is_none(), twins.contains(&(origin.full_name(), origin.way())));
             let keeps_consumer =
                 predecessor.as_ref().is_some_and(|old| consumer_of(old.copier.origin()) == consumer_of(origin));
             let mut saved = match predecessor {
@@ -108,7 +119,8 @@ impl Sourcers {
                 saved.consumers.push(Requests::new(&Owner { salt, ..*owner }, origin, key).sourcing_name());
             }
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
-            if origin.consumer.is_some() && !keeps_consumer && !is_found {
+            // Nor can a new source tell its copies from those that an earlier Leat has made for its twin.
+            if !is_found && (origin.consumer.is_some() && !keeps_consumer || is_new && has_twin) {
                 saved.position = Position::default();
             }
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
@@ -124,7 +136,8 @@ impl Sourcers {
             if is_barred(origin) {
                 copier.bar("another source has the same deliver subject");
             }
-            let mut sourcer = Box::new(Sourcer::new(key, copier, is_mirror, last));
+            let header = (!is_mirror).then(|| SourceHeader::new(origin, has_twin));
+            let mut sourcer = Box::new(Sourcer::new(key, copier, header, last));
             sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
             self.by_key.insert(key, sourcer);
         }
