@@ -100,7 +100,10 @@ impl Sourcers {
             let predecessor = leaving.get_mut(&*origin.full_name()).and_then(|of_stream| {
                 // One with a key that stays waits for its own successor.
                 let is_free = |old: &Sourcer| old.key == key || !origins.contains_key(&old.key);
-                let likeness = |old: &Sourcer| (old.key == key, old.copier.origin().filters() == origin.filters());
+                let likeness = |old: &Sourcer| {
+                    let before = old.copier.origin();
+                    (old.key == key, consumer_of(before) == consumer_of(origin), before.filters() == origin.filters())
+                };
                 let free = of_stream.iter().enumerate().filter(|(_, old)| is_free(old)).take(CANDIDATES_MAX);
                 let place = free.max_by_key(|(_, old)| likeness(old))?.0;
                 Some(of_stream.remove(place))
