@@ -107,8 +107,6 @@ struct ArchivedState<'a> {
     created: WireTime,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     positions: ArchivedPositions,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    salt: Option<u64>,
 }
 
 impl Backup {
@@ -192,12 +190,11 @@ impl Home {
             return self.leader.answers.refuse(context, &asker, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
-        let (stream, config, created, salt) =
-            (entry.config.name.clone(), entry.config.clone(), entry.created, entry.salt);
+        let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.created);
         self.leader.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, asker.account, &stream, &state);
         let mut archive = ArchiveWriter::new();
-        let archived = ArchivedState { state: &state, created: WireTime(Some(created)), positions, salt };
+        let archived = ArchivedState { state: &state, created: WireTime(Some(created)), positions };
         let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");
         let time = context.now.time();
         archive.add(&ArchiveEntry { name: STATE, time, payload: &json, ..ArchiveEntry::default() });

@@ -1,7 +1,6 @@
 //! Copies that are restored from a backup.
 
 use super::*;
-use crate::support::{PATIENCE, wait_until};
 
 /// The second has the name, account, domain and time of creation of the first, as an edge server made from its backup has.
 #[test]
@@ -29,13 +28,12 @@ fn copies_from_one_backup_have_consumers_of_their_own() {
 }
 
 #[test]
-fn a_copy_that_is_restored_with_a_later_backup_of_its_origin_replaces_its_consumer() {
+fn a_copy_that_is_restored_with_a_later_backup_of_its_origin_lacks_nothing() {
     let Pair { copier: site, .. } = &mut Pair::start(LEAT_FROM_LEAT);
     site.create("O", "interest");
     assert_eq!(site.api.create_consumer("O", "idle", &json!({}))["error"], Value::Null);
     site.copy("C", json!({"sources": [{"name": "O"}]}));
     site.await_joined("C");
-    // The second time the stream has a salt.
     for last in [3, 6] {
         let of_copy = site.api.backup("C");
         site.publish(&numbered("O", last - 2..=last));
@@ -48,7 +46,7 @@ fn a_copy_that_is_restored_with_a_later_backup_of_its_origin_replaces_its_consum
             site.api.restore(name, &request, &chunks);
         }
         site.await_subjects("C", &numbered("O", 1..=last));
-        wait_until("one consumer is deleted", PATIENCE, || site.api.stream_state("O")["consumer_count"] == 2);
+        assert_eq!(site.api.stream_state("O")["consumer_count"], 2);
     }
 }
 

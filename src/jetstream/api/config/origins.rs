@@ -19,6 +19,9 @@ use crate::shard::service::purpose::ApiSubject;
 /// The header of requests and answers with the identity of a stream.
 pub(crate) const IDENTITY_HEADER: &str = "Nats-Stream-Identity";
 
+/// The member of a sourcing consumer's metadata with the last message that its copier had when it asked.
+pub(crate) const COPIED_METADATA: &str = "leat.copied";
+
 /// What becomes of a subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]

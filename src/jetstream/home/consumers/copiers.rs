@@ -18,7 +18,7 @@ use super::push::Push;
 use super::{ConsumerEntry, ceilings, random_name};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
-use crate::jetstream::api::config::origins::{IDENTITY_HEADER, reference_hash};
+use crate::jetstream::api::config::origins::{COPIED_METADATA, IDENTITY_HEADER, reference_hash};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
@@ -91,13 +91,16 @@ impl Home {
         context.store.force(context.now, Operation::ResetConsumer { key, seq }).after
     }
 
-    /// A copier that asks for its consumer again gets all that it has not acknowledged once more, and in order.
+    /// A copier that asks for its consumer again gets all that it has not acknowledged once more, and in order. One
+    /// that was restored from an older backup than this stream has less than it has acknowledged, and says so.
     pub(super) fn rewind_if_sourcing(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
-        if !self.consumers[&key].config.sourcing {
+        let config = &self.consumers[&key].config;
+        if !config.sourcing {
             return Pending::NONE;
         }
+        let copied = config.metadata.get(COPIED_METADATA).and_then(|seq| seq.parse().ok()).unwrap_or(u64::MAX);
         let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
-        self.reset_consumer(context, key, floor + 1)
+        self.reset_consumer(context, key, floor.min(copied) + 1)
     }
 
     /// A stream is about to get the retention `interest`. An ephemeral consumer would then remove each message by sending

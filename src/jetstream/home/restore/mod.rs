@@ -123,7 +123,7 @@ impl Home {
 
     /// Adds the rest of the archive to a stream that has all its messages, and serves it.
     fn finish_restore(&mut self, context: &mut Context<'_>, of: Incarnation, contents: Contents) {
-        let Contents { account, created, salt, last, consumers } = contents;
+        let Contents { account, created, last, consumers } = contents;
         // Numbers of messages that are gone are not given again.
         self.skip_to(context, of, last);
         let mut pending = Pending::NONE;
@@ -135,7 +135,6 @@ impl Home {
         }
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
         (entry.created, entry.salt) = (created, Some(context.random.u64(..)));
-        entry.intake.sourcers.earlier_salt = Some(salt);
         let config = entry.config.clone();
         let record = StreamRecord { salt: entry.salt, ..StreamRecord::new(&entry.account_name, created, &config) };
         let first_seq = Some(context.draft(of).config().first_seq);

@@ -75,8 +75,6 @@ pub(super) struct Contents {
     pub(super) account: AccountNo,
     /// When the stream was created.
     pub(super) created: Time,
-    /// The salt that it had.
-    pub(super) salt: u64,
     /// The last number that the stream had given, and when.
     pub(super) last: Stamp,
     /// What the entries of its consumers hold, by their names.
@@ -92,8 +90,6 @@ struct KnownState {
     created: WireTime,
     #[serde(default)]
     positions: ArchivedPositions,
-    #[serde(default)]
-    salt: u64,
 }
 
 /// Why a restore has stopped.
@@ -132,7 +128,7 @@ impl From<Rejection> for Halt {
 impl Unpacker {
     pub(super) fn new(account: AccountNo, config: &StreamConfig, begun: Time) -> Self {
         let last = Stamp { seq: 0, time: begun };
-        let contents = Contents { account, created: begun, salt: 0, last, consumers: IndexMap::new() };
+        let contents = Contents { account, created: begun, last, consumers: IndexMap::new() };
         let keys = keys_of(config);
         Self {
             source_keys: config.sources.iter().map(StreamSource::index_name).zip(keys.iter().copied()).rev().collect(),
@@ -205,7 +201,7 @@ impl Contents {
         }
         // A position may come from the header of a copy, which may say anything.
         state.positions.retain(|_, position| position.last <= SEQ_MAX && is_identity(position.identity.as_bytes()));
-        (self.created, self.salt) = (state.created.0.unwrap_or(self.created), state.salt);
+        self.created = state.created.0.unwrap_or(self.created);
         self.last = Stamp { seq: state.last_seq, time: state.last_ts.0.filter(|time| *time >= 0).unwrap_or(begun) };
         Ok(state.positions)
     }

@@ -24,8 +24,6 @@ pub(in crate::jetstream::home) struct Sourcers {
     pub(super) routes: Routes,
     /// The positions from a backup, until the sourcers begin: a stream in memory has no notes.
     pub(super) restored: ArchivedPositions,
-    /// The salt of the stream that the backup was made of, likewise.
-    pub(in crate::jetstream::home) earlier_salt: Option<u64>,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
 }
@@ -91,7 +89,6 @@ impl Sourcers {
         let is_found = matches!(occasion, Occasion::Found(_));
         let counts = is_found.then(|| Counts::of(owner));
         let twins = twins_of(owner.config);
-        let earlier_salt = self.earlier_salt.take();
         for key in self.keys.clone() {
             if self.by_key.contains_key(&key) {
                 continue;
@@ -116,11 +113,6 @@ impl Sourcers {
                 None => recall(context, home, owner, origin, key, counts.as_ref()),
             };
             saved.position = self.restored.remove(&key).unwrap_or(saved.position);
-            // Beside an origin there is only one stream of this name. So a consumer that has served it before the restore,
-            // and that a backup of the origin brings back, is replaced. It may be ahead of this copy, and cannot be used.
-            if let Some(salt) = earlier_salt.filter(|_| origin.external.is_none() && origin.consumer.is_none()) {
-                saved.consumers.push(Requests::new(&Owner { salt, ..*owner }, origin, key).sourcing_name());
-            }
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
             // Nor can a new source tell its copies from those that an earlier Leat has made for its twin.
             if !is_found && (origin.consumer.is_some() && !keeps_consumer || is_new && has_twin) {

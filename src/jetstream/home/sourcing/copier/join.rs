@@ -212,7 +212,12 @@ impl Copier {
             (Dialect::Basic, Some(RetentionPolicy::Interest)) => {
                 let name = self.requests.name(Kind::Holder, &mut self.random);
                 self.note_consumer(&name, out);
-                self.ask(now, Step::Hold, self.requests.create(Kind::Holder, &name, "", Start::First), out);
+                self.ask(
+                    now,
+                    Step::Hold,
+                    self.requests.create(Kind::Holder, &name, "", Start::First, &self.position),
+                    out,
+                );
             }
             (Dialect::Basic, Some(RetentionPolicy::WorkQueue)) => {
                 // Such a queue keeps its messages without consumers, and admits only one for each subject.
@@ -239,7 +244,7 @@ impl Copier {
             Kind::Sourcing => unacknowledged.map_or(self.requests.start(&self.position), |floor| Start::Seq(floor + 1)),
             _ => self.requests.start(&self.position),
         };
-        let mut request = self.requests.create(kind, &name, &subject, start);
+        let mut request = self.requests.create(kind, &name, &subject, start, &self.position);
         match kind {
             Kind::Sourcing => {
                 let level = if self.dialect == Dialect::Identity { 5 } else { 4 };

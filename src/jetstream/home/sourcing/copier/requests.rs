@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{PROBE_NS, Position, RETRY_NS_MAX};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer_rules::COPIER;
-use crate::jetstream::api::config::origins::{IDENTITY_HEADER, StreamSource, reference_hash};
+use crate::jetstream::api::config::origins::{COPIED_METADATA, IDENTITY_HEADER, StreamSource, reference_hash};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
@@ -112,6 +112,8 @@ impl Requests {
         let kind = if is_mirror { "mirror" } else { "src" };
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
+        // Beside an origin there is only one stream of this name, and a backup of that origin has its consumer.
+        let salt = if origin.external.is_some() { salt } else { 0 };
         Self {
             origin: origin.clone(),
             is_mirror,
@@ -134,7 +136,7 @@ impl Requests {
         ApiError { code: 500, err_code: if self.is_mirror { 10029 } else { 10045 }, description: why.into().into() }
     }
 
-    pub(crate) fn sourcing_name(&self) -> String {
+    pub(super) fn sourcing_name(&self) -> String {
         format!("JS_{}_{:016x}", if self.is_mirror { "MIRROR" } else { "SRC" }, self.id)
     }
 
@@ -170,8 +172,8 @@ impl Requests {
         self.request("STREAM.INFO", "", String::new())
     }
 
-    /// Makes a consumer, or moves a durable one to `deliver_subject`.
-    pub(super) fn create(&self, kind: Kind, name: &str, deliver_subject: &str, start: Start) -> Request {
+    /// Makes a consumer, or moves a durable one to `deliver_subject`. `at` is where the copy is.
+    pub(super) fn create(&self, kind: Kind, name: &str, deliver_subject: &str, start: Start, at: &Position) -> Request {
         let mut config = match kind {
             Kind::Sourcing | Kind::Ephemeral => json!({
                 "direct": true, "ack_policy": "none", "ack_wait": 22 * 3600 * HEARTBEAT_NS, "max_deliver": 1,
@@ -183,6 +185,13 @@ impl Requests {
             }
         };
         (config["name"], config["metadata"]) = (json!(name), self.metadata.clone());
+        // An origin beside the copy is of Leat, and may have been restored with a consumer that is further.
+        match self.start(at) {
+            _ if self.origin.external.is_some() => {}
+            Start::First => config["metadata"][COPIED_METADATA] = json!("0"),
+            Start::Seq(next) => config["metadata"][COPIED_METADATA] = json!((next - 1).to_string()),
+            Start::Time(_) => {}
+        }
         match kind {
             Kind::Sourcing => config["sourcing"] = json!(true),
             Kind::Ephemeral => config["mem_storage"] = json!(true),
