@@ -26,7 +26,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_consumer_that_is_there_brings_the_copy,
     another_consumer_brings_older_jobs_too,
     two_consumers_of_one_origin_are_two_sources,
-    a_source_goes_on_when_one_with_a_consumer_leaves,
+    a_source_goes_on_when_one_with_a_consumer_comes_or_leaves,
     consumers_with_one_deliver_subject_copy_nothing,
     a_mirror_answers_for_an_origin_that_has_gone,
 });
@@ -430,7 +430,7 @@ fn two_consumers_of_one_origin_are_two_sources(shards: usize) {
     await_messages(&mut api, "Q", 0);
 }
 
-fn a_source_goes_on_when_one_with_a_consumer_leaves(shards: usize) {
+fn a_source_goes_on_when_one_with_a_consumer_comes_or_leaves(shards: usize) {
     let server = server(shards);
     if !server.is_leat() {
         return;
@@ -441,7 +441,9 @@ fn a_source_goes_on_when_one_with_a_consumer_leaves(shards: usize) {
     api.store("O.early", 3);
     let plain = |dest: &str| json!({ "name": "O", "subject_transforms": [{ "src": ">", "dest": dest }] });
     let other = json!({ "name": "O", "consumer": { "name": "c", "deliver_subject": "to" } });
-    api.expect("STREAM.CREATE.C", &json!({ "name": "C", "sources": [plain("x.>"), other] }));
+    api.expect("STREAM.CREATE.C", &json!({ "name": "C", "sources": [plain("w.>")] }));
+    await_messages(&mut api, "C", 3);
+    api.expect("STREAM.UPDATE.C", &json!({ "name": "C", "sources": [other, plain("x.>")] }));
     await_messages(&mut api, "C", 6);
     api.expect("STREAM.UPDATE.C", &json!({ "name": "C", "sources": [plain("y.>")] }));
     api.store("O.late", 1);

@@ -1,7 +1,7 @@
 //! The sourcers of one stream: which there are as its configuration changes, and which of them a message is for.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use foldhash::fast::RandomState;
 
@@ -49,6 +49,37 @@ pub(in crate::jetstream::home) fn keys_of(config: &StreamConfig) -> Vec<u64> {
     config.origins().map(key_of).collect()
 }
 
+/// Gives the origins that are `coming`, by their keys, the sourcers whose places they take. Also returns those that end.
+///
+/// The most alike are paired first. A successor deletes the consumers of its predecessor, so one that took the
+/// predecessor of another would let an interest stream drop the messages of that one.
+fn pair(
+    mut leaving: Vec<Box<Sourcer>>,
+    coming: &[(u64, &StreamSource)],
+) -> (HashMap<u64, Box<Sourcer>>, Vec<Box<Sourcer>>) {
+    let likenesses: [fn(u64, &StreamSource) -> String; 4] = [
+        |key, _| key.to_string(),
+        |_, origin| format!("{} {:?}", origin.name_with_consumer(), origin.filters()),
+        |_, origin| origin.name_with_consumer(),
+        |_, origin| origin.full_name().into_owned(),
+    ];
+    let mut predecessors = HashMap::new();
+    for likeness in likenesses {
+        let mut alike: BTreeMap<String, VecDeque<Box<Sourcer>>> = BTreeMap::new();
+        for old in leaving {
+            alike.entry(likeness(old.key, old.copier.origin())).or_default().push_back(old);
+        }
+        for (key, origin) in coming {
+            if !alike.is_empty() && !predecessors.contains_key(key) {
+                let old = alike.get_mut(&likeness(*key, origin)).and_then(VecDeque::pop_front);
+                predecessors.extend(old.map(|old| (*key, old)));
+            }
+        }
+        leaving = alike.into_values().flatten().collect();
+    }
+    (predecessors, leaving)
+}
+
 /// The streams and ways of sources that differ only in their consumers.
 fn twins_of(config: &StreamConfig) -> HashSet<(Cow<'_, str>, (String, String))> {
     let mut seen = HashSet::new();
@@ -74,14 +105,11 @@ impl Sourcers {
             let copier = &by_key[key].copier;
             origins.get(key).is_none_or(|origin| copier.origin() != *origin || copier.is_barred() != is_barred(origin))
         };
-        // By the stream that they copy.
-        let mut leaving: HashMap<String, Vec<Box<Sourcer>>> = HashMap::new();
-        for key in std::mem::replace(&mut self.keys, keys) {
-            if is_changed(&key, &self.by_key) {
-                let sourcer = self.by_key.remove(&key).expect("each key has its sourcer");
-                leaving.entry(sourcer.copier.origin().full_name().into_owned()).or_default().push(sourcer);
-            }
-        }
+        let changed = std::mem::replace(&mut self.keys, keys).into_iter().filter(|key| is_changed(key, &self.by_key));
+        let changed = changed.collect::<Vec<_>>().into_iter();
+        let leaving = changed.map(|key| self.by_key.remove(&key).expect("each key has its sourcer")).collect();
+        let coming = self.keys.iter().filter(|key| !self.by_key.contains_key(key)).map(|key| (*key, origins[key]));
+        let (mut predecessors, ending) = pair(leaving, &coming.collect::<Vec<_>>());
         let after = match occasion {
             Occasion::Found(after) => after.max(context.store.pending_of(home.of, context.draft(home.of).last_seq())),
             Occasion::Configured(after) => after,
@@ -94,17 +122,7 @@ impl Sourcers {
                 continue;
             }
             let origin = origins[&key];
-            let predecessor = leaving.get_mut(&*origin.full_name()).and_then(|of_stream| {
-                // One with a key that stays waits for its own successor.
-                let is_free = |old: &Sourcer| old.key == key || !origins.contains_key(&old.key);
-                let likeness = |old: &Sourcer| {
-                    let before = old.copier.origin();
-                    (old.key == key, consumer_of(before) == consumer_of(origin), before.filters() == origin.filters())
-                };
-                let free = of_stream.iter().enumerate().filter(|(_, old)| is_free(old)).take(CANDIDATES_MAX);
-                let place = free.max_by_key(|(_, old)| likeness(old))?.0;
-                Some(of_stream.remove(place))
-            });
+            let predecessor = predecessors.remove(&key);
             let (is_new, has_twin) = (predecessor.is_none(), twins.contains(&(origin.full_name(), origin.way())));
             let keeps_consumer =
                 predecessor.as_ref().is_some_and(|old| consumer_of(old.copier.origin()) == consumer_of(origin));
@@ -136,7 +154,7 @@ impl Sourcers {
             sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
             self.by_key.insert(key, sourcer);
         }
-        leaving.into_values().flatten().for_each(|sourcer| self.end(context, home, sourcer, after));
+        ending.into_iter().for_each(|sourcer| self.end(context, home, sourcer, after));
         home.positions.retain(context, home.of, &self.keys.iter().copied().collect());
     }
 
@@ -212,9 +230,6 @@ impl Sourcers {
 fn consumer_of(origin: &StreamSource) -> Option<&str> {
     origin.consumer.as_ref().map(|consumer| &*consumer.name)
 }
-
-/// A new source looks for its predecessor among so many that leave, so that an update does not take quadratic time.
-const CANDIDATES_MAX: usize = 16;
 
 /// How many sources of a stream that was found share a name, and how many the name of a position of an earlier Leat.
 struct Counts<'a> {
