@@ -233,7 +233,14 @@ impl Copier {
     }
 
     fn create(&mut self, now: Tick, kind: Kind, out: &mut Vec<Action>) {
-        let name = self.requests.name(kind, &mut self.random);
+        let mut name = self.requests.name(kind, &mut self.random);
+        // Such an origin checks no identity. If the request reaches a stream that was created again, the consumer has a
+        // start that is not meant for that stream, and keeps it: so it must not be the one that serves it.
+        let may_hold = self.retention.is_some_and(|retention| retention != RetentionPolicy::Limits);
+        if kind == Kind::Sourcing && self.dialect == Dialect::Sourcing && may_hold {
+            name = format!("{name}_{:08x}", xxhash_rust::xxh3::xxh3_64(self.position.identity.as_bytes()) as u32);
+            self.note_consumer(&name, out);
+        }
         let subject = self.requests.deliver_subject(&mut self.random);
         let unacknowledged = self.position.floor.filter(|floor| *floor < self.position.last);
         let start = match kind {
