@@ -238,7 +238,7 @@ impl Copier {
         // start that is not meant for that stream, and keeps it: so it must not be the one that serves it.
         let may_hold = self.retention.is_some_and(|retention| retention != RetentionPolicy::Limits);
         if kind == Kind::Sourcing && self.dialect == Dialect::Sourcing && may_hold {
-            name = format!("{name}_{:08x}", xxhash_rust::xxh3::xxh3_64(self.position.identity.as_bytes()) as u32);
+            name = self.requests.sourcing_name_at(&self.position.identity);
             self.note_consumer(&name, out);
         }
         let subject = self.requests.deliver_subject(&mut self.random);

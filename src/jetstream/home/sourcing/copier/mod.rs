@@ -25,6 +25,7 @@ mod session;
 
 use self::answer::Answer;
 use self::join::{Asking, Dialect};
+use self::requests::Kind;
 pub(crate) use self::requests::{Owner, Request, Requests};
 use self::session::Session;
 use crate::base::clock::Tick;
@@ -104,6 +105,8 @@ pub(crate) struct Copier {
     /// The ephemeral consumer of the last session. It stays until the next is there: should its stream get the retention
     /// `interest` meanwhile, it holds what is not copied.
     ephemeral: Option<String>,
+    /// It has had a session.
+    has_joined: bool,
     /// What commits the last copy.
     after: Pending,
     stage: Stage,
@@ -158,6 +161,7 @@ impl Copier {
             position: saved.position,
             consumers: saved.consumers,
             ephemeral: None,
+            has_joined: false,
             after,
             stage: Stage::Resting { since: now },
             probe: None,
@@ -284,6 +288,7 @@ impl Copier {
         // The answer that would have put it on the list may be under way.
         if self.origin().consumer.is_none() {
             self.remember(&self.requests.sourcing_name());
+            self.guess_consumers();
         }
         Saved { position: self.position.clone(), consumers: self.consumers.clone() }
     }
@@ -292,6 +297,19 @@ impl Copier {
     pub(crate) fn end(&mut self, after: Pending, out: &mut Vec<Action>) {
         for name in self.suspend(out).consumers {
             self.delete_consumer(&name, after, out);
+        }
+    }
+
+    /// A crash may have taken the name of a consumer at an older origin off the list, and only a join puts it back. The
+    /// guesses leave room for the names that are known.
+    fn guess_consumers(&mut self) {
+        if self.has_joined || self.origin().external.is_none() || self.consumers.len() > CONSUMERS_MAX / 4 {
+            return;
+        }
+        self.remember(&self.requests.sourcing_name_at(&self.position.identity));
+        for kind in [Kind::FlowAcks, Kind::ExplicitAcks, Kind::Holder] {
+            let name = self.requests.name(kind, &mut self.random);
+            self.remember(&name);
         }
     }
 

@@ -140,6 +140,11 @@ impl Requests {
         format!("JS_{}_{:016x}", if self.is_mirror { "MIRROR" } else { "SRC" }, self.id)
     }
 
+    /// The name for the stream with this identity alone.
+    pub(super) fn sourcing_name_at(&self, identity: &str) -> String {
+        format!("{}_{:08x}", self.sourcing_name(), xxhash_rust::xxh3::xxh3_64(identity.as_bytes()) as u32)
+    }
+
     /// Each kind has its own name, since no server turns one into another.
     pub(super) fn name(&self, kind: Kind, random: &mut fastrand::Rng) -> String {
         match kind {

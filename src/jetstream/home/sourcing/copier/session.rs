@@ -153,6 +153,7 @@ impl Copier {
     pub(super) fn begin_session(&mut self, now: Tick, session: Session, out: &mut Vec<Action>) {
         out.push(Action::Subscribe(session.subject.clone()));
         self.delete_ephemeral(out);
+        self.has_joined = true;
         (self.stage, self.heard, self.due) = (Stage::Copying(Box::new(session)), Some(now), now);
     }
 
