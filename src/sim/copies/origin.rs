@@ -151,7 +151,9 @@ impl Origin {
     }
 
     pub(super) fn create_again(&mut self, now: Tick, retention: RetentionPolicy) {
-        (self.created, self.retention, self.last, self.is_followed) = (calendar(now), retention, 0, false);
+        // No two streams are created in the same nanosecond.
+        self.created = calendar(now).max(self.created + 1);
+        (self.retention, self.last, self.is_followed) = (retention, 0, false);
         self.messages.clear();
         self.consumers.clear();
     }
