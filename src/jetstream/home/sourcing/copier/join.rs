@@ -238,6 +238,8 @@ impl Copier {
         // start that is not meant for that stream, and keeps it: so it must not be the one that serves it.
         let may_hold = self.retention.is_some_and(|retention| retention != RetentionPolicy::Limits);
         if kind == Kind::Sourcing && self.dialect == Dialect::Sourcing && may_hold {
+            // A request that was meant for a stream with limits may have made one with the plain name.
+            self.note_consumer(&name, out);
             name = self.requests.sourcing_name_at(&self.position.identity);
             self.note_consumer(&name, out);
         }
