@@ -32,8 +32,9 @@ fn a_copy_that_is_restored_with_a_later_backup_of_its_origin_lacks_nothing() {
     let Pair { copier: site, .. } = &mut Pair::start(LEAT_FROM_LEAT);
     site.create("O", "interest");
     assert_eq!(site.api.create_consumer("O", "idle", &json!({}))["error"], Value::Null);
-    site.copy("C", json!({"sources": [{"name": "O"}]}));
+    site.copy("C", json!({"sources": [{"name": "O", "opt_start_time": "2001-01-01T00:00:00Z"}]}));
     site.await_joined("C");
+    // The first time it has copied nothing.
     for last in [3, 6] {
         let of_copy = site.api.backup("C");
         site.publish(&numbered("O", last - 2..=last));

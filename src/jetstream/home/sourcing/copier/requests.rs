@@ -191,11 +191,13 @@ impl Requests {
         };
         (config["name"], config["metadata"]) = (json!(name), self.metadata.clone());
         // An origin beside the copy is of Leat, and may have been restored with a consumer that is further.
-        match self.start(at) {
-            _ if self.origin.external.is_some() => {}
-            Start::First => config["metadata"][COPIED_METADATA] = json!("0"),
-            Start::Seq(next) => config["metadata"][COPIED_METADATA] = json!((next - 1).to_string()),
-            Start::Time(_) => {}
+        let copied = match self.start(at) {
+            Start::First => Some(0),
+            Start::Seq(next) => Some(next - 1),
+            Start::Time(_) => at.floor,
+        };
+        if let Some(copied) = copied.filter(|_| self.origin.external.is_none()) {
+            config["metadata"][COPIED_METADATA] = json!(copied.to_string());
         }
         match kind {
             Kind::Sourcing => config["sourcing"] = json!(true),
