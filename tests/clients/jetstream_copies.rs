@@ -27,6 +27,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     another_consumer_brings_older_jobs_too,
     two_consumers_of_one_origin_are_two_sources,
     a_source_goes_on_when_one_with_a_consumer_comes_or_leaves,
+    sources_that_are_merged_keep_what_was_held_for_them,
     consumers_with_one_deliver_subject_copy_nothing,
     a_mirror_answers_for_an_origin_that_has_gone,
 });
@@ -449,6 +450,27 @@ fn a_source_goes_on_when_one_with_a_consumer_comes_or_leaves(shards: usize) {
     api.store("O.late", 1);
     await_messages(&mut api, "C", 7);
     assert_eq!(api.expect("STREAM.MSG.GET.C", &json!({ "seq": 7 }))["message"]["subject"], "y.O.late");
+}
+
+fn sources_that_are_merged_keep_what_was_held_for_them(shards: usize) {
+    let server = server(shards);
+    if !server.is_leat() {
+        return;
+    }
+    let mut api = JsApi::new(server.client());
+    api.expect("STREAM.CREATE.O", &json!({ "name": "O", "subjects": ["O.*"], "retention": "interest" }));
+    let source = |filter: &str| json!({ "name": "O", "filter_subject": filter });
+    let full = json!({ "name": "C", "sources": [source("O.a"), source("O.b")], "max_msgs": 1, "discard": "new" });
+    api.expect("STREAM.CREATE.C", &full);
+    wait_until("both have joined", PATIENCE, || api.stream_state("O")["consumer_count"] == 2);
+    api.store("O.a", 1);
+    await_messages(&mut api, "C", 1);
+    await_messages(&mut api, "O", 0);
+    api.store("O.a", 3);
+    api.store("O.b", 3);
+    api.expect("STREAM.UPDATE.C", &json!({ "name": "C", "sources": [source("O.*")] }));
+    await_messages(&mut api, "C", 7);
+    await_messages(&mut api, "O", 0);
 }
 
 fn consumers_with_one_deliver_subject_copy_nothing(shards: usize) {

@@ -109,7 +109,12 @@ impl Sourcers {
         let changed = changed.collect::<Vec<_>>().into_iter();
         let leaving = changed.map(|key| self.by_key.remove(&key).expect("each key has its sourcer")).collect();
         let coming = self.keys.iter().filter(|key| !self.by_key.contains_key(key)).map(|key| (*key, origins[key]));
-        let (mut predecessors, ending) = pair(leaving, &coming.collect::<Vec<_>>());
+        let (mut predecessors, unpaired) = pair(leaving, &coming.collect::<Vec<_>>());
+        // By the stream that they copy.
+        let mut ending: HashMap<String, Vec<Box<Sourcer>>> = HashMap::new();
+        for old in unpaired {
+            ending.entry(old.copier.origin().full_name().into_owned()).or_default().push(old);
+        }
         let after = match occasion {
             Occasion::Found(after) => after.max(context.store.pending_of(home.of, context.draft(home.of).last_seq())),
             Occasion::Configured(after) => after,
@@ -136,6 +141,11 @@ impl Sourcers {
             if !is_found && (origin.consumer.is_some() && !keeps_consumer || is_new && has_twin) {
                 saved.position = Position::default();
             }
+            // A source that searches has no consumer for a while, and may take over the subjects of those that end.
+            let merged = saved.position.searched.and_then(|_| ending.remove(&*origin.full_name()));
+            for old in merged.into_iter().flatten() {
+                saved.consumers.extend(self.inherit(context, home, old, origin).consumers);
+            }
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
@@ -154,7 +164,7 @@ impl Sourcers {
             sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
             self.by_key.insert(key, sourcer);
         }
-        ending.into_iter().for_each(|sourcer| self.end(context, home, sourcer, after));
+        ending.into_values().flatten().for_each(|sourcer| self.end(context, home, sourcer, after));
         home.positions.retain(context, home.of, &self.keys.iter().copied().collect());
     }
 
