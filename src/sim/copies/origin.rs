@@ -148,6 +148,7 @@ impl Origin {
         self.consumers.values_mut().for_each(|consumer| (consumer.question, consumer.unconfirmed) = (None, 0));
         self.interest.clear();
         self.late_answers.clear();
+        self.release_unwanted();
     }
 
     pub(super) fn create_again(&mut self, now: Tick, retention: RetentionPolicy) {
