@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::{Arc, Weak};
 
 use foldhash::fast::RandomState;
 
@@ -24,6 +25,8 @@ pub(in crate::jetstream::home) struct Sourcers {
     pub(super) routes: Routes,
     /// The positions from a backup, until the sourcers begin: a stream in memory has no notes.
     pub(super) restored: ArchivedPositions,
+    /// By the stream that they copy: see [`Copier::join_with`].
+    joining: HashMap<String, Weak<()>>,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
 }
@@ -121,6 +124,7 @@ impl Sourcers {
         };
         let is_found = matches!(occasion, Occasion::Found(_));
         let counts = is_found.then(|| Counts::of(owner));
+        self.joining.retain(|_, group| group.strong_count() > 0);
         let twins = twins_of(owner.config);
         for key in self.keys.clone() {
             if self.by_key.contains_key(&key) {
@@ -141,21 +145,26 @@ impl Sourcers {
             if !is_found && (origin.consumer.is_some() && !keeps_consumer || is_new && has_twin) {
                 saved.position = Position::default();
             }
-            // A source that searches has no consumer for a while, and may take over the subjects of those that end.
-            let merged = saved.position.searched.and_then(|_| ending.remove(&*origin.full_name()));
-            for old in merged.into_iter().flatten() {
-                saved.consumers.extend(self.inherit(context, home, old, origin).consumers);
-            }
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
                 saved.position = Position { last, time, searched: None, ..saved.position };
             }
-            if home.positions.consumers(&context.store, home.of, key).as_ref() != Some(&saved.consumers) {
-                self.actions.extend([Action::SavePosition, Action::SaveConsumers]);
-            }
             let requests = Requests::new(owner, origin, key);
             let mut copier = Copier::new(context.now.tick(), requests, saved, after, context.random.u64(..));
+            // It may copy what those have copied that end, so their consumers stay until it has its own.
+            for old in ending.remove(&*origin.full_name()).into_iter().flatten() {
+                copier.take_over(self.inherit(context, home, old, origin).consumers);
+            }
+            if origin.consumer.is_none() {
+                let group = self.joining.entry(origin.full_name().into_owned()).or_default();
+                let alive = group.upgrade().unwrap_or_default();
+                *group = Arc::downgrade(&alive);
+                copier.join_with(alive);
+            }
+            if home.positions.consumers(&context.store, home.of, key).as_deref() != Some(copier.consumers()) {
+                self.actions.extend([Action::SavePosition, Action::SaveConsumers]);
+            }
             if is_barred(origin) {
                 copier.bar("another source has the same deliver subject");
             }

@@ -23,6 +23,8 @@ mod join;
 mod requests;
 mod session;
 
+use std::sync::{Arc, Weak};
+
 use self::answer::Answer;
 use self::join::{Asking, Dialect};
 use self::requests::Kind;
@@ -107,6 +109,12 @@ pub(crate) struct Copier {
     ephemeral: Option<String>,
     /// It has had a session.
     has_joined: bool,
+    /// Its share in `waits_for`, until then.
+    joining: Option<Arc<()>>,
+    /// Alive while a copier of the same stream and origin has yet to join. Replaced consumers may hold its messages.
+    waits_for: Weak<()>,
+    /// Names that `consumers` has room for.
+    consumers_max: usize,
     /// What commits the last copy.
     after: Pending,
     stage: Stage,
@@ -162,6 +170,9 @@ impl Copier {
             consumers: saved.consumers,
             ephemeral: None,
             has_joined: false,
+            joining: None,
+            waits_for: Weak::new(),
+            consumers_max: CONSUMERS_MAX,
             after,
             stage: Stage::Resting { since: now },
             probe: None,
@@ -193,6 +204,17 @@ impl Copier {
     pub(crate) fn resume_at(&mut self, position: Position) {
         assert!(matches!(self.stage, Stage::Resting { .. }), "a session depends on the position");
         self.position = position;
+    }
+
+    /// Has those with the same `group` delete no replaced consumer before all of them have joined.
+    pub(crate) fn join_with(&mut self, group: Arc<()>) {
+        (self.waits_for, self.joining) = (Arc::downgrade(&group), Some(group));
+    }
+
+    /// Takes over the consumers of a copier that has ended, to delete them as its own replaced ones.
+    pub(crate) fn take_over(&mut self, consumers: Vec<String>) {
+        self.consumers_max += consumers.len();
+        self.consumers.extend(consumers);
     }
 
     /// Copies nothing and says why. Comes before the first [`Copier::tick`].
@@ -318,7 +340,7 @@ impl Copier {
         if self.consumers.iter().any(|known| known == name) {
             return false;
         }
-        if self.consumers.len() >= CONSUMERS_MAX {
+        if self.consumers.len() >= self.consumers_max {
             // The first are from before an outage, and the last from its end. Those between are the least likely to exist.
             self.consumers.remove(CONSUMERS_MAX / 2);
         }

@@ -153,7 +153,7 @@ impl Copier {
     pub(super) fn begin_session(&mut self, now: Tick, session: Session, out: &mut Vec<Action>) {
         out.push(Action::Subscribe(session.subject.clone()));
         self.delete_ephemeral(out);
-        self.has_joined = true;
+        (self.has_joined, self.joining) = (true, None);
         (self.stage, self.heard, self.due) = (Stage::Copying(Box::new(session)), Some(now), now);
     }
 
@@ -246,6 +246,9 @@ impl Copier {
     fn delete_replaced(&mut self, now: Tick, out: &mut Vec<Action>) -> Tick {
         // During an outage the tries would only be used up. The timer of the probes brings the next look.
         let Some(place) = self.replaced().filter(|_| self.probe.is_none()) else { return Tick::MAX };
+        if self.waits_for.strong_count() > 0 {
+            return now + PROBE_NS;
+        }
         if self.session().deletion.due <= now {
             let inbox = self.session().deletion.inbox.take().unwrap_or_else(|| self.new_inbox(out));
             out.push(Action::Ask { request: self.requests.delete(&self.consumers[place]), reply: inbox.clone() });
