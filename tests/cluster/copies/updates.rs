@@ -21,6 +21,31 @@ fn sources_come_and_go_without_harm_to_the_others() {
     });
 }
 
+/// The link is down, so no source joins between the updates.
+#[test]
+fn sources_that_are_merged_or_come_back_lose_nothing() {
+    let narrow = ["O.a.1", "O.a.2", "O.b.1", "O.b.2"];
+    let config = |filters: &[&str]| {
+        let sources = filters.iter().map(|filter| external("O", &json!({"filter_subject": filter})));
+        json!({"name": "C", "sources": sources.collect::<Vec<_>>()})
+    };
+    let mut pair = Pair::start(LEAT_FROM_LEAT);
+    pair.origin.create("O", "interest");
+    pair.copier.copy("C", config(&narrow));
+    for (round, updates) in (1..).zip([[&["O.>"][..], &narrow], [&narrow, &["O.a.*", "O.b.*"]]]) {
+        pair.copier.await_joined("C");
+        pair.disconnect();
+        pair.origin.publish(&narrow.map(str::to_owned));
+        for filters in updates {
+            pair.copier.api.expect("STREAM.UPDATE.C", &config(filters));
+        }
+        pair.reconnect();
+        pair.copier.await_messages("C", round * 4);
+        pair.origin.await_messages("O", 0);
+        pair.origin.await_that("O", "has one for each", |origin| origin.consumers("O").len() == updates[1].len());
+    }
+}
+
 /// A source begins anew. A mirror has used the numbers of the new jobs, so the queue must keep them.
 fn the_queue_is_created_again(way: Way) {
     let mut pair = Pair::start(way);

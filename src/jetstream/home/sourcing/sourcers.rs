@@ -102,6 +102,13 @@ impl Sourcers {
         // What is sealed does not change any more.
         let keys = if owner.config.sealed { Vec::new() } else { keys_of(owner.config) };
         let origins: HashMap<u64, &StreamSource> = keys.iter().copied().zip(owner.config.origins()).collect();
+        let ids = origins.iter().map(|(key, origin)| owner.id(origin, *key)).collect();
+        for sourcer in self.by_key.values_mut() {
+            sourcer.copier.leave_consumers_of(&ids, &mut self.actions);
+            if !self.actions.is_empty() {
+                sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
+            }
+        }
         let repeated = owner.config.repeated_deliver_subjects();
         let is_barred = |origin: &StreamSource| origin.deliver_subject().is_some_and(|to| repeated.contains(to));
         let is_changed = |key: &u64, by_key: &HashMap<u64, Box<Sourcer>, RandomState>| {

@@ -1,6 +1,8 @@
 //! The requests of a copier, and the names of its consumers. Subjects have the shapes that nats-server uses, so exports
 //! and permissions that were written for it suffice.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use super::{PROBE_NS, Position, RETRY_NS_MAX};
@@ -74,6 +76,15 @@ pub(crate) struct Requests {
 }
 
 impl Owner<'_> {
+    /// What the names of its consumers at the origin with this key have in them.
+    pub(crate) fn id(&self, origin: &StreamSource, key: u64) -> u64 {
+        let Self { config, account, domain, created, salt } = *self;
+        let parts = format!("{}\0{account}\0{}\0{created}\0{key}", config.name, domain.unwrap_or_default());
+        // Beside an origin there is only one stream of this name, and a backup of that origin has its consumer.
+        let salt = if origin.external.is_some() { salt } else { 0 };
+        xxhash_rust::xxh3::xxh3_64_with_seed(parts.as_bytes(), salt)
+    }
+
     /// The durable consumers that a copy may have left at `origin` under an earlier Leat, or under nats-server.
     /// `is_repeated` says that several sources have the name of this one.
     pub(crate) fn earlier_consumers(&self, origin: &StreamSource, is_repeated: bool) -> Vec<String> {
@@ -106,20 +117,12 @@ impl Owner<'_> {
 impl Requests {
     /// `key` tells `origin` from the other origins of the stream.
     pub(crate) fn new(owner: &Owner<'_>, origin: &StreamSource, key: u64) -> Self {
-        let Owner { config, account, domain, created, salt } = *owner;
+        let Owner { config, account, domain, .. } = *owner;
         let is_mirror = config.mirror.is_some();
-        let parts = format!("{}\0{account}\0{}\0{created}\0{key}", config.name, domain.unwrap_or_default());
         let kind = if is_mirror { "mirror" } else { "src" };
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
-        // Beside an origin there is only one stream of this name, and a backup of that origin has its consumer.
-        let salt = if origin.external.is_some() { salt } else { 0 };
-        Self {
-            origin: origin.clone(),
-            is_mirror,
-            id: xxhash_rust::xxh3::xxh3_64_with_seed(parts.as_bytes(), salt),
-            metadata,
-        }
+        Self { origin: origin.clone(), is_mirror, id: owner.id(origin, key), metadata }
     }
 
     pub(super) fn origin(&self) -> &StreamSource {
@@ -134,6 +137,12 @@ impl Requests {
     /// The error of a copy that cannot get a consumer.
     pub(super) fn failure(&self, why: impl Into<String>) -> ApiError {
         ApiError { code: 500, err_code: if self.is_mirror { 10029 } else { 10045 }, description: why.into().into() }
+    }
+
+    /// Whether a consumer is that of another copier, which has one of these [ids](Owner::id).
+    pub(super) fn is_of_another(&self, consumer: &str, ids: &HashSet<u64>) -> bool {
+        let mut named = consumer.split('_').filter_map(|part| u64::from_str_radix(part, 16).ok());
+        named.any(|id| id != self.id && ids.contains(&id))
     }
 
     pub(super) fn sourcing_name(&self) -> String {

@@ -1,5 +1,7 @@
 //! A session: the deliveries of one consumer on one subject, its heartbeats, and what is acknowledged to it.
 
+use std::collections::HashSet;
+
 use super::answer::Answer;
 use super::requests::HEARTBEAT_NS;
 use super::{Action, Copier, LogState, Mail, POLL_NS, PROBE_NS, Position, Stage, doubled};
@@ -230,13 +232,24 @@ impl Copier {
         }
     }
 
+    /// Takes the consumers of the copiers with these ids off the list: a source that was replaced has come back to them.
+    pub(crate) fn leave_consumers_of(&mut self, ids: &HashSet<u64>, out: &mut Vec<Action>) {
+        if self.consumers.extract_if(.., |name| self.requests.is_of_another(name, ids)).count() == 0 {
+            return;
+        }
+        out.push(Action::SaveConsumers);
+        if let Stage::Copying(session) = &mut self.stage {
+            out.extend(session.deletion.inbox.take().map(Action::Unsubscribe));
+        }
+    }
+
     /// Takes what may be the answer to the deletion of a replaced consumer.
     pub(super) fn take_deletion(&mut self, now: Tick, subject: &[u8], answer: &Answer, out: &mut Vec<Action>) {
         let is_gone = answer.error().is_none_or(|error| error.err_code == errors::CONSUMER_NOT_FOUND.err_code);
         let deletion = &mut self.session().deletion;
         let Some(inbox) = deletion.inbox.take_if(|inbox| is_gone && inbox.as_bytes() == subject) else { return };
         (deletion.due, deletion.tries) = (now, 0);
-        let place = self.replaced().expect("the list changes only here while a session lasts");
+        let place = self.replaced().expect("any other change of the list ends the wait for this answer");
         self.consumers.remove(place);
         out.extend([Action::Unsubscribe(inbox), Action::SaveConsumers]);
         self.due = now;
