@@ -52,24 +52,24 @@ pub(in crate::jetstream::home) fn keys_of(config: &StreamConfig) -> Vec<u64> {
     config.origins().map(key_of).collect()
 }
 
-/// Gives the origins that are `coming`, by their keys, the sourcers whose places they take. Also returns those that end.
+/// Sourcers by what they have in common.
+type Alike = BTreeMap<String, VecDeque<Box<Sourcer>>>;
+
+/// Gives the origins that are `coming`, by their keys, the sourcers whose places they take. Also returns those that end,
+/// by the streams that they copy.
 ///
 /// The most alike are paired first. A successor deletes the consumers of its predecessor, so one that took the
 /// predecessor of another would let an interest stream drop the messages of that one.
-fn pair(
-    mut leaving: Vec<Box<Sourcer>>,
-    coming: &[(u64, &StreamSource)],
-) -> (HashMap<u64, Box<Sourcer>>, Vec<Box<Sourcer>>) {
+fn pair(leaving: VecDeque<Box<Sourcer>>, coming: &[(u64, &StreamSource)]) -> (HashMap<u64, Box<Sourcer>>, Alike) {
     let likenesses: [fn(u64, &StreamSource) -> String; 4] = [
         |key, _| key.to_string(),
         |_, origin| format!("{} {:?}", origin.name_with_consumer(), origin.filters()),
         |_, origin| origin.name_with_consumer(),
         |_, origin| origin.full_name().into_owned(),
     ];
-    let mut predecessors = HashMap::new();
+    let (mut predecessors, mut alike) = (HashMap::new(), Alike::from([(String::new(), leaving)]));
     for likeness in likenesses {
-        let mut alike: BTreeMap<String, VecDeque<Box<Sourcer>>> = BTreeMap::new();
-        for old in leaving {
+        for old in std::mem::take(&mut alike).into_values().flatten() {
             alike.entry(likeness(old.key, old.copier.origin())).or_default().push_back(old);
         }
         for (key, origin) in coming {
@@ -78,9 +78,8 @@ fn pair(
                 predecessors.extend(old.map(|old| (*key, old)));
             }
         }
-        leaving = alike.into_values().flatten().collect();
     }
-    (predecessors, leaving)
+    (predecessors, alike)
 }
 
 /// The streams and ways of sources that differ only in their consumers.
@@ -119,12 +118,7 @@ impl Sourcers {
         let changed = changed.collect::<Vec<_>>().into_iter();
         let leaving = changed.map(|key| self.by_key.remove(&key).expect("each key has its sourcer")).collect();
         let coming = self.keys.iter().filter(|key| !self.by_key.contains_key(key)).map(|key| (*key, origins[key]));
-        let (mut predecessors, unpaired) = pair(leaving, &coming.collect::<Vec<_>>());
-        // By the stream that they copy.
-        let mut ending: HashMap<String, Vec<Box<Sourcer>>> = HashMap::new();
-        for old in unpaired {
-            ending.entry(old.copier.origin().full_name().into_owned()).or_default().push(old);
-        }
+        let (mut predecessors, mut ending) = pair(leaving, &coming.collect::<Vec<_>>());
         let after = match occasion {
             Occasion::Found(after) => after.max(context.store.pending_of(home.of, context.draft(home.of).last_seq())),
             Occasion::Configured(after) => after,
