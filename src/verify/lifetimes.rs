@@ -5,8 +5,9 @@
 
 use std::ops::Range;
 
+use super::Level;
 use super::consumers::Consumers;
-use super::history::{Filter, NEVER, Op, OpId, Proof, Request, Retention, Rollup, Time};
+use super::history::{Filter, NEVER, Op, OpId, Proof, Request, Restart, Retention, Rollup, Time};
 use super::ledger::{Ledger, Message};
 
 /// The bounds of the end of one message.
@@ -38,9 +39,20 @@ pub(super) fn of(ledger: &Ledger<'_>, consumers: &Consumers<'_>) -> Vec<Lifetime
     causes.subject_limit();
     causes.stream_limits(&removals);
     for (message, lifetime) in ledger.messages.iter().zip(&mut causes.lifetimes) {
-        lifetime.may_be_removed(consumers.released_from(message));
+        lifetime.may_be_removed(consumers.released_from(message).min(dropped_from(ledger, message)));
     }
     causes.lifetimes
+}
+
+/// nats-server at times comes back from a clean stop without messages that a consumer of an interest stream still needs.
+/// The standard level allows that from the first stop after a message was sent.
+fn dropped_from(ledger: &Ledger<'_>, message: &Message) -> Time {
+    let history = ledger.history;
+    if ledger.level == Level::Strict || history.config.retention != Retention::Interest {
+        return NEVER;
+    }
+    let mut restarts = history.restarts(message.sent, NEVER).map(|id| history.op(id));
+    restarts.find(|op| matches!(op.request, Request::Restart(Restart::Stop))).map_or(NEVER, |stop| stop.begin)
 }
 
 /// A purge or a deletion that was not refused.

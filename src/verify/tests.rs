@@ -584,6 +584,26 @@ fn a_message_stays_while_a_consumer_needs_it() {
 }
 
 #[test]
+fn an_interest_stream_keeps_its_messages_across_a_restart() {
+    for (level, restart) in [(Level::Standard, Restart::Kill), (Level::Strict, Restart::Stop)] {
+        pin(
+            || Script::with(Retention::Interest, None),
+            Kept,
+            level,
+            |s, faulty| {
+                s.done(Request::Configure(1, Filter::All));
+                s.put(0, 1);
+                s.done(Request::Restart(restart));
+                if !faulty {
+                    s.done(Request::Ack(1, 1));
+                }
+                s.scan(&[]);
+            },
+        );
+    }
+}
+
+#[test]
 fn a_violation_shows_the_operations_that_contradict_each_other() {
     let mut s = Script::bucket(1);
     s.put(1, 1);
