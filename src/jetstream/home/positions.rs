@@ -7,20 +7,23 @@
 //! |---|---|
 //! | `P` and the key of the origin, eight bytes | [`Position`] |
 //! | `C` and the key | names of consumers, each followed by a line feed |
+//! | `O` and the key | `name` and `external` of the source as JSON: where its consumers are, once the configuration lacks it |
 //! | `$JS.S.` and eight hexadecimal digits | the [`Position`] that an earlier Leat has written; replaced at the first start |
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::Context;
 use super::notes::Notes;
+use crate::jetstream::api::config::origins::StreamSource;
 use crate::storage::log::Incarnation;
 use crate::storage::store::{Store, Values};
 
 const POSITION: u8 = b'P';
 const CONSUMERS: u8 = b'C';
+const ORIGIN: u8 = b'O';
 
 /// Where the copy of an origin goes on.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
@@ -90,11 +93,47 @@ impl Positions {
         self.0.write(context, of, &name(CONSUMERS, key), Some((names.join("\n") + "\n").as_bytes()));
     }
 
-    /// Forgets all notes of a stream but those of these origins.
-    pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keys: &HashSet<u64>) {
-        let key_of = |name: &[u8]| Some(u64::from_be_bytes(name.get(1..)?.try_into().ok()?));
-        self.0.retain(context, of, |name| key_of(name).is_some_and(|key| keys.contains(&key)));
+    /// The origins at which a stream has or had consumers of its own, with their keys.
+    pub(super) fn origins(&self, store: &Store, of: Incarnation) -> Vec<(u64, StreamSource)> {
+        let origin = |(name, value)| match parse_name(name)? {
+            (ORIGIN, key) => Some((key, serde_json::from_slice(value).ok()?)),
+            _ => None,
+        };
+        self.0.of_stream(store, of).filter_map(origin).collect()
     }
+
+    pub(super) fn set_origin(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64, origin: &StreamSource) {
+        let address =
+            StreamSource { name: origin.name.clone(), external: origin.external.clone(), ..Default::default() };
+        let (name, value) = (name(ORIGIN, key), serde_json::to_vec(&address).expect("it is plain data"));
+        if origin.consumer.is_none() && self.0.get(&context.store, of, &name) != Some(&value) {
+            self.0.write(context, of, &name, Some(&value));
+        }
+    }
+
+    /// Removes the notes of an origin that is retired.
+    pub(super) fn forget(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
+        for kind in [ORIGIN, CONSUMERS] {
+            self.0.write(context, of, &name(kind, key), None);
+        }
+    }
+
+    /// Removes the notes of a stream, but for those of the origins that it copies and the consumers of retired ones.
+    pub(super) fn retain(
+        &self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        is_copied: impl Fn(u64) -> bool,
+        is_retired: impl Fn(u64) -> bool,
+    ) {
+        let is_kept = |(kind, key)| is_copied(key) || kind != POSITION && is_retired(key);
+        self.0.retain(context, of, |name| parse_name(name).is_some_and(is_kept));
+    }
+}
+
+fn parse_name(name: &[u8]) -> Option<(u8, u64)> {
+    let (kind, key) = name.split_first()?;
+    Some((*kind, u64::from_be_bytes(key.try_into().ok()?)))
 }
 
 fn name(kind: u8, key: u64) -> [u8; 9] {

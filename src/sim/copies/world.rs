@@ -169,7 +169,7 @@ impl World {
             }
             // Where the exports are narrow, nobody can delete the consumer that is left.
             18 if !is_narrow && !self.copy.is_mirror() => {
-                self.copy.reconfigure(self.now, self.random.u64(..));
+                self.copy.reconfigure(self.now, self.random.u64(..4), self.random.u64(..));
             }
             19 if self.origin.retention == RetentionPolicy::Limits && !self.is_named => {
                 for _ in 0..self.random.u8(..20) {
@@ -208,7 +208,7 @@ impl World {
     fn step(&mut self) -> Tick {
         let now = self.now;
         if self.link.returns_at.take_if(|at| *at <= now).is_some() {
-            self.link.send_up(now, Upward::Connect(self.copy.subscriptions.iter().cloned().collect()));
+            self.link.send_up(now, Upward::Connect(self.copy.subscriptions.keys().cloned().collect()));
         }
         let mut copy_due = self.copy.work(now);
         while let Some(message) = self.link.down.receive(now) {

@@ -46,6 +46,59 @@ fn sources_that_are_merged_or_come_back_lose_nothing() {
     }
 }
 
+/// No source joins before the last update of each round, and the copy is killed before that.
+#[test]
+fn removed_sources_hold_messages_until_all_others_have_joined() {
+    let source = |name: &&str| match *name {
+        "C" => external("O", &json!({"consumer": {"name": "C", "deliver_subject": "to.copy"}})),
+        filter => external("O", &json!({"filter_subject": filter})),
+    };
+    let config = |names: &[&str]| json!({"name": "C", "sources": names.iter().map(source).collect::<Vec<_>>()});
+    let rounds: [&[&[&str]]; 3] = [&[&["O.a.1", "O.b.1", "O.*.*"], &["O.*.*"]], &[&["O.>"], &["O.*.1"]], &[&["C"]]];
+    side_by_side(rounds, |updates| {
+        let mut pair = Pair::start(LEAT_FROM_LEAT);
+        pair.origin.create("O", "interest");
+        pair.copier.copy("C", config(&["O.a.1", "O.b.1"]));
+        pair.copier.await_joined("C");
+        pair.disconnect();
+        let subjects = ["O.a.1", "O.b.1"].map(str::to_owned);
+        pair.origin.publish(&subjects);
+        for names in updates {
+            pair.copier.api.expect("STREAM.UPDATE.C", &config(names));
+        }
+        pair.copier.restart(libc::SIGKILL);
+        pair.reconnect();
+        if updates[0] == ["C"] {
+            pair.copier.await_that("C", "misses its consumer", |copier| {
+                copier.origins("C")[0]["error"].to_string().contains("does not answer")
+            });
+            let config = json!({
+                "durable_name": "C", "deliver_subject": "to.copy", "ack_policy": "flow_control", "flow_control": true,
+                "idle_heartbeat": 1_000_000_000,
+            });
+            pair.origin.api.expect("CONSUMER.CREATE.O.C", &json!({"stream_name": "O", "config": config}));
+        }
+        pair.copier.await_subjects("C", &subjects);
+        pair.origin.await_that("O", "has one consumer", |origin| origin.consumers("O").len() == 1);
+        pair.origin.await_messages("O", 0);
+    });
+}
+
+#[test]
+fn the_consumer_of_a_source_that_is_removed_during_an_outage_is_deleted_after_it() {
+    where_leat_copies(|way| {
+        let mut pair = Pair::start(way);
+        pair.origin.create("O", "interest");
+        pair.copier.copy("C", json!({"subjects": ["C"], "sources": [external("O", &Value::Null)]}));
+        pair.copier.await_joined("C");
+        pair.disconnect();
+        pair.copier.api.expect("STREAM.UPDATE.C", &json!({"name": "C", "subjects": ["C"]}));
+        pair.copier.restart(libc::SIGKILL);
+        pair.reconnect();
+        pair.origin.await_that("O", "has no consumer", |origin| origin.consumers("O").is_empty());
+    });
+}
+
 /// A source begins anew. A mirror has used the numbers of the new jobs, so the queue must keep them.
 fn the_queue_is_created_again(way: Way) {
     let mut pair = Pair::start(way);

@@ -167,8 +167,7 @@ impl Home {
     /// Carries out what a copier has asked for.
     fn carry_out(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
         let (sourcers, mut home) = self.sourcers(of).expect("only streams that are served have sourcers");
-        let sourcer = sourcers.by_key.get_mut(&key).expect("the caller has found the sourcer");
-        if let Some(seq) = sourcer.carry_out(context, &mut home, &mut sourcers.routes, &mut sourcers.actions) {
+        if let Some(seq) = sourcers.carry_out(context, &mut home, key) {
             self.skip_to(context, of, Stamp { seq, time: context.now.time() });
         }
     }

@@ -14,7 +14,7 @@ use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::positions::Positions;
 use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Letter, Subscription};
-use crate::storage::log::Incarnation;
+use crate::storage::log::{Incarnation, Pending};
 
 /// Time before the search looks again at what is not committed, or could not be read.
 const SEARCH_RETRY_NS: i64 = 50_000_000;
@@ -32,6 +32,14 @@ pub(super) struct Sourcer {
     search: Option<u64>,
     /// When its timer is due.
     armed: Option<Tick>,
+}
+
+/// The [`Action`]s of the same names, which concern the stream and its other sourcers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) skip_to: Option<u64>,
+    pub(super) has_joined: bool,
+    pub(super) needs_room: bool,
 }
 
 /// The key of the sourcer that has subscribed to each subject.
@@ -87,16 +95,22 @@ impl Sourcer {
         self.copier.tick(now, log, out);
     }
 
-    /// Carries out what the copier wants. Returns the number up to which a mirror is to skip.
+    /// See [`Copier::retire`].
+    pub(super) fn retire(&mut self, now: Tick, after: Pending, out: &mut Vec<Action>) {
+        self.search = None;
+        self.copier.retire(now, after, out);
+    }
+
+    /// Carries out what the copier wants, as far as that concerns no other.
     pub(super) fn carry_out(
         &mut self,
         context: &mut Context<'_>,
         home: &mut Surroundings<'_>,
         routes: &mut Routes,
         actions: &mut Vec<Action>,
-    ) -> Option<u64> {
+    ) -> Outcome {
         let Surroundings { of, account, tag, .. } = *home;
-        let mut skipped = None;
+        let mut outcome = Outcome::default();
         for action in actions.drain(..) {
             match action {
                 Action::Subscribe(subject) => {
@@ -122,13 +136,15 @@ impl Sourcer {
                 }
                 Action::SavePosition => home.positions.set(context, of, self.key, self.copier.position()),
                 Action::SaveConsumers => home.positions.set_consumers(context, of, self.key, self.copier.consumers()),
-                Action::SkipTo(seq) => skipped = Some(seq),
+                Action::SkipTo(seq) => outcome.skip_to = Some(seq),
+                Action::Joined => outcome.has_joined = true,
+                Action::NeedsRoom => outcome.needs_room = true,
             }
         }
         if self.search.is_none() || self.armed.is_none() {
             self.arm(home, Some(self.copier.due()).filter(|due| *due < Tick::MAX));
         }
-        skipped
+        outcome
     }
 
     /// Sets its timer, or removes it.

@@ -1,10 +1,14 @@
 //! The sourcers of one stream: which there are as its configuration changes, and which of them a message is for.
+//!
+//! A source that an update removes or changes is *retired*: its sourcer stays under its key, also across restarts, until it
+//! has deleted its consumers. It begins with that when all sources of the same origin have joined, since any of them may
+//! want what those consumers hold. A source that comes back before takes its consumers again.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Weak};
 
 use foldhash::fast::RandomState;
+use indexmap::IndexSet;
 
 use super::copier::{Action, Copier, Owner, Requests, Saved};
 use super::copy::SourceHeader;
@@ -16,19 +20,41 @@ use crate::jetstream::home::Context;
 use crate::jetstream::home::positions::{ArchivedPositions, Position};
 use crate::storage::log::Pending;
 
-/// One sourcer for each origin of a stream; none while it does not copy.
+/// Sourcers that earlier updates of one stream have retired. They add up where origins are out of reach or do not export
+/// the deletion; the consumers of further ones are left to the operator.
+const RETIRED_MAX: usize = 1024;
+
+/// One sourcer for each origin of a stream, and the retired ones; none while it does not copy.
 #[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct Sourcers {
     pub(super) by_key: HashMap<u64, Box<Sourcer>, RandomState>,
     /// In the order of the configuration.
     keys: Vec<u64>,
+    /// In the order of their retirement.
+    retired: IndexSet<u64, RandomState>,
     pub(super) routes: Routes,
     /// The positions from a backup, until the sourcers begin: a stream in memory has no notes.
     pub(super) restored: ArchivedPositions,
-    /// By the stream that they copy: see [`Copier::join_with`].
-    joining: HashMap<String, Weak<()>>,
+    /// By the full name of the stream that they copy.
+    groups: HashMap<String, Group>,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
+}
+
+/// The sourcers that copy the same stream, or have copied it.
+#[derive(Debug, Default)]
+struct Group {
+    keys: Vec<u64>,
+    /// How many of them are not retired and have yet to join.
+    unjoined: usize,
+}
+
+/// A source that an update has retired.
+#[derive(Debug)]
+struct Predecessor {
+    key: u64,
+    origin: StreamSource,
+    position: Position,
 }
 
 /// Why the sourcers of a stream are set up.
@@ -52,25 +78,18 @@ pub(in crate::jetstream::home) fn keys_of(config: &StreamConfig) -> Vec<u64> {
     config.origins().map(key_of).collect()
 }
 
-/// Sourcers by what they have in common.
-type Alike = BTreeMap<String, VecDeque<Box<Sourcer>>>;
-
-/// Gives the origins that are `coming`, by their keys, the sourcers whose places they take. Also returns those that end,
-/// by the streams that they copy.
-///
-/// The most alike are paired first. A successor deletes the consumers of its predecessor, so one that took the
-/// predecessor of another would let an interest stream drop the messages of that one.
-fn pair(leaving: VecDeque<Box<Sourcer>>, coming: &[(u64, &StreamSource)]) -> (HashMap<u64, Box<Sourcer>>, Alike) {
+/// Gives the origins that are `coming`, by their keys, the sources whose places they take. The most alike are paired first.
+fn pair(leaving: VecDeque<Predecessor>, coming: &[(u64, &StreamSource)]) -> HashMap<u64, Predecessor> {
     let likenesses: [fn(u64, &StreamSource) -> String; 4] = [
         |key, _| key.to_string(),
         |_, origin| format!("{} {:?}", origin.name_with_consumer(), origin.filters()),
         |_, origin| origin.name_with_consumer(),
         |_, origin| origin.full_name().into_owned(),
     ];
-    let (mut predecessors, mut alike) = (HashMap::new(), Alike::from([(String::new(), leaving)]));
+    let (mut predecessors, mut alike) = (HashMap::new(), BTreeMap::from([(String::new(), leaving)]));
     for likeness in likenesses {
         for old in std::mem::take(&mut alike).into_values().flatten() {
-            alike.entry(likeness(old.key, old.copier.origin())).or_default().push_back(old);
+            alike.entry(likeness(old.key, &old.origin)).or_default().push_back(old);
         }
         for (key, origin) in coming {
             if !alike.is_empty() && !predecessors.contains_key(key) {
@@ -79,7 +98,7 @@ fn pair(leaving: VecDeque<Box<Sourcer>>, coming: &[(u64, &StreamSource)]) -> (Ha
             }
         }
     }
-    (predecessors, alike)
+    predecessors
 }
 
 /// The streams and ways of sources that differ only in their consumers.
@@ -101,97 +120,107 @@ impl Sourcers {
         // What is sealed does not change any more.
         let keys = if owner.config.sealed { Vec::new() } else { keys_of(owner.config) };
         let origins: HashMap<u64, &StreamSource> = keys.iter().copied().zip(owner.config.origins()).collect();
-        let ids = origins.iter().map(|(key, origin)| owner.id(origin, *key)).collect();
-        for sourcer in self.by_key.values_mut() {
-            sourcer.copier.leave_consumers_of(&ids, &mut self.actions);
-            if !self.actions.is_empty() {
-                sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
-            }
-        }
-        let repeated = owner.config.repeated_deliver_subjects();
-        let is_barred = |origin: &StreamSource| origin.deliver_subject().is_some_and(|to| repeated.contains(to));
-        let is_changed = |key: &u64, by_key: &HashMap<u64, Box<Sourcer>, RandomState>| {
-            let copier = &by_key[key].copier;
-            origins.get(key).is_none_or(|origin| copier.origin() != *origin || copier.is_barred() != is_barred(origin))
-        };
-        let changed = std::mem::replace(&mut self.keys, keys).into_iter().filter(|key| is_changed(key, &self.by_key));
-        let changed = changed.collect::<Vec<_>>().into_iter();
-        let leaving = changed.map(|key| self.by_key.remove(&key).expect("each key has its sourcer")).collect();
-        let coming = self.keys.iter().filter(|key| !self.by_key.contains_key(key)).map(|key| (*key, origins[key]));
-        let (mut predecessors, mut ending) = pair(leaving, &coming.collect::<Vec<_>>());
         let after = match occasion {
             Occasion::Found(after) => after.max(context.store.pending_of(home.of, context.draft(home.of).last_seq())),
             Occasion::Configured(after) => after,
         };
         let is_found = matches!(occasion, Occasion::Found(_));
-        let counts = is_found.then(|| Counts::of(owner));
-        self.joining.retain(|_, group| group.strong_count() > 0);
-        let twins = twins_of(owner.config);
-        for key in self.keys.clone() {
-            if self.by_key.contains_key(&key) {
-                continue;
+        self.limit_retired(context, home, owner);
+        if is_found {
+            self.recall_retired(context, home, owner, &origins, after);
+        }
+        let repeated = owner.config.repeated_deliver_subjects();
+        let is_barred = |origin: &StreamSource| origin.deliver_subject().is_some_and(|to| repeated.contains(to));
+        let mut leaving = VecDeque::new();
+        for key in std::mem::replace(&mut self.keys, keys) {
+            let old = &self.by_key[&key].copier;
+            if origins.get(&key).is_none_or(|origin| old.origin() != *origin || old.is_barred() != is_barred(origin)) {
+                leaving.push_back(Predecessor { key, origin: old.origin().clone(), position: old.position().clone() });
+                self.retire(context, home, key, after);
             }
-            let origin = origins[&key];
+        }
+        let is_coming = |key: &&u64| !self.by_key.contains_key(key) || self.retired.contains(*key);
+        let coming: Vec<_> = self.keys.iter().filter(is_coming).map(|key| (*key, origins[key])).collect();
+        self.retired.retain(|key| !origins.contains_key(key));
+        let mut predecessors = pair(leaving, &coming);
+        let (counts, twins) = (is_found.then(|| Counts::of(owner)), twins_of(owner.config));
+        for (key, origin) in coming {
             let predecessor = predecessors.remove(&key);
             let (is_new, has_twin) = (predecessor.is_none(), twins.contains(&(origin.full_name(), origin.way())));
-            let keeps_consumer =
-                predecessor.as_ref().is_some_and(|old| consumer_of(old.copier.origin()) == consumer_of(origin));
-            let mut saved = match predecessor {
-                Some(predecessor) => self.inherit(context, home, predecessor, origin),
-                None => recall(context, home, owner, origin, key, counts.as_ref()),
-            };
-            saved.position = self.restored.remove(&key).unwrap_or(saved.position);
+            let predecessor = predecessor.filter(|old| consumer_of(&old.origin) == consumer_of(origin));
+            let mut saved = recall(context, home, owner, origin, key, counts.as_ref());
+            if let Some(retired) = self.remove(context, home, key) {
+                saved.consumers = retired.consumers;
+            }
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
             // Nor can a new source tell its copies from those that an earlier Leat has made for its twin.
-            if !is_found && (origin.consumer.is_some() && !keeps_consumer || is_new && has_twin) {
+            if !is_found && (origin.consumer.is_some() && predecessor.is_none() || is_new && has_twin) {
                 saved.position = Position::default();
+            } else if !is_new {
+                let same = predecessor.filter(|old| old.origin.filters() == origin.filters());
+                saved.position = same.map_or_else(unknown, |old| old.position);
             }
+            saved.position = self.restored.remove(&key).unwrap_or(saved.position);
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
                 saved.position = Position { last, time, searched: None, ..saved.position };
             }
-            let requests = Requests::new(owner, origin, key);
-            let mut copier = Copier::new(context.now.tick(), requests, saved, after, context.random.u64(..));
-            // It may copy what those have copied that end, so their consumers stay until it has its own.
-            for old in ending.remove(&*origin.full_name()).into_iter().flatten() {
-                copier.take_over(self.inherit(context, home, old, origin).consumers);
-            }
-            if origin.consumer.is_none() {
-                let group = self.joining.entry(origin.full_name().into_owned()).or_default();
-                let alive = group.upgrade().unwrap_or_default();
-                *group = Arc::downgrade(&alive);
-                copier.join_with(alive);
-            }
-            if home.positions.consumers(&context.store, home.of, key).as_deref() != Some(copier.consumers()) {
+            home.positions.set_origin(context, home.of, key, origin);
+            if !is_found || home.positions.consumers(&context.store, home.of, key).is_none() {
                 self.actions.extend([Action::SavePosition, Action::SaveConsumers]);
             }
+            let requests = Requests::new(owner, origin, key);
+            let mut copier = Copier::new(context.now.tick(), requests, saved, after, context.random.u64(..));
             if is_barred(origin) {
                 copier.bar("another source has the same deliver subject");
             }
             let header = (!is_mirror).then(|| SourceHeader::new(origin, has_twin));
-            let mut sourcer = Box::new(Sourcer::new(key, copier, header, last));
-            sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
-            self.by_key.insert(key, sourcer);
+            self.by_key.insert(key, Box::new(Sourcer::new(key, copier, header, last)));
+            self.carry_out(context, home, key);
         }
-        ending.into_values().flatten().for_each(|sourcer| self.end(context, home, sourcer, after));
-        home.positions.retain(context, home.of, &self.keys.iter().copied().collect());
+        self.regroup(context, home);
+        let is_retired = |key| self.retired.contains(&key);
+        home.positions.retain(context, home.of, |key| origins.contains_key(&key), is_retired);
+    }
+
+    /// Carries out what a copier has asked for. Returns the number up to which a mirror is to skip.
+    pub(super) fn carry_out(
+        &mut self,
+        context: &mut Context<'_>,
+        home: &mut Surroundings<'_>,
+        key: u64,
+    ) -> Option<u64> {
+        let sourcer = self.by_key.get_mut(&key).expect("the caller has found the sourcer");
+        let outcome = sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
+        if sourcer.copier.is_finished() {
+            self.retired.shift_remove(&key);
+            self.remove(context, home, key);
+            home.positions.forget(context, home.of, key);
+        } else if outcome.has_joined || outcome.needs_room {
+            let group = self.groups.get_mut(&*sourcer.copier.origin().full_name()).expect("each sourcer has its group");
+            group.unjoined -= usize::from(outcome.has_joined);
+            if group.unjoined == 0 || outcome.needs_room {
+                for key in group.keys.clone() {
+                    self.allow_deletions(context, home, key, true);
+                }
+            }
+        }
+        outcome.skip_to
     }
 
     /// Ends all sourcers, and their consumers when `after` is committed.
     pub(super) fn end_all(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, after: Pending) {
-        for key in std::mem::take(&mut self.keys) {
-            let sourcer = self.by_key.remove(&key).expect("each key has its sourcer");
-            self.end(context, home, sourcer, after);
+        for key in self.take_keys() {
+            self.by_key.get_mut(&key).expect("each key has its sourcer").copier.end(after, &mut self.actions);
+            self.remove(context, home, key);
         }
     }
 
     /// Ends all sourcers of a stream that stays. Their origins go on holding messages for it.
     pub(super) fn suspend_all(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>) {
-        for key in std::mem::take(&mut self.keys) {
-            let mut sourcer = self.by_key.remove(&key).expect("each key has its sourcer");
-            sourcer.copier.suspend(&mut self.actions);
-            self.dismiss(context, home, sourcer);
+        for key in self.take_keys() {
+            self.remove(context, home, key);
         }
     }
 
@@ -209,41 +238,82 @@ impl Sourcers {
     pub(in crate::jetstream::home) fn positions(&self, last: u64) -> ArchivedPositions {
         let archived =
             |position: &Position| Position { searched: position.searched.or(Some(last)), ..position.clone() };
-        self.by_key.iter().map(|(key, sourcer)| (*key, archived(sourcer.copier.position()))).collect()
+        self.keys.iter().map(|key| (*key, archived(self.by_key[key].copier.position()))).collect()
     }
 
-    /// Ends a sourcer whose place another takes. That one deletes its consumers once it has its own, so an interest stream
-    /// lets nothing go in between. With the same filters and consumer it also goes on where this one was.
-    fn inherit(
+    fn retire(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, key: u64, after: Pending) {
+        let sourcer = self.by_key.get_mut(&key).expect("each key has its sourcer");
+        sourcer.retire(context.now.tick(), after, &mut self.actions);
+        self.retired.insert(key);
+        self.carry_out(context, home, key);
+    }
+
+    /// Retires the sources that the store remembers, and that are none of these `origins`.
+    fn recall_retired(
         &mut self,
         context: &mut Context<'_>,
         home: &mut Surroundings<'_>,
-        mut predecessor: Box<Sourcer>,
-        origin: &StreamSource,
-    ) -> Saved {
-        let mut saved = predecessor.copier.suspend(&mut self.actions);
-        let old = predecessor.copier.origin();
-        if old.filters() != origin.filters() || consumer_of(old) != consumer_of(origin) {
-            saved.position = unknown();
-        }
-        self.dismiss(context, home, predecessor);
-        saved
-    }
-
-    fn end(
-        &mut self,
-        context: &mut Context<'_>,
-        home: &mut Surroundings<'_>,
-        mut sourcer: Box<Sourcer>,
+        owner: &Owner<'_>,
+        origins: &HashMap<u64, &StreamSource>,
         after: Pending,
     ) {
-        sourcer.copier.end(after, &mut self.actions);
-        self.dismiss(context, home, sourcer);
+        for (key, origin) in home.positions.origins(&context.store, home.of) {
+            if !origins.contains_key(&key) {
+                let (requests, saved) =
+                    (Requests::new(owner, &origin, key), recall(context, home, owner, &origin, key, None));
+                let copier = Copier::new(context.now.tick(), requests, saved, after, context.random.u64(..));
+                self.by_key.insert(key, Box::new(Sourcer::new(key, copier, None, 0)));
+                self.retire(context, home, key, after);
+            }
+        }
     }
 
-    fn dismiss(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, mut sourcer: Box<Sourcer>) {
+    /// Gives up the latest of too many retired sourcers. Those from before an outage are the likeliest to have consumers.
+    fn limit_retired(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, owner: &Owner<'_>) {
+        if self.retired.len() > RETIRED_MAX {
+            let (count, name) = (self.retired.len() - RETIRED_MAX, &owner.config.name);
+            tracing::warn!("JetStream stream {name:?} gives up deleting the consumers of {count} removed sources");
+            for key in self.retired.split_off(RETIRED_MAX) {
+                self.remove(context, home, key);
+            }
+        }
+    }
+
+    /// Sorts the sourcers into groups, and tells each whether all sources of its group have joined.
+    fn regroup(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>) {
+        let mut groups = HashMap::<String, Group>::new();
+        for key in self.keys.iter().chain(&self.retired) {
+            let copier = &self.by_key[key].copier;
+            let group = groups.entry(copier.origin().full_name().into_owned()).or_default();
+            group.keys.push(*key);
+            group.unjoined += usize::from(!copier.has_joined() && !self.retired.contains(key));
+        }
+        for group in groups.values() {
+            group.keys.iter().for_each(|key| self.allow_deletions(context, home, *key, group.unjoined == 0));
+        }
+        self.groups = groups;
+    }
+
+    /// See [`Copier::allow_deletions`]. The sourcer may have finished since its group was made.
+    fn allow_deletions(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, key: u64, are_allowed: bool) {
+        if let Some(sourcer) = self.by_key.get_mut(&key) {
+            sourcer.copier.allow_deletions(context.now.tick(), are_allowed);
+            sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
+        }
+    }
+
+    fn take_keys(&mut self) -> Vec<u64> {
+        self.groups.clear();
+        self.keys.drain(..).chain(self.retired.drain(..)).collect()
+    }
+
+    /// Ends a sourcer, if there is one with this key, and leaves its consumers as they are.
+    fn remove(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, key: u64) -> Option<Saved> {
+        let mut sourcer = self.by_key.remove(&key)?;
+        let saved = sourcer.copier.suspend(&mut self.actions);
         sourcer.carry_out(context, home, &mut self.routes, &mut self.actions);
         sourcer.arm(home, None);
+        Some(saved)
     }
 }
 

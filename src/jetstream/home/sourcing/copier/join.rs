@@ -222,6 +222,7 @@ impl Copier {
             (Dialect::Basic, Some(RetentionPolicy::WorkQueue)) => {
                 // Such a queue keeps its messages without consumers, and admits only one for each subject.
                 self.consumers.iter().for_each(|name| self.delete_consumer(name, Pending::NONE, out));
+                out.push(Action::NeedsRoom);
                 self.clear(now, out);
             }
         }
@@ -373,13 +374,6 @@ impl Copier {
     fn move_to(&mut self, position: Position, out: &mut Vec<Action>) {
         self.position = position;
         out.push(Action::SavePosition);
-    }
-
-    /// Remembers a durable consumer, so that it is deleted when another takes its place.
-    fn note_consumer(&mut self, name: &str, out: &mut Vec<Action>) {
-        if self.remember(name) {
-            out.push(Action::SaveConsumers);
-        }
     }
 }
 

@@ -16,18 +16,18 @@
 //! | here | inputs, actions, probes and retries |
 //! | `join.rs` | the steps from nothing to a session, for each generation of servers |
 //! | `session.rs` | deliveries, heartbeats and acknowledgements |
+//! | `replaced.rs` | the list of its consumers, and the deletion of those that it needs no more |
 //! | `requests.rs`, `answer.rs` | subjects and JSON |
 
 mod answer;
 mod join;
+mod replaced;
 mod requests;
 mod session;
 
-use std::sync::{Arc, Weak};
-
 use self::answer::Answer;
 use self::join::{Asking, Dialect};
-use self::requests::Kind;
+use self::replaced::Deletion;
 pub(crate) use self::requests::{Owner, Request, Requests};
 use self::session::Session;
 use crate::base::clock::Tick;
@@ -46,8 +46,6 @@ const RETRY_NS: i64 = 250_000_000;
 const RETRY_NS_MAX: i64 = 8_000_000_000;
 /// The shortest wait for a commit or for room in the log.
 const POLL_NS: i64 = 1_000_000;
-/// Names of consumers that are remembered. They add up where an origin is out of reach or does not export the deletion.
-const CONSUMERS_MAX: usize = 16;
 
 /// What the copier wants to be done, in this order.
 #[derive(Debug)]
@@ -71,6 +69,10 @@ pub(crate) enum Action {
     SaveConsumers,
     /// The mirror uses up the numbers up to this one: the origin has no messages for them.
     SkipTo(u64),
+    /// It has its first session, so a consumer holds its messages.
+    Joined,
+    /// The origin is a work queue that admits no consumer beside those of retired copiers, and loses nothing without them.
+    NeedsRoom,
 }
 
 /// A message on a subject that the copier has subscribed to, other than a delivery.
@@ -109,12 +111,10 @@ pub(crate) struct Copier {
     ephemeral: Option<String>,
     /// It has had a session.
     has_joined: bool,
-    /// Its share in `waits_for`, until then.
-    joining: Option<Arc<()>>,
-    /// Alive while a copier of the same stream and origin has yet to join. Replaced consumers may hold its messages.
-    waits_for: Weak<()>,
-    /// Names that `consumers` has room for.
-    consumers_max: usize,
+    /// See [`Copier::allow_deletions`].
+    may_delete: bool,
+    deletion: Deletion,
+    is_barred: bool,
     /// What commits the last copy.
     after: Pending,
     stage: Stage,
@@ -151,6 +151,10 @@ enum Stage {
     },
     Asking(Box<Asking>),
     Copying(Box<Session>),
+    /// Its source is gone from the configuration. It only deletes its consumers.
+    Retired {
+        since: Tick,
+    },
 }
 
 /// The probes that were sent since the origin was last heard.
@@ -170,9 +174,9 @@ impl Copier {
             consumers: saved.consumers,
             ephemeral: None,
             has_joined: false,
-            joining: None,
-            waits_for: Weak::new(),
-            consumers_max: CONSUMERS_MAX,
+            may_delete: false,
+            deletion: Deletion::new(now),
+            is_barred: false,
             after,
             stage: Stage::Resting { since: now },
             probe: None,
@@ -206,25 +210,18 @@ impl Copier {
         self.position = position;
     }
 
-    /// Has those with the same `group` delete no replaced consumer before all of them have joined.
-    pub(crate) fn join_with(&mut self, group: Arc<()>) {
-        (self.waits_for, self.joining) = (Arc::downgrade(&group), Some(group));
-    }
-
-    /// Takes over the consumers of a copier that has ended, to delete them as its own replaced ones.
-    pub(crate) fn take_over(&mut self, consumers: Vec<String>) {
-        self.consumers_max += consumers.len();
-        self.consumers.extend(consumers);
-    }
-
     /// Copies nothing and says why. Comes before the first [`Copier::tick`].
     pub(crate) fn bar(&mut self, why: &str) {
         assert!(matches!(self.stage, Stage::Resting { .. }), "a session would go on");
-        (self.error, self.due) = (Some(self.requests.failure(why)), Tick::MAX);
+        (self.is_barred, self.error, self.due) = (true, Some(self.requests.failure(why)), Tick::MAX);
     }
 
     pub(crate) fn is_barred(&self) -> bool {
-        self.due == Tick::MAX
+        self.is_barred
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        self.has_joined
     }
 
     pub(crate) fn consumers(&self) -> &[String] {
@@ -246,7 +243,7 @@ impl Copier {
         let error = match &self.stage {
             _ if is_unreachable => Some(self.requests.failure("the origin does not answer")),
             Stage::Copying(session) => session.error(),
-            Stage::Resting { .. } | Stage::Asking(_) => self.error.clone(),
+            Stage::Resting { .. } | Stage::Asking(_) | Stage::Retired { .. } => self.error.clone(),
         };
         let origin = self.origin();
         StreamSourceInfo {
@@ -266,7 +263,10 @@ impl Copier {
         match self.stage {
             _ if now < self.due => {}
             Stage::Resting { .. } if log.is_committed => self.join(now, out),
-            Stage::Resting { since } => self.due = now + (now - since).clamp(POLL_NS, RETRY_NS),
+            Stage::Retired { .. } if log.is_committed => self.due = self.delete_replaced(now, out),
+            Stage::Resting { since } | Stage::Retired { since } => {
+                self.due = now + (now - since).clamp(POLL_NS, RETRY_NS)
+            }
             Stage::Asking(_) => {
                 self.repeat_description(out);
                 self.due = self.send_probe(now, out);
@@ -297,7 +297,7 @@ impl Copier {
             {
                 self.take_end(now, &answer, out);
             }
-            Stage::Copying(_) => self.take_deletion(now, mail.subject, &answer, out),
+            Stage::Copying(_) | Stage::Retired { .. } => self.take_deletion(now, mail.subject, &answer, out),
             Stage::Asking(_) | Stage::Resting { .. } => {}
         }
     }
@@ -307,57 +307,8 @@ impl Copier {
         self.leave(Tick::MAX, out);
         self.due = Tick::MAX;
         self.delete_ephemeral(out);
-        // The answer that would have put it on the list may be under way.
-        if self.origin().consumer.is_none() {
-            self.remember(&self.requests.sourcing_name());
-            self.guess_consumers();
-        }
+        self.guess_consumers();
         Saved { position: self.position.clone(), consumers: self.consumers.clone() }
-    }
-
-    /// Ends the copy for good, and its consumers when `after` is committed.
-    pub(crate) fn end(&mut self, after: Pending, out: &mut Vec<Action>) {
-        for name in self.suspend(out).consumers {
-            self.delete_consumer(&name, after, out);
-        }
-    }
-
-    /// A crash may have taken the name of a consumer at an older origin off the list, and only a join puts it back. The
-    /// guesses leave room for the names that are known.
-    fn guess_consumers(&mut self) {
-        if self.has_joined || self.origin().external.is_none() || self.consumers.len() > CONSUMERS_MAX / 4 {
-            return;
-        }
-        self.remember(&self.requests.sourcing_name_at(&self.position.identity));
-        for kind in [Kind::FlowAcks, Kind::ExplicitAcks, Kind::Holder] {
-            let name = self.requests.name(kind, &mut self.random);
-            self.remember(&name);
-        }
-    }
-
-    /// Puts a consumer on the list. Returns whether it is new there.
-    fn remember(&mut self, name: &str) -> bool {
-        if self.consumers.iter().any(|known| known == name) {
-            return false;
-        }
-        if self.consumers.len() >= self.consumers_max {
-            // The first are from before an outage, and the last from its end. Those between are the least likely to exist.
-            self.consumers.remove(CONSUMERS_MAX / 2);
-        }
-        self.consumers.push(name.to_owned());
-        true
-    }
-
-    /// Deletes a consumer without asking for an answer.
-    fn delete_consumer(&self, name: &str, after: Pending, out: &mut Vec<Action>) {
-        let subject = self.requests.delete(name).subject.into_bytes();
-        out.push(Action::Tell { subject, headers: String::new(), after });
-    }
-
-    fn delete_ephemeral(&mut self, out: &mut Vec<Action>) {
-        if let Some(name) = self.ephemeral.take() {
-            self.delete_consumer(&name, Pending::NONE, out);
-        }
     }
 
     /// Subscribes to a new subject for answers.
@@ -389,8 +340,9 @@ impl Copier {
     /// Gives up the request or the session.
     fn leave(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.end_probes(out);
+        self.end_deletion(now, out);
         match std::mem::replace(&mut self.stage, Stage::Resting { since: now }) {
-            Stage::Resting { .. } => {}
+            Stage::Resting { .. } | Stage::Retired { .. } => {}
             Stage::Asking(asking) => out.push(Action::Unsubscribe(asking.inbox)),
             Stage::Copying(session) => self.end_session(*session, out),
         }
@@ -467,18 +419,6 @@ mod tests {
             told.collect::<Vec<_>>()
         });
         assert_eq!(deleted, [vec![], vec!["$JS.API.CONSUMER.DELETE.O.first"]]);
-    }
-
-    #[test]
-    fn the_first_and_the_last_of_many_consumers_are_remembered() {
-        let config = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
-        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, salt: 0 };
-        let requests = |key| Requests::new(&owner, &config.sources[0], key);
-        let update =
-            |saved, key| Copier::new(Tick::new(0), requests(key), saved, Pending::NONE, 0).suspend(&mut vec![]);
-        let names = (0..100).fold(Saved::default(), update).consumers;
-        assert_eq!(names.len(), CONSUMERS_MAX);
-        assert!([0, 99].iter().all(|key| names.contains(&requests(*key).sourcing_name())), "{names:?}");
     }
 
     #[test]

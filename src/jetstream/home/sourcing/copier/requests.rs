@@ -1,8 +1,6 @@
 //! The requests of a copier, and the names of its consumers. Subjects have the shapes that nats-server uses, so exports
 //! and permissions that were written for it suffice.
 
-use std::collections::HashSet;
-
 use serde_json::{Value, json};
 
 use super::{PROBE_NS, Position, RETRY_NS_MAX};
@@ -77,7 +75,7 @@ pub(crate) struct Requests {
 
 impl Owner<'_> {
     /// What the names of its consumers at the origin with this key have in them.
-    pub(crate) fn id(&self, origin: &StreamSource, key: u64) -> u64 {
+    fn id(&self, origin: &StreamSource, key: u64) -> u64 {
         let Self { config, account, domain, created, salt } = *self;
         let parts = format!("{}\0{account}\0{}\0{created}\0{key}", config.name, domain.unwrap_or_default());
         // Beside an origin there is only one stream of this name, and a backup of that origin has its consumer.
@@ -139,10 +137,9 @@ impl Requests {
         ApiError { code: 500, err_code: if self.is_mirror { 10029 } else { 10045 }, description: why.into().into() }
     }
 
-    /// Whether a consumer is that of another copier, which has one of these [ids](Owner::id).
-    pub(super) fn is_of_another(&self, consumer: &str, ids: &HashSet<u64>) -> bool {
-        let mut named = consumer.split('_').filter_map(|part| u64::from_str_radix(part, 16).ok());
-        named.any(|id| id != self.id && ids.contains(&id))
+    /// Whether the name of a consumer is one of its own, so that no other copier has used it.
+    pub(super) fn has_named(&self, consumer: &str) -> bool {
+        consumer.contains(&format!("{:016x}", self.id))
     }
 
     pub(super) fn sourcing_name(&self) -> String {

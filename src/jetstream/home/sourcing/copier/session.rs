@@ -1,10 +1,8 @@
 //! A session: the deliveries of one consumer on one subject, its heartbeats, and what is acknowledged to it.
 
-use std::collections::HashSet;
-
 use super::answer::Answer;
 use super::requests::HEARTBEAT_NS;
-use super::{Action, Copier, LogState, Mail, POLL_NS, PROBE_NS, Position, Stage, doubled};
+use super::{Action, Copier, LogState, Mail, POLL_NS, PROBE_NS, Position, Stage};
 use crate::base::clock::Tick;
 use crate::base::subject::is_valid_literal;
 use crate::jetstream::api::config::origins::reference_hash;
@@ -19,8 +17,6 @@ use crate::wire::headers::header_value;
 const SILENCE_NS: i64 = HEARTBEAT_NS + PROBE_NS;
 /// So many heartbeats in a row say that an answer to flow control is missing before that is reported.
 const STALLS_MAX: u32 = 3;
-/// An origin need not export the deletion of consumers, so the tries become rare.
-const DELETION_NS_MAX: i64 = 3600 * HEARTBEAT_NS;
 
 /// How an origin learns that it need not keep a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,25 +40,18 @@ pub(super) struct Session {
     /// Where the answer to flow control goes when the log has room.
     question: Option<Vec<u8>>,
     stalls: u32,
-    /// The deletion of the consumers that this one has replaced.
-    deletion: Deletion,
     /// Where the origin tells its last number, if it was asked.
     pub(super) end_inbox: Option<String>,
 }
 
-#[derive(Debug)]
-struct Deletion {
-    /// Where the answer about the first of them comes.
-    inbox: Option<String>,
-    due: Tick,
-    tries: u32,
-}
-
 impl Session {
     pub(super) fn new(now: Tick, subject: String, consumer: String, acks: Acks) -> Self {
-        let deletion = Deletion { inbox: None, due: now, tries: 0 };
         let (question, end_inbox) = (None, None);
-        Self { subject, consumer, acks, delivered: 0, seq: 0, heard: now, question, stalls: 0, deletion, end_inbox }
+        Self { subject, consumer, acks, delivered: 0, seq: 0, heard: now, question, stalls: 0, end_inbox }
+    }
+
+    pub(super) fn is_with(&self, consumer: &str) -> bool {
+        self.consumer == consumer
     }
 
     pub(super) fn delivers_to(&self, subject: &[u8]) -> bool {
@@ -155,13 +144,15 @@ impl Copier {
     pub(super) fn begin_session(&mut self, now: Tick, session: Session, out: &mut Vec<Action>) {
         out.push(Action::Subscribe(session.subject.clone()));
         self.delete_ephemeral(out);
-        (self.has_joined, self.joining) = (true, None);
+        if !std::mem::replace(&mut self.has_joined, true) {
+            out.push(Action::Joined);
+        }
         (self.stage, self.heard, self.due) = (Stage::Copying(Box::new(session)), Some(now), now);
     }
 
     pub(super) fn end_session(&mut self, session: Session, out: &mut Vec<Action>) {
         out.push(Action::Unsubscribe(session.subject));
-        out.extend(session.deletion.inbox.into_iter().chain(session.end_inbox).map(Action::Unsubscribe));
+        out.extend(session.end_inbox.map(Action::Unsubscribe));
         if session.acks == Acks::None {
             self.ephemeral = Some(session.consumer);
         }
@@ -232,52 +223,6 @@ impl Copier {
         }
     }
 
-    /// Takes the consumers of the copiers with these ids off the list: a source that was replaced has come back to them.
-    pub(crate) fn leave_consumers_of(&mut self, ids: &HashSet<u64>, out: &mut Vec<Action>) {
-        if self.consumers.extract_if(.., |name| self.requests.is_of_another(name, ids)).count() == 0 {
-            return;
-        }
-        out.push(Action::SaveConsumers);
-        if let Stage::Copying(session) = &mut self.stage {
-            out.extend(session.deletion.inbox.take().map(Action::Unsubscribe));
-        }
-    }
-
-    /// Takes what may be the answer to the deletion of a replaced consumer.
-    pub(super) fn take_deletion(&mut self, now: Tick, subject: &[u8], answer: &Answer, out: &mut Vec<Action>) {
-        let is_gone = answer.error().is_none_or(|error| error.err_code == errors::CONSUMER_NOT_FOUND.err_code);
-        let deletion = &mut self.session().deletion;
-        let Some(inbox) = deletion.inbox.take_if(|inbox| is_gone && inbox.as_bytes() == subject) else { return };
-        (deletion.due, deletion.tries) = (now, 0);
-        let place = self.replaced().expect("any other change of the list ends the wait for this answer");
-        self.consumers.remove(place);
-        out.extend([Action::Unsubscribe(inbox), Action::SaveConsumers]);
-        self.due = now;
-    }
-
-    /// Asks for the deletion of a consumer whose messages that of the session holds now. Returns when to ask again.
-    fn delete_replaced(&mut self, now: Tick, out: &mut Vec<Action>) -> Tick {
-        // During an outage the tries would only be used up. The timer of the probes brings the next look.
-        let Some(place) = self.replaced().filter(|_| self.probe.is_none()) else { return Tick::MAX };
-        if self.waits_for.strong_count() > 0 {
-            return now + PROBE_NS;
-        }
-        if self.session().deletion.due <= now {
-            let inbox = self.session().deletion.inbox.take().unwrap_or_else(|| self.new_inbox(out));
-            out.push(Action::Ask { request: self.requests.delete(&self.consumers[place]), reply: inbox.clone() });
-            let deletion = &mut self.session().deletion;
-            let due = now + doubled(HEARTBEAT_NS, deletion.tries, DELETION_NS_MAX);
-            *deletion = Deletion { inbox: Some(inbox), due, tries: deletion.tries + 1 };
-        }
-        self.session().deletion.due
-    }
-
-    /// The place of the first consumer on the list that is not that of the session.
-    fn replaced(&self) -> Option<usize> {
-        let Stage::Copying(session) = &self.stage else { return None };
-        self.consumers.iter().position(|name| *name != session.consumer)
-    }
-
     /// Goes past a delivery that needs nothing more than its acknowledgement.
     #[inline]
     fn pass(&mut self, reply: &[u8], message: &AckNumbers, out: &mut Vec<Action>) {
@@ -294,7 +239,7 @@ impl Copier {
     fn session(&mut self) -> &mut Session {
         match &mut self.stage {
             Stage::Copying(session) => session,
-            Stage::Resting { .. } | Stage::Asking(_) => unreachable!("the caller has found a session"),
+            _ => unreachable!("the caller has found a session"),
         }
     }
 }

@@ -1,0 +1,162 @@
+//! The durable consumers that a copier may have at its origin, and the deletion of those that it needs no more.
+//!
+//! An interest stream drops what no consumer holds, so a consumer goes only when others hold its messages:
+//!
+//! | Consumer | Is deleted |
+//! |---|---|
+//! | an earlier one of this copier | once the copier has a session with another |
+//! | one that earlier software has left, perhaps for several sources | besides, once all sources of that origin have joined |
+//! | one of a retired copier, whose messages any other source may want | once all sources of that origin have joined |
+//!
+//! A deletion is repeated until it is answered.
+
+use super::answer::Answer;
+use super::requests::{HEARTBEAT_NS, Kind};
+use super::{Action, Copier, Stage, doubled};
+use crate::base::clock::Tick;
+use crate::jetstream::api::errors;
+use crate::storage::log::Pending;
+
+/// Names of consumers that are remembered. They add up where an origin does not export the deletion.
+const CONSUMERS_MAX: usize = 16;
+/// An origin need not export the deletion of consumers, so the tries become rare.
+const DELETION_NS_MAX: i64 = 3600 * HEARTBEAT_NS;
+
+/// The deletion of one consumer.
+#[derive(Debug)]
+pub(super) struct Deletion {
+    /// The consumer, and where the answer comes.
+    asked: Option<(String, String)>,
+    due: Tick,
+    tries: u32,
+}
+
+impl Deletion {
+    pub(super) fn new(due: Tick) -> Self {
+        Self { asked: None, due, tries: 0 }
+    }
+}
+
+impl Copier {
+    /// Says whether all sources of its origin have joined, so that it may delete what holds messages for any of them.
+    pub(crate) fn allow_deletions(&mut self, now: Tick, are_allowed: bool) {
+        self.may_delete = are_allowed;
+        if are_allowed && self.replaced().is_some() {
+            self.due = self.due.min(now);
+        }
+    }
+
+    /// Ceases to copy, and deletes its consumers when that is allowed and `after` is committed.
+    pub(crate) fn retire(&mut self, now: Tick, after: Pending, out: &mut Vec<Action>) {
+        self.suspend(out);
+        (self.stage, self.deletion) = (Stage::Retired { since: now }, Deletion::new(now));
+        (self.after, self.may_delete) = (self.after.max(after), false);
+        out.push(Action::SaveConsumers);
+    }
+
+    /// Whether it is retired and has no consumer left.
+    pub(crate) fn is_finished(&self) -> bool {
+        matches!(self.stage, Stage::Retired { .. }) && self.consumers.is_empty()
+    }
+
+    /// Ends with its stream. Nothing remains that could repeat the deletions, which are sent when `after` is committed.
+    pub(crate) fn end(&mut self, after: Pending, out: &mut Vec<Action>) {
+        for name in self.suspend(out).consumers {
+            self.delete_consumer(&name, after, out);
+        }
+    }
+
+    /// Remembers a durable consumer, so that it is deleted when another takes its place.
+    pub(super) fn note_consumer(&mut self, name: &str, out: &mut Vec<Action>) {
+        if self.remember(name) {
+            out.push(Action::SaveConsumers);
+        }
+    }
+
+    /// Adds the consumers that it may have without knowing.
+    pub(super) fn guess_consumers(&mut self) {
+        if self.origin().consumer.is_some() {
+            return;
+        }
+        // The answer that would have put this one on the list may be under way.
+        self.remember(&self.requests.sourcing_name());
+        // A crash may have taken the name of one at an older origin off the list, and only a join puts it back.
+        if !self.has_joined && self.origin().external.is_some() {
+            self.remember(&self.requests.sourcing_name_at(&self.position.identity));
+            for kind in [Kind::FlowAcks, Kind::ExplicitAcks, Kind::Holder] {
+                let name = self.requests.name(kind, &mut self.random);
+                self.remember(&name);
+            }
+        }
+    }
+
+    /// Deletes a consumer without asking for an answer.
+    pub(super) fn delete_consumer(&self, name: &str, after: Pending, out: &mut Vec<Action>) {
+        let subject = self.requests.delete(name).subject.into_bytes();
+        out.push(Action::Tell { subject, headers: String::new(), after });
+    }
+
+    pub(super) fn delete_ephemeral(&mut self, out: &mut Vec<Action>) {
+        if let Some(name) = self.ephemeral.take() {
+            self.delete_consumer(&name, Pending::NONE, out);
+        }
+    }
+
+    /// Asks for the deletion of a consumer whose messages others hold now. Returns when to ask again.
+    pub(super) fn delete_replaced(&mut self, now: Tick, out: &mut Vec<Action>) -> Tick {
+        // During an outage the tries would only be used up. The timer of the probes brings the next look.
+        let Some(name) = self.replaced().filter(|_| self.probe.is_none()).cloned() else { return Tick::MAX };
+        if self.deletion.asked.as_ref().is_some_and(|(asked, _)| *asked != name) {
+            self.end_deletion(now, out);
+        }
+        if self.deletion.due <= now {
+            let inbox = self.deletion.asked.take().map_or_else(|| self.new_inbox(out), |(_, inbox)| inbox);
+            out.push(Action::Ask { request: self.requests.delete(&name), reply: inbox.clone() });
+            let due = now + doubled(HEARTBEAT_NS, self.deletion.tries, DELETION_NS_MAX);
+            self.deletion = Deletion { asked: Some((name, inbox)), due, tries: self.deletion.tries.saturating_add(1) };
+        }
+        self.deletion.due
+    }
+
+    /// Takes what may be the answer to a deletion.
+    pub(super) fn take_deletion(&mut self, now: Tick, subject: &[u8], answer: &Answer, out: &mut Vec<Action>) {
+        let absences = [errors::CONSUMER_NOT_FOUND.err_code, errors::STREAM_NOT_FOUND.err_code];
+        let is_gone = answer.error().is_none_or(|error| absences.contains(&error.err_code));
+        let Some((name, _)) = self.deletion.asked.as_ref().filter(|(_, inbox)| is_gone && inbox.as_bytes() == subject)
+        else {
+            return;
+        };
+        self.consumers.retain(|known| known != name);
+        self.end_deletion(now, out);
+        out.push(Action::SaveConsumers);
+        self.due = now;
+    }
+
+    /// Waits no longer for the answer to a deletion. The next may go out at once.
+    pub(super) fn end_deletion(&mut self, now: Tick, out: &mut Vec<Action>) {
+        let Deletion { asked, .. } = std::mem::replace(&mut self.deletion, Deletion::new(now));
+        out.extend(asked.map(|(_, inbox)| Action::Unsubscribe(inbox)));
+    }
+
+    /// The first consumer on the list that may be deleted now.
+    fn replaced(&self) -> Option<&String> {
+        self.consumers.iter().find(|name| match &self.stage {
+            Stage::Copying(session) => !session.is_with(name) && (self.may_delete || self.requests.has_named(name)),
+            Stage::Retired { .. } => self.may_delete,
+            Stage::Resting { .. } | Stage::Asking(_) => false,
+        })
+    }
+
+    /// Puts a consumer on the list. Returns whether it is new there.
+    fn remember(&mut self, name: &str) -> bool {
+        if self.consumers.iter().any(|known| known == name) {
+            return false;
+        }
+        if self.consumers.len() >= CONSUMERS_MAX {
+            // The first are from before an outage, and the last from its end. Those between are the least likely to exist.
+            self.consumers.remove(CONSUMERS_MAX / 2);
+        }
+        self.consumers.push(name.to_owned());
+        true
+    }
+}
