@@ -57,6 +57,7 @@ pub(crate) use delivery::consumers_served;
 pub use key_values::Values;
 pub use notice::{FileOf, Notice};
 pub use opening::{Opened, Report};
+pub use reads::cache::CacheFigures;
 pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
 pub use reads::views::Barrier;
@@ -353,6 +354,17 @@ impl Store {
     /// Joins the other stores of its file system, before anything is changed.
     pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
         self.log.share_free_space(free_space);
+    }
+
+    /// Replaces [`Options::cache_bytes`]. What is too much goes during the next turns.
+    pub fn set_cache_limit(&mut self, bytes: usize) {
+        self.cache.set_limit(bytes);
+    }
+
+    /// How the cache is doing.
+    #[must_use]
+    pub fn cache_figures(&self) -> CacheFigures {
+        self.cache.figures()
     }
 
     /// Nothing has happened for a while: gives back the memory of buffers, and what was read or written lately.

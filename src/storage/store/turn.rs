@@ -91,6 +91,7 @@ impl Store {
         let deadlines = [timer, self.log.deadline(), cleaning, self.next_retry()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
         let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
+        let again = self.cache.end_turn() || again;
         Next { again, deadline: deadlines.into_iter().flatten().min() }
     }
 

@@ -100,6 +100,7 @@ impl Store {
             return memory.map_or(Fetched::Lost(None), |run| Fetched::Run(Arc::clone(run)));
         };
         if let Some(run) = self.cache.run(of, seq) {
+            self.cache.hits += 1;
             return Fetched::Run(run);
         }
         let begun =
@@ -112,7 +113,10 @@ impl Store {
             self.read_ahead(lead);
         }
         match looked {
-            Looked::Run(run) => Fetched::Run(run),
+            Looked::Run(run) => {
+                self.cache.hits += 1;
+                Fetched::Run(run)
+            }
             Looked::Missing(position, bytes) => {
                 if self.searches.len() >= SEARCHES_MAX {
                     self.searches.pop_front();
@@ -165,6 +169,7 @@ impl Store {
         let leads_on = self.cache.is_roomy() && before.is_some_and(|before| self.cache.extent_end(before).is_some());
         match self.ask(position, bytes, leads_on) {
             Some(end) => {
+                self.cache.misses += u64::from(waiter != Wake::Cleaner);
                 self.waiters.insert(position, (end, vec![waiter]));
                 if leads_on {
                     self.read_ahead(end);

@@ -8,16 +8,18 @@
 //! Of each batch that was looked at there is a [`BatchIndex`]: a batch of two thousand streams holds a run of each, and
 //! is looked at by two thousand readers.
 //!
-//! They are bounded in bytes together; what was not used for the longest time goes first. A reader that holds a run
-//! keeps its memory, and no more than that.
+//! They are bounded in bytes together; `entries.rs` says what goes first. A reader that holds a run keeps its memory, and
+//! no more than that.
 
+mod entries;
 mod run;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use self::entries::{Chunk, Content, Entries, Key, Queue};
 use crate::storage::log::{
     Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Incarnation, Kind, Log, LogId, Message, Position,
     RECORD_BYTES_MAX, Run, RunEntry, SegmentNo, Summary, Transaction, parse, parse_index,
@@ -25,21 +27,17 @@ use crate::storage::log::{
 use crate::storage::stream::{Accounting, Counted, entry_covers};
 pub(in crate::storage::store) use run::DecodedRun;
 
-#[derive(Debug)]
-struct Chunk {
-    bytes: Bytes,
-    used: u64,
-    /// Whoever comes here first will want what follows.
-    leads_on: bool,
-}
-
-impl Chunk {
-    /// The bytes from `position` on, if it begins at `start` and holds any.
-    fn from(&self, start: Position, position: Position) -> Option<Bytes> {
-        let within = position.offset().checked_sub(start.offset()).filter(|_| start.segment() == position.segment())?;
-        let within = within as usize;
-        (within < self.bytes.len()).then(|| self.bytes.slice(within..))
-    }
+/// How a cache is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheFigures {
+    /// What it holds.
+    pub bytes: usize,
+    /// What it may hold.
+    pub limit: usize,
+    /// Runs that readers have got from it, also those for which they had to wait.
+    pub hits: u64,
+    /// Reads that a reader had to wait for.
+    pub misses: u64,
 }
 
 /// Where the runs of messages of each stream are in a batch that was verified. Good as long as the batch is in memory.
@@ -68,12 +66,6 @@ impl BatchIndex {
     fn memory(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.places)
     }
-}
-
-#[derive(Debug)]
-struct CachedRun {
-    run: Arc<DecodedRun>,
-    used: u64,
 }
 
 /// The outcome of a look for a message.
@@ -142,22 +134,16 @@ struct Parts {
 pub(in crate::storage::store) struct Cache {
     log: LogId,
     store_tag: u64,
-    extents: BTreeMap<Position, Chunk>,
-    batches: BTreeMap<Position, Chunk>,
-    indexes: HashMap<Position, Arc<BatchIndex>>,
+    entries: Entries,
+    /// The batch that cleaning goes through, which need not be in the cache.
+    cleaned: Option<(Position, Arc<BatchIndex>)>,
     /// Ends of extents that readers have come to and that lead on.
     leads: Vec<Position>,
-    /// By stream and last number.
-    runs: BTreeMap<(Incarnation, u64), CachedRun>,
     /// Streams whose subjects may not be stored as they would be now.
     accounting: HashMap<Incarnation, Accounting>,
-    bytes: usize,
-    bytes_max: usize,
-    clock: u64,
+    pub(super) hits: u64,
+    pub(super) misses: u64,
 }
-
-/// Runs in memory that one look-up tries.
-const RUNS_LOOKED_AT: usize = 8;
 
 /// A cache of this size can hold what is read ahead for some readers.
 const ROOMY_BYTES: usize = 4 << 20;
@@ -170,16 +156,26 @@ impl Cache {
         Self {
             log,
             store_tag,
-            extents: BTreeMap::new(),
-            batches: BTreeMap::new(),
-            indexes: HashMap::new(),
+            entries: Entries::new(bytes_max),
+            cleaned: None,
             leads: Vec::new(),
-            runs: BTreeMap::new(),
             accounting: HashMap::new(),
-            bytes: 0,
-            bytes_max,
-            clock: 0,
+            hits: 0,
+            misses: 0,
         }
+    }
+
+    pub(in crate::storage::store) fn figures(&self) -> CacheFigures {
+        CacheFigures { bytes: self.entries.bytes(), limit: self.entries.limit, hits: self.hits, misses: self.misses }
+    }
+
+    pub(in crate::storage::store) fn set_limit(&mut self, bytes: usize) {
+        self.entries.limit = bytes;
+    }
+
+    /// Returns whether the next turn has more to let go of.
+    pub(in crate::storage::store) fn end_turn(&mut self) -> bool {
+        self.entries.end_turn()
     }
 
     /// A stream was there when the store was opened.
@@ -197,24 +193,18 @@ impl Cache {
 
     /// Takes over a whole batch that lies at `position`.
     pub(in crate::storage::store) fn insert_batch(&mut self, position: Position, bytes: Bytes) {
-        self.clock += 1;
-        self.bytes += bytes.len();
-        let chunk = Chunk { bytes, used: self.clock, leads_on: false };
-        if let Some(old) = self.batches.insert(position, chunk) {
-            self.bytes -= old.bytes.len();
-        }
-        self.make_room();
+        self.insert_chunk(Key::new(entries::Kind::Batch, position), bytes, false, Queue::Probation);
     }
 
     /// Takes over what was read at `position`. If it `leads_on`, [`Cache::take_leads`] tells when a reader comes to it.
     pub(in crate::storage::store) fn insert_extent(&mut self, position: Position, bytes: Bytes, leads_on: bool) {
-        self.clock += 1;
-        self.bytes += bytes.len();
-        let chunk = Chunk { bytes, used: self.clock, leads_on };
-        if let Some(old) = self.extents.insert(position, chunk) {
-            self.bytes -= old.bytes.len();
-        }
-        self.make_room();
+        let queue = self.entries.queue_for(position);
+        self.insert_chunk(Key::new(entries::Kind::Extent, position), bytes, leads_on, queue);
+    }
+
+    fn insert_chunk(&mut self, key: Key, bytes: Bytes, leads_on: bool, queue: Queue) {
+        let size = bytes.len();
+        self.entries.insert(key, Content::Chunk(Chunk { bytes, leads_on, indexes: HashMap::new() }), size, queue);
     }
 
     /// Where what comes next should be read ahead.
@@ -223,59 +213,30 @@ impl Cache {
     }
 
     /// The end of the extent that holds the byte at `position`.
-    pub(in crate::storage::store) fn extent_end(&self, position: Position) -> Option<Position> {
-        let (start, chunk) = self.extents.range(..=position).next_back()?;
-        let end = start.offset() + chunk.bytes.len() as u32;
-        (start.segment() == position.segment() && end > position.offset()).then(|| Position::new(start.segment(), end))
+    pub(in crate::storage::store) fn extent_end(&mut self, position: Position) -> Option<Position> {
+        let (key, chunk) = self.entries.chunk(entries::Kind::Extent, position)?;
+        Some(Position::new(key.segment, key.at as u32 + chunk.bytes.len() as u32))
     }
 
     /// Bytes from `position` up to the next extent, `most` at most.
     pub(in crate::storage::store) fn gap(&self, position: Position, most: u32) -> u32 {
-        let next = self.extents.range(position..).next().map(|(start, _)| *start);
-        let next = next.filter(|start| start.segment() == position.segment());
-        next.map_or(most, |start| most.min(start.offset() - position.offset()))
+        let next = self.entries.key_from(Key::new(entries::Kind::Extent, position));
+        next.map_or(most, |next| most.min(next.at as u32 - position.offset()))
     }
 
     /// Whether there is room for what is read ahead.
     pub(in crate::storage::store) fn is_roomy(&self) -> bool {
-        self.bytes_max >= ROOMY_BYTES
+        self.entries.limit >= ROOMY_BYTES
     }
 
     /// Forgets a segment that nobody needs any more.
     pub(in crate::storage::store) fn forget(&mut self, segment: SegmentNo) {
-        self.indexes.retain(|position, index| {
-            let keep = position.segment() != segment;
-            if !keep {
-                self.bytes -= index.memory();
-            }
-            keep
-        });
-        let range = Position::new(segment, 0)..=Position::new(segment, u32::MAX);
-        for chunks in [&mut self.extents, &mut self.batches] {
-            let positions = chunks.range(range.clone()).map(|(position, _)| *position).collect::<Vec<_>>();
-            for position in positions {
-                if let Some(chunk) = chunks.remove(&position) {
-                    self.bytes -= chunk.bytes.len();
-                }
-            }
-        }
-        self.runs.retain(|_, cached| {
-            let keep = cached.run.position.segment() != segment;
-            if !keep {
-                self.bytes -= cached.run.memory();
-            }
-            keep
-        });
+        self.entries.forget(segment);
     }
 
     /// The decoded run that holds a number of a stream, if it is in memory.
     pub(in crate::storage::store) fn run(&mut self, stream: Incarnation, seq: u64) -> Option<Arc<DecodedRun>> {
-        self.clock += 1;
-        // Ranges of runs that were moved overlap others; one that holds the number is usually the first.
-        let mut behind = self.runs.range_mut((stream, seq)..=(stream, u64::MAX)).take(RUNS_LOOKED_AT);
-        let (_, cached) = behind.find(|(_, cached)| cached.run.find(seq).is_some())?;
-        cached.used = self.clock;
-        Some(Arc::clone(&cached.run))
+        self.entries.run(stream, seq).cloned()
     }
 
     /// Goes on with a search until something is missing or its outcome is known.
@@ -287,7 +248,7 @@ impl Cache {
         loop {
             if let Some(parts) = &mut search.parts {
                 let run = self.assemble(log, search.stream, search.seq, parts)?;
-                return Ok(Looked::Run(self.keep(search.stream, run)));
+                return Ok(Looked::Run(self.entries.insert_run(search.stream, run, Queue::Probation)));
             }
             // The index names this segment, so it is needed: if the log does not have it, its file is missing.
             let end = log.segment_end(search.at.segment()).unwrap_or(0);
@@ -301,15 +262,15 @@ impl Cache {
                 return Ok(Looked::Damaged { position, upto: search.next_seen.map(|next| next - 1), flaw });
             }
             if let Some(run) = self.find_in_batch(search, end)? {
-                return Ok(Looked::Run(self.keep(search.stream, run)));
+                return Ok(Looked::Run(run));
             }
         }
     }
 
     /// Looks at the batch that a search has come to. Ends behind it, or at the first part of the message.
-    fn find_in_batch(&mut self, search: &mut MessageSearch, end: u32) -> Result<Option<DecodedRun>, Looked> {
+    fn find_in_batch(&mut self, search: &mut MessageSearch, end: u32) -> Result<Option<Arc<DecodedRun>>, Looked> {
         let MessageSearch { stream, seq, at, .. } = *search;
-        let (bytes, index) = match self.verified(at, end) {
+        let (chunk, bytes, index) = match self.verified(at, end) {
             Ok(found) => found,
             Err(Looked::Damaged { flaw, .. }) => {
                 search.damage.get_or_insert((at, flaw));
@@ -343,7 +304,7 @@ impl Cache {
             let decoded = self.decode(&run, at, &bytes).map_err(|flaw| damaged(Some(last_seq), flaw))?;
             // A run that was moved may have left out what lies between its messages.
             if decoded.find(seq).is_some() {
-                return Ok(Some(decoded));
+                return Ok(Some(self.entries.attach_run(chunk, stream, decoded)));
             }
         }
         search.at = Position::new(at.segment(), at.offset() + batch.bytes());
@@ -397,37 +358,30 @@ impl Cache {
         }
     }
 
-    /// The batch at `position`, verified now or earlier, and its index.
-    fn verified(&mut self, position: Position, end: u32) -> Result<(Bytes, Arc<BatchIndex>), Looked> {
-        if let Some(index) = self.indexes.get(&position).cloned() {
-            let bytes = index.summary.bytes() as usize;
-            if let Some(there) = self.at(position).filter(|there| there.len() >= bytes) {
-                return Ok((there.slice(..bytes), index));
-            }
+    /// The batch at `position`, verified now or earlier: the chunk that holds it, its bytes, and its index.
+    fn verified(&mut self, position: Position, end: u32) -> Result<(Key, Bytes, Arc<BatchIndex>), Looked> {
+        if let Some((key, there, chunk)) = self.at(position)
+            && let Some(index) = chunk.indexes.get(&position.offset())
+        {
+            return Ok((key, there.slice(..index.summary.bytes() as usize), Arc::clone(index)));
         }
         let bytes = self.batch(position, end)?;
         let index = self.index_of(position, &bytes)?;
-        Ok((bytes, index))
+        let (key, _, chunk) = self.at(position).expect("the batch is in a chunk, or has just become one");
+        chunk.indexes.insert(position.offset(), Arc::clone(&index));
+        self.entries.grow(key, index.memory());
+        Ok((key, bytes, index))
     }
 
-    /// The index of a batch that is in memory.
-    fn index_of(&mut self, position: Position, batch: &Bytes) -> Result<Arc<BatchIndex>, Looked> {
-        if let Some(index) = self.indexes.get(&position) {
-            return Ok(Arc::clone(index));
-        }
+    fn index_of(&self, position: Position, batch: &Bytes) -> Result<Arc<BatchIndex>, Looked> {
         let damaged = |flaw| Looked::Damaged { position, upto: None, flaw };
-        let index = Arc::new(BatchIndex::of(&parse(batch, &self.expect(position)).map_err(damaged)?));
-        // In this order, as making room takes all of them: whoever goes through the batch asks for it with each run.
-        self.make_room();
-        self.bytes += index.memory();
-        self.indexes.insert(position, Arc::clone(&index));
-        Ok(index)
+        Ok(Arc::new(BatchIndex::of(&parse(batch, &self.expect(position)).map_err(damaged)?)))
     }
 
     /// The bytes of the batch at `position`, whole, in a segment whose batches end at `end`.
     pub(in crate::storage::store) fn batch(&mut self, position: Position, end: u32) -> Result<Bytes, Looked> {
         let left = end.saturating_sub(position.offset());
-        let Some(bytes) = self.at(position) else {
+        let Some((_, bytes, _)) = self.at(position) else {
             return Err(Looked::Missing(position, READ_BYTES.min(left)));
         };
         let damaged = |flaw| Looked::Damaged { position, upto: None, flaw };
@@ -449,7 +403,8 @@ impl Cache {
             return Err(damaged(Flaw { offset: position.offset(), defect }));
         }
         let bytes = self.join(position, needed, left)?;
-        self.insert_batch(position, bytes.clone());
+        let queue = self.entries.queue_for(position);
+        self.insert_chunk(Key::new(entries::Kind::Batch, position), bytes.clone(), false, queue);
         Ok(bytes)
     }
 
@@ -459,7 +414,7 @@ impl Cache {
         while joined.len() < needed as usize {
             let come = joined.len() as u32;
             let at = Position::new(position.segment(), position.offset() + come);
-            match self.at(at) {
+            match self.at(at).map(|(_, bytes, _)| bytes) {
                 Some(bytes) => joined.extend_from_slice(&bytes[..bytes.len().min((needed - come) as usize)]),
                 None if self.is_roomy() => return Err(Looked::Missing(at, READ_BYTES.min(left.saturating_sub(come)))),
                 // What is there would have to give way to what is missing.
@@ -477,7 +432,10 @@ impl Cache {
         position: Position,
         place: u32,
     ) -> Option<Result<(Incarnation, Arc<DecodedRun>), NotMessages>> {
-        let index = self.index_of(position, batch).ok()?;
+        if place == 0 || self.cleaned.as_ref().is_none_or(|(at, _)| *at != position) {
+            self.cleaned = Some((position, self.index_of(position, batch).ok()?));
+        }
+        let (_, index) = self.cleaned.as_ref()?;
         let batch_of = Batch::of(index.summary, batch);
         let Some(run) = batch_of.run(place) else {
             return (place < batch_of.places()).then_some(Err(NotMessages { fragment: None, seq: 0 }));
@@ -496,59 +454,20 @@ impl Cache {
         Expect { log: self.log, store_tag: self.store_tag, position, next: None }
     }
 
-    fn keep(&mut self, stream: Incarnation, run: DecodedRun) -> Arc<DecodedRun> {
-        self.clock += 1;
-        let run = Arc::new(run);
-        self.bytes += run.memory();
-        let cached = CachedRun { run: Arc::clone(&run), used: self.clock };
-        if let Some(old) = self.runs.insert((stream, run.last_seq), cached) {
-            self.bytes -= old.run.memory();
+    /// The bytes in memory from `position` on, and the chunk that holds them.
+    fn at(&mut self, position: Position) -> Option<(Key, Bytes, &mut Chunk)> {
+        let is_batch = self.entries.chunk(entries::Kind::Batch, position).is_some();
+        let kind = if is_batch { entries::Kind::Batch } else { entries::Kind::Extent };
+        let (key, chunk) = self.entries.chunk(kind, position)?;
+        if std::mem::take(&mut chunk.leads_on) {
+            self.leads.push(Position::new(key.segment, key.at as u32 + chunk.bytes.len() as u32));
         }
-        self.make_room();
-        run
-    }
-
-    /// The bytes in memory from `position` on.
-    fn at(&mut self, position: Position) -> Option<Bytes> {
-        self.clock += 1;
-        for chunks in [&mut self.batches, &mut self.extents] {
-            let Some((start, chunk)) = chunks.range_mut(..=position).next_back() else { continue };
-            let Some(bytes) = chunk.from(*start, position) else { continue };
-            chunk.used = self.clock;
-            if std::mem::take(&mut chunk.leads_on) {
-                let end = start.offset() + chunk.bytes.len() as u32;
-                self.leads.push(Position::new(start.segment(), end));
-            }
-            return Some(bytes);
-        }
-        None
+        Some((key, chunk.bytes.slice((position.offset() - key.at as u32) as usize..), chunk))
     }
 
     /// Forgets all that was read or written. Readers keep the runs that they hold.
     pub(in crate::storage::store) fn clear(&mut self) {
-        let accounting = std::mem::take(&mut self.accounting);
-        *self = Self { accounting, ..Self::new(self.log, self.store_tag, self.bytes_max) };
-    }
-
-    /// Lets go of the older half of everything when there is too much.
-    fn make_room(&mut self) {
-        if self.bytes <= self.bytes_max {
-            return;
-        }
-        let chunks = self.extents.values().chain(self.batches.values());
-        let mut uses = chunks.map(|chunk| chunk.used).collect::<Vec<_>>();
-        uses.extend(self.runs.values().map(|cached| cached.used));
-        let middle = uses.len() / 2;
-        let (_, oldest_kept, _) = uses.select_nth_unstable(middle);
-        let oldest_kept = *oldest_kept;
-        self.extents.retain(|_, chunk| chunk.used >= oldest_kept);
-        self.batches.retain(|_, chunk| chunk.used >= oldest_kept);
-        self.runs.retain(|_, cached| cached.used >= oldest_kept);
-        // What comes into memory again has to be verified again.
-        self.indexes.clear();
-        let chunks = self.extents.values().chain(self.batches.values());
-        self.bytes = chunks.map(|chunk| chunk.bytes.len()).sum::<usize>()
-            + self.runs.values().map(|cached| cached.run.memory()).sum::<usize>();
+        self.entries = Entries::new(self.entries.limit);
     }
 }
 

@@ -66,8 +66,13 @@ impl DecodedRun {
         self.get(self.index_of(seq)).filter(|(message, _)| message.seq == seq)
     }
 
-    pub(super) fn memory(&self) -> usize {
-        self.bytes.len() + size_of_val(&*self.places)
+    pub(super) fn content_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// What it takes beside its content.
+    pub(super) fn decoded_bytes(&self) -> usize {
+        size_of_val(&*self.places)
     }
 
     /// `accounting` is that of a stream whose subjects may not be stored as they would be now.
