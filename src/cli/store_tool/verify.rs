@@ -20,6 +20,7 @@ use crate::storage::log::recovery::survey::{FoundSegment, HiddenEnd, Survey, sur
 use crate::storage::log::recovery::{Fileless, Files, Repair};
 use crate::storage::log::{
     Batch, Depth, Flaw, Incarnation, Kind, LogId, Next, PlacedRun, Position, Run, Seal, Slot, Step, Transaction,
+    records,
 };
 use crate::storage::store::Store;
 use crate::storage::stream::Lookup;
@@ -426,7 +427,7 @@ impl Audit {
         let begun = part.and_then(|part| self.open.remove(&part.transaction));
         let mut open = begun.unwrap_or(Open { first_seq: placed.first_seq, messages: 0, next_part: None });
         let seen = self.seen.entry(placed.stream).or_default();
-        for record in run.records()? {
+        for record in records(&run.content()?, &run.entry) {
             let record = record?;
             let seq = record.message.seq;
             let (index, count) = record.fragment.map_or((0, 1), |number| (number.index, number.count));

@@ -44,17 +44,19 @@
 //! ```text
 //!    0  1  kind                      24  8  first sequence number      72  8  transaction (0: none)
 //!    1  1  flags                     32  8  last sequence number       80 16  group, term (replication): reserved
-//!    2  1  codec: 0                  40  8  first live sequence        96  4  key: reserved
+//!    2  1  codec                     40  8  first live sequence        96  4  key: reserved
 //!    3  1  cipher: 0                        number of the stream      100  4  checksum of the content
 //!    4  4  records                   48  8  time of the first         104 12  nonce: reserved
 //!    8  4  where its content begins  56  8  time of the last          116  4  number of the part
-//!          in the batch              64  8  birth: position where a   120  8  reserved
-//!   12  4  bytes of its content             moved run was first
-//!   16  8  stream (0: the log's own)
+//!          in the batch              64  8  birth: position where a   120  4  bytes of its records,
+//!   12  4  bytes of its content             moved run was first              if it is compressed
+//!   16  8  stream (0: the log's own)                                 124  4  reserved
 //! ```
 //! Flags of an entry: 1 moved by cleaning, 2 parts of a large message, 4 completes its transaction, 128 may be skipped
 //! by whoever does not know its kind or another of its flags. An entry may be longer than a reader knows; the rest is
 //! ignored. In the flags of headers the low eight bits must be known to a reader, the high eight need not be.
+//! The codec is 0 for plain records, or 1 for the records of a run of messages as one block of S2 ([`format::codec`]).
+//! Size and checksum of the content are those of the bytes on disk.
 //! A later version uses what is reserved here only under a flag, kind or version that this one does not know.
 //! Encrypted stores are encrypted below the log ([`disk::encryption`](crate::io::disk::encryption)) and use none of it.
 //!

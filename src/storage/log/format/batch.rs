@@ -3,14 +3,15 @@
 //! Everything read here is untrusted: whatever the bytes, the outcome is a value or a [`Flaw`], in time and memory
 //! proportional to the bytes that are there.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
+use super::codec;
 use super::field::{get, i64_at, put, u16_at, u32_at, u64_at};
 use super::flaw::{Defect, Flaw};
-use super::record::{Record, control_records, messages, records};
+use super::record::control_records;
 use super::run::{ENTRY_BYTES, RunEntry};
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Time};
-use crate::storage::log::message::Message;
 
 /// Bytes of a batch's header.
 pub const BATCH_HEAD_BYTES: usize = 128;
@@ -353,11 +354,16 @@ pub struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// The verified content.
+    /// The verified content as plain [records](super::record::records): borrowed, unless the run is compressed.
     ///
     /// # Errors
     /// A [`Flaw`] at its first byte if it is damaged, packed in an unknown way, or not among the bytes that were read.
-    pub(crate) fn content(&self) -> Result<&'a [u8], Flaw> {
+    pub fn content(&self) -> Result<Cow<'a, [u8]>, Flaw> {
+        codec::decompress(&self.entry, self.stored()?)
+    }
+
+    /// The verified content as it lies on disk.
+    pub(crate) fn stored(&self) -> Result<&'a [u8], Flaw> {
         let entry = &self.entry;
         let flaw = |defect| Err(Flaw::new(entry.offset, defect));
         let start = (entry.offset - self.base) as usize;
@@ -372,33 +378,18 @@ impl<'a> Run<'a> {
         if entry.cipher != 0 {
             return flaw(Defect::Cipher(entry.cipher));
         }
-        if entry.codec != 0 {
-            return flaw(Defect::Codec(entry.codec));
-        }
         Ok(content)
     }
 
-    /// The messages of a run of whole ones.
+    /// The records of a run of another kind than messages. Those are never compressed.
     ///
     /// # Errors
     /// As [`Run::content`]; each item may be a [`Flaw`] of its own, the last then.
-    pub fn messages(&self) -> Result<impl Iterator<Item = Result<Message<'a>, Flaw>> + use<'a>, Flaw> {
-        Ok(messages(self.content()?, &self.entry))
-    }
-
-    /// The records of a run of messages, parts of one included.
-    ///
-    /// # Errors
-    /// As [`Run::messages`].
-    pub fn records(&self) -> Result<impl Iterator<Item = Result<Record<'a>, Flaw>> + use<'a>, Flaw> {
-        Ok(records(self.content()?, &self.entry))
-    }
-
-    /// The records of a run of another kind.
-    ///
-    /// # Errors
-    /// As [`Run::messages`].
     pub fn control_records(&self) -> Result<impl Iterator<Item = Result<&'a [u8], Flaw>> + use<'a>, Flaw> {
-        Ok(control_records(self.content()?, &self.entry))
+        let content = self.stored()?;
+        if self.entry.codec != codec::PLAIN {
+            return Err(Flaw::new(self.entry.offset, Defect::Codec(self.entry.codec)));
+        }
+        Ok(control_records(content, &self.entry))
     }
 }

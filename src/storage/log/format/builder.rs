@@ -411,6 +411,7 @@ impl OpenRun {
             count: self.count,
             offset: head.position.offset() + start,
             bytes: self.bytes as u32,
+            plain_bytes: self.bytes as u32,
             first_seq: self.first_seq,
             last_seq: self.last_seq,
             first_live: self.first_live,

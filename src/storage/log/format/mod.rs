@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod builder;
+pub(crate) mod codec;
 pub(crate) mod field;
 pub(crate) mod flaw;
 pub(crate) mod fragment;

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 use std::ops::Range;
 
+use super::codec;
 use super::field::{get, i64_at, put, u32_at, u64_at};
 use super::flaw::{Defect, Flaw};
 use crate::storage::log::ids::{Incarnation, Position, Time};
@@ -151,8 +152,10 @@ pub struct RunEntry {
     pub(crate) count: u32,
     /// Byte of the segment at which its content begins.
     pub offset: u32,
-    /// Bytes of its content.
+    /// Bytes of its content on disk.
     pub bytes: u32,
+    /// Bytes of its records: more than `bytes` if it is compressed.
+    pub(crate) plain_bytes: u32,
     /// Sequence number of its first message; zero for other kinds.
     pub(crate) first_seq: u64,
     /// Sequence number of its last message; zero for other kinds.
@@ -171,7 +174,7 @@ pub struct RunEntry {
     pub(crate) piece: u32,
     /// The transaction it belongs to.
     pub(crate) part: Option<TransactionPart>,
-    /// How the content is packed; zero for plain, the only one of this version.
+    /// How the content is compressed, see [`codec`].
     pub(crate) codec: u8,
     /// How the content is encrypted; zero for not, the only one of this version.
     pub(crate) cipher: u8,
@@ -222,6 +225,9 @@ impl RunEntry {
         put(out, 72, transaction.to_le_bytes());
         put(out, 100, self.content_crc.to_le_bytes());
         put(out, 116, self.piece.to_le_bytes());
+        if self.codec != codec::PLAIN {
+            put(out, 120, self.plain_bytes.to_le_bytes());
+        }
     }
 
     /// Reads the entry at the front of `from`, of a batch that begins at `batch` of the segment and whose contents
@@ -259,6 +265,7 @@ impl RunEntry {
             count: u32_at(from, 4),
             offset,
             bytes,
+            plain_bytes: if codec == codec::PLAIN { bytes } else { u32_at(from, 120).max(bytes) },
             first_seq: u64_at(from, 24),
             last_seq: u64_at(from, 32),
             first_live: u64_at(from, 40),

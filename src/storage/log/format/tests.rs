@@ -10,7 +10,7 @@ use super::batch::{Batch, Expect, Head, Next, Run, parse, parse_index};
 use super::builder::{BatchBuilder, RECORD_BYTES_MAX, RUN_BYTES};
 use super::flaw::{Defect, Flaw};
 use super::fragment::{Assembler, fragments, needs_fragments};
-use super::record::{control_records, records};
+use super::record::{control_records, messages, records};
 use super::run::{Kind, RunEntry, Transaction, TransactionPart};
 use super::segment::{Seal, SegmentHead, StoreId, StreamSummary};
 use crate::storage::log::aligned::AlignedBuf;
@@ -47,6 +47,11 @@ fn expect(head: &Head) -> Expect {
     Expect { log: head.log, store_tag: head.store_tag, position: head.position, next: None }
 }
 
+/// The messages of a sound run that is not compressed.
+fn messages_of<'a>(run: &Run<'a>) -> impl Iterator<Item = Result<Message<'a>, Flaw>> + use<'a> {
+    messages(run.stored().expect("sound"), &run.entry)
+}
+
 fn message(seq: u64, payload: &[u8]) -> Message<'_> {
     Message { seq, time: 1_000 + seq as i64, subject: b"orders.new", payload, ..Message::default() }
 }
@@ -57,7 +62,7 @@ fn told(batch: &Batch<'_>) -> Vec<(Kind, u64, Vec<String>)> {
         .runs()
         .map(|run| {
             let records = if run.entry.kind == Kind::Messages {
-                run.messages().expect("sound").map(|m| m.expect("sound").seq.to_string()).collect()
+                messages_of(&run).map(|m| m.expect("sound").seq.to_string()).collect()
             } else {
                 let records = run.control_records().expect("sound");
                 records.map(|record| String::from_utf8_lossy(record.expect("sound")).into_owned()).collect()
@@ -116,8 +121,8 @@ fn a_large_message_comes_back_from_its_parts() {
         builder.seal(&head(), &mut buffer);
         let batch = parse(&buffer, &expect(&head())).expect("sound");
         let run = batch.runs().next().expect("one run");
-        assert_eq!(run.messages().expect("sound").next(), Some(Err(Flaw::new(run.entry.offset, Defect::Fragment))));
-        for record in run.records().expect("sound") {
+        assert_eq!(messages_of(&run).next(), Some(Err(Flaw::new(run.entry.offset, Defect::Fragment))));
+        for record in records(run.stored().expect("sound"), &run.entry) {
             if let Some(message) = assembler.add(&run.entry, &record.expect("sound")).expect("in order") {
                 assert!(message == whole);
                 assert!(run.entry.part.expect("a transaction").commits);
@@ -276,15 +281,15 @@ fn the_number_of_records_is_that_of_the_entry() {
     mend(&mut bytes);
     let batch = parse(&bytes, &expect(&head())).expect("sound");
     let run = batch.runs().next().expect("three runs");
-    let read: Vec<_> = run.messages().expect("sound").map(|m| m.map(|m| m.seq).map_err(|flaw| flaw.defect)).collect();
+    let read: Vec<_> = messages_of(&run).map(|m| m.map(|m| m.seq).map_err(|flaw| flaw.defect)).collect();
     assert_eq!(read, [Ok(1), Err(Defect::Order)]);
 }
 
 #[test]
 fn packed_or_encrypted_content_is_refused_by_name_and_the_rest_is_read() {
-    for (at, named) in [(258, Defect::Codec(1)), (259, Defect::Cipher(1))] {
+    for (at, named) in [(258, Defect::Codec(2)), (259, Defect::Cipher(2))] {
         let mut bytes = three_runs();
-        bytes[at] = 1;
+        bytes[at] = 2;
         mend(&mut bytes);
         let batch = parse(&bytes, &expect(&head())).expect("sound");
         let outcomes: Vec<_> = batch.runs().map(|run| run.content().map(drop).map_err(|flaw| flaw.defect)).collect();
@@ -311,14 +316,14 @@ fn longer_entries_and_extended_records_are_read_by_those_who_know_less() {
     mend(&mut bytes);
     let batch = parse(&bytes, &expect(&head())).expect("sound");
     let run = batch.runs().next().expect("one run");
-    let read: Vec<_> = run.messages().expect("sound").collect();
+    let read: Vec<_> = messages_of(&run).collect();
     assert_eq!(read, [Ok(message(1, b"one"))]);
 
     bytes[264] = 0x80;
     mend(&mut bytes);
     let batch = parse(&bytes, &expect(&head())).expect("sound");
     let run = batch.runs().next().expect("one run");
-    let read: Vec<_> = run.messages().expect("sound").collect();
+    let read: Vec<_> = messages_of(&run).collect();
     assert_eq!(read, [Err(Flaw::new(8192 + 264, Defect::Flags(0x80)))]);
 }
 
@@ -354,7 +359,7 @@ fn a_damaged_run_is_named_and_the_others_are_read() {
     let second = batch.runs().nth(1).expect("three runs").entry;
     bytes[second.offset as usize - 8192] ^= 1;
     let batch = parse(&bytes, &expect(&head())).expect("the head is sound");
-    let outcomes: Vec<_> = batch.runs().map(|run| run.content()).collect();
+    let outcomes: Vec<_> = batch.runs().map(|run| run.stored()).collect();
     assert!(outcomes[0].is_ok() && outcomes[2].is_ok());
     let flaw = outcomes[1].expect_err("damaged");
     assert_eq!(flaw.offset, second.offset);
@@ -382,8 +387,7 @@ fn long_runs_are_divided_and_groups_are_closed_by_their_commit() {
     let sealed = builder.seal(&head(), &mut buffer);
     assert!(sealed.runs.len() > 2 && sealed.runs.iter().all(|run| run.content_bytes as usize <= RUN_BYTES + 1100));
     let batch = parse(&buffer, &expect(&head())).expect("sound");
-    let seqs: Vec<_> =
-        batch.runs().flat_map(|run| run.messages().expect("sound")).map(|m| m.expect("sound").seq).collect();
+    let seqs: Vec<_> = batch.runs().flat_map(|run| messages_of(&run)).map(|m| m.expect("sound").seq).collect();
     assert!(seqs.into_iter().eq(1..=200));
 
     let part = |commits| TransactionPart { transaction: transaction(42), commits };
@@ -423,7 +427,7 @@ fn parts_out_of_turn_are_refused() {
         builder.seal(&head(), &mut buffer);
         let batch = parse(&buffer, &expect(&head())).expect("sound");
         let run = batch.runs().next().expect("one run");
-        let record = run.records().expect("sound").next().expect("one record").expect("sound");
+        let record = records(run.stored().expect("sound"), &run.entry).next().expect("one record").expect("sound");
         assembler.add(&run.entry, &record).map(|whole| whole.map(|m| m.payload.len())).map_err(|flaw| flaw.defect)
     };
     let mut assembler = Assembler::new(payload.len());
@@ -543,8 +547,8 @@ fn read_all(batch: &Batch<'_>) -> BTreeMap<u64, Vec<String>> {
     for run in batch.runs() {
         let of = read.entry(run.entry.stream.map_or(0, Incarnation::get)).or_default();
         if run.entry.kind == Kind::Messages {
-            let Ok(messages) = run.messages() else { continue };
-            of.extend(messages.flatten().map(|m| format!("{m:?}")));
+            let Ok(content) = run.content() else { continue };
+            of.extend(messages(&content, &run.entry).flatten().map(|m| format!("{m:?}")));
         } else {
             let Ok(records) = run.control_records() else { continue };
             of.extend(records.flatten().map(|record| format!("{:?} {record:?}", run.entry.kind)));
@@ -616,8 +620,8 @@ proptest! {
             if let Ok(batch) = parse_index(bytes, &expect(&head())) {
                 let mut assembler = Assembler::new(1 << 20);
                 for run in batch.runs() {
-                    let Ok(records) = run.records() else { continue };
-                    for record in records.flatten() {
+                    let Ok(content) = run.content() else { continue };
+                    for record in records(&content, &run.entry).flatten() {
                         let _ = assembler.add(&run.entry, &record);
                     }
                 }

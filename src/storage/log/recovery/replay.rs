@@ -126,7 +126,7 @@ impl Teller {
                 if run.entry.kind == Kind::Mark
                     && let Ok(content) = run.content()
                 {
-                    let records = control_records(content, &run.entry).flatten();
+                    let records = control_records(&content, &run.entry).flatten();
                     self.walked.erase.extend(records.filter_map(segment_numbers).flatten());
                 }
                 continue;
@@ -170,9 +170,9 @@ impl Teller {
         match (run.entry.part, content) {
             // A damaged run waits for the end of its transaction like any other: if that was torn, its numbers belong to
             // later messages.
-            (Some(part), _) => {
+            (Some(part), content) => {
                 let open = self.open.entry(part.transaction).or_default();
-                open.push((placed, effect, run.entry, content.map(Bytes::copy_from_slice)));
+                open.push((placed, effect, run.entry, content.map(|content| content.into_owned().into())));
                 if part.commits
                     && let Some(runs) = self.open.remove(&part.transaction)
                 {
@@ -181,10 +181,10 @@ impl Teller {
             }
             (None, Err(flaw)) => visitor.damaged(&placed, effect, flaw),
             (None, Ok(content)) if placed.kind == Kind::Messages => {
-                tell_messages(&placed, effect, &run.entry, content, visitor)
+                tell_messages(&placed, effect, &run.entry, &content, visitor)
             }
             (None, Ok(content)) => {
-                for record in control_records(content, &run.entry).flatten() {
+                for record in control_records(&content, &run.entry).flatten() {
                     visitor.control(&placed, effect, record);
                 }
             }

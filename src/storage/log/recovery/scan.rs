@@ -479,7 +479,7 @@ enum Absent {
 
 /// The first run whose content did not reach the disk.
 fn torn_run(batch: &Batch<'_>) -> Option<Flaw> {
-    batch.runs().find_map(|run| match run.content() {
+    batch.runs().find_map(|run| match run.stored() {
         Err(flaw) if matches!(flaw.defect, Defect::ContentChecksum { .. } | Defect::Short { .. }) => Some(flaw),
         _ => None,
     })

@@ -22,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 use self::entries::{Chunk, Content, Entries, Key, Queue};
 use crate::storage::log::{
     Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Incarnation, Kind, Log, LogId, Message, Position,
-    RECORD_BYTES_MAX, Run, RunEntry, SegmentNo, Summary, Transaction, parse, parse_index,
+    RECORD_BYTES_MAX, Run, RunEntry, SegmentNo, Summary, Transaction, parse, parse_index, records,
 };
 use crate::storage::stream::{Accounting, Counted, entry_covers};
 pub(in crate::storage::store) use run::DecodedRun;
@@ -335,7 +335,7 @@ impl Cache {
                     continue;
                 }
                 has_part = true;
-                for record in run.records().map_err(damaged)? {
+                for record in records(&run.content().map_err(damaged)?, &run.entry) {
                     let record = record.map_err(damaged)?;
                     parts.record_bytes += record.bytes;
                     parts.births.push(run.entry.birth.unwrap_or(at));

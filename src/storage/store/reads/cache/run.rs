@@ -1,9 +1,11 @@
 //! Decoded runs: the messages of one run, ready to be handed out.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::storage::log::{Flaw, Message, Position, Run, SegmentNo, Time};
+use crate::storage::log::{Flaw, Message, Position, Run, SegmentNo, Time, records};
 use crate::storage::stream::Accounting;
 
 /// Where the parts of a message lie in the bytes of its run.
@@ -82,9 +84,11 @@ impl DecodedRun {
         chunk: &Bytes,
         accounting: Option<&Accounting>,
     ) -> Result<Self, Flaw> {
-        let content = run.content()?;
-        let bytes = chunk.slice_ref(content);
-        let base = content.as_ptr().addr();
+        let bytes = match run.content()? {
+            Cow::Borrowed(content) => chunk.slice_ref(content),
+            Cow::Owned(content) => content.into(),
+        };
+        let base = bytes.as_ptr().addr();
         let span = |part: &[u8]| {
             if part.is_empty() {
                 return (0, 0);
@@ -93,7 +97,7 @@ impl DecodedRun {
             (start, start + part.len() as u32)
         };
         let mut places = Vec::with_capacity(run.entry.count as usize);
-        for record in run.records()? {
+        for record in records(&bytes, &run.entry) {
             let record = record?;
             let message = record.message;
             places.push(MessageSpans {

@@ -1,0 +1,35 @@
+//! Compressed runs: the records of a run of messages as one block of S2.
+
+use std::borrow::Cow;
+
+use minlz::s2;
+
+use super::builder::{RECORD_BYTES_MAX, RUN_BYTES};
+use super::flaw::{Defect, Flaw};
+use super::record::RECORD_HEAD_BYTES_MAX;
+use super::run::{Kind, RunEntry};
+
+/// The codecs of an index entry.
+pub(crate) const PLAIN: u8 = 0;
+pub(crate) const S2: u8 = 1;
+
+/// No run has more bytes of records, so no more is allocated for one, whatever it claims.
+const PLAIN_BYTES_MAX: usize = RUN_BYTES + RECORD_HEAD_BYTES_MAX + RECORD_BYTES_MAX;
+
+/// The records of a run, from its verified bytes on disk.
+///
+/// # Errors
+/// A [`Flaw`] if the codec is not known for the run's kind, or the bytes do not give what the entry announces.
+pub(super) fn decompress<'a>(entry: &RunEntry, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, Flaw> {
+    match (entry.codec, entry.kind) {
+        (PLAIN, _) => Ok(Cow::Borrowed(stored)),
+        (S2, Kind::Messages) => {
+            let bytes = entry.plain_bytes as usize;
+            let is_announced = bytes <= PLAIN_BYTES_MAX && s2::decode_len(stored).is_ok_and(|(len, _)| len == bytes);
+            let mut plain = is_announced.then(|| vec![0; bytes]);
+            let plain = plain.take_if(|plain| s2::decode_into(plain, stored).is_ok());
+            plain.map(Cow::Owned).ok_or(Flaw::new(entry.offset, Defect::Field("compressed content")))
+        }
+        (codec, _) => Err(Flaw::new(entry.offset, Defect::Codec(codec))),
+    }
+}
