@@ -38,21 +38,27 @@ pub(super) fn of(ledger: &Ledger<'_>, consumers: &Consumers<'_>) -> Vec<Lifetime
     causes.rollups();
     causes.subject_limit();
     causes.stream_limits(&removals);
+    let stops = purging_stops(ledger);
     for (message, lifetime) in ledger.messages.iter().zip(&mut causes.lifetimes) {
-        lifetime.may_be_removed(consumers.released_from(message).min(dropped_from(ledger, message)));
+        let purges = stops.iter().filter(|stop| stop.end >= message.sent).map(|stop| stop.begin);
+        lifetime.may_be_removed(purges.fold(consumers.released_from(message), Time::min));
     }
     causes.lifetimes
 }
 
-/// nats-server at times comes back from a clean stop without messages that a consumer of an interest stream still needs.
-/// The standard level allows that from the first stop after a message was sent.
-fn dropped_from(ledger: &Ledger<'_>, message: &Message) -> Time {
+/// The stops at which the standard level allows an interest stream to lose its messages.
+///
+/// nats-server forgets the consumers of a stream before it closes the store. A consumer that is deleted or given other
+/// filters in between finds that nobody needs the messages, and purges the stream.
+fn purging_stops<'a>(ledger: &Ledger<'a>) -> Vec<&'a Op> {
     let history = ledger.history;
     if ledger.level == Level::Strict || history.config.retention != Retention::Interest {
-        return NEVER;
+        return Vec::new();
     }
-    let mut restarts = history.restarts(message.sent, NEVER).map(|id| history.op(id));
-    restarts.find(|op| matches!(op.request, Request::Restart(Restart::Stop))).map_or(NEVER, |stop| stop.begin)
+    let changes =
+        history.ops().filter(|(_, op)| matches!(op.request, Request::Configure(..) | Request::DeleteConsumer(_)));
+    let restarts = changes.flat_map(|(_, change)| history.restarts(change.begin, history.settled(change)));
+    restarts.map(|id| history.op(id)).filter(|op| matches!(op.request, Request::Restart(Restart::Stop))).collect()
 }
 
 /// A purge or a deletion that was not refused.

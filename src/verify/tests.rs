@@ -585,7 +585,11 @@ fn a_message_stays_while_a_consumer_needs_it() {
 
 #[test]
 fn an_interest_stream_keeps_its_messages_across_a_restart() {
-    for (level, restart) in [(Level::Standard, Restart::Kill), (Level::Strict, Restart::Stop)] {
+    for (level, restart, is_changing) in [
+        (Level::Standard, Restart::Stop, false),
+        (Level::Standard, Restart::Kill, true),
+        (Level::Strict, Restart::Stop, true),
+    ] {
         pin(
             || Script::with(Retention::Interest, None),
             Kept,
@@ -593,6 +597,9 @@ fn an_interest_stream_keeps_its_messages_across_a_restart() {
             |s, faulty| {
                 s.done(Request::Configure(1, Filter::All));
                 s.put(0, 1);
+                if is_changing {
+                    s.ask(Request::DeleteConsumer(2));
+                }
                 s.done(Request::Restart(restart));
                 if !faulty {
                     s.done(Request::Ack(1, 1));
@@ -600,6 +607,25 @@ fn an_interest_stream_keeps_its_messages_across_a_restart() {
                 s.scan(&[]);
             },
         );
+    }
+}
+
+#[test]
+fn a_stop_may_empty_an_interest_stream_while_a_consumer_changes() {
+    for change in [Request::DeleteConsumer(2), Request::Configure(2, Filter::one(1))] {
+        for is_over in [false, true] {
+            let mut s = Script::with(Retention::Interest, None);
+            s.done(Request::Configure(1, Filter::All));
+            s.done(Request::Configure(2, Filter::All));
+            s.put(0, 1);
+            let change = s.ask(change.clone());
+            if is_over {
+                s.answer(change, Answer::Done);
+            }
+            s.done(Request::Restart(Restart::Stop));
+            s.scan(&[]);
+            assert_eq!(s.broken(Level::Standard), if is_over { vec![Kept] } else { Vec::new() });
+        }
     }
 }
 
