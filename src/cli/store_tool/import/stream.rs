@@ -1,6 +1,5 @@
 //! A stream of nats-server becomes an archive.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -22,7 +21,7 @@ use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, SCHEDULE, STATE};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::config::stream_rules::is_valid_name;
-use crate::jetstream::api::filestore::index::{self, Extent, Index};
+use crate::jetstream::api::filestore::index::{self, Index};
 use crate::jetstream::api::filestore::records::{Record, checksum, is_stored_subject, key_of};
 use crate::jetstream::api::filestore::sources::Sources;
 use crate::jetstream::api::time::WireTime;
@@ -225,35 +224,46 @@ impl Stored {
     /// before has behind the end of a block is lost, unless it may have been removed since.
     fn find_deletions(&mut self, index: Option<Index>, damages: &mut Damages) {
         let (mut deleted, mut last) = (RoaringTreemap::new(), self.last);
-        let mut ends = BTreeMap::new();
+        let (mut end, mut ends) = (0, Vec::new());
         for block in &self.blocks.numbers {
             // What is damaged is told when the messages are read.
             let Ok(content) = self.blocks.read(*block) else { continue };
+            // Compacting drops all that is removed and the deletions of the block's own messages, and leaves no empty file.
+            let (mut first, mut is_uncompacted) = (None, content.bytes.is_empty());
             for record in self.blocks.records(*block, &content) {
-                last = last.max(record.seq_and_time());
-                let end = ends.entry(*block).or_insert(0);
-                *end = record.seq_and_time().0.max(*end);
-                if let Record::Deletion { seq, .. } = record {
+                let (seq, time) = record.seq_and_time();
+                last = last.max((seq, time));
+                if let Record::Deletion { .. } = record {
                     deleted.insert(seq);
+                    is_uncompacted |= first.is_some_and(|first| seq >= first);
+                } else if seq > 0 {
+                    first.get_or_insert(seq);
+                    is_uncompacted |= index.as_ref().is_some_and(|index| index.has_removed(*block, seq));
+                }
+                end = end.max(seq);
+            }
+            ends.push((*block, end, first.is_some(), is_uncompacted));
+        }
+        if let Some(index) = &index {
+            // Compacting a block drops removed messages from its end too. Limits remove without a record, and records of
+            // deletions are safe only in the last block, which is never compacted.
+            let knows_removals = self.config.max_msgs_per_subject <= 0
+                && !self.config.allow_msg_ttl
+                && (deleted.is_empty() || self.blocks.numbers.last() == Some(&index.last_block()));
+            for (block, block_end, has_messages, is_uncompacted) in ends {
+                // A block that loses its last message stays for its deletions, and that removal has no record either.
+                if let Some(extent) = index.blocks.get(&block)
+                    && (knows_removals && has_messages || is_uncompacted || end < index.last.0)
+                {
+                    self.report_cut(block, block_end, extent.count_after(block_end, &deleted), damages);
                 }
             }
         }
-        let is_earlier = |index: &Index| ends.values().any(|end| *end >= index.last.0);
-        // Compacting a block drops removed messages from its end too, and limits remove without a record.
-        let has_gaps = !deleted.is_empty() || self.config.max_msgs_per_subject > 0 || self.config.allow_msg_ttl;
-        for (block, extent) in
-            index.iter().filter(|index| !has_gaps || !is_earlier(index)).flat_map(|index| &index.blocks)
-        {
-            if let Some(end) = ends.get(block) {
-                self.report_cut(*block, *end, extent, damages);
-            }
-        }
-        let earlier = index.filter(is_earlier);
+        let earlier = index.filter(|index| end >= index.last.0);
         (self.live, self.last) = (Live::AllBut(deleted, earlier), last);
     }
 
-    fn report_cut(&self, block: u32, end: u64, extent: &Extent, damages: &mut Damages) {
-        let lost = extent.count_after(end);
+    fn report_cut(&self, block: u32, end: u64, lost: u64, damages: &mut Damages) {
         if lost > 0 {
             damages.add(
                 &self.blocks.path_of(block),
@@ -364,7 +374,7 @@ impl Stored {
             && let Live::Indexed(index) = &self.live
             && let Some(extent) = index.blocks.get(&block)
         {
-            self.report_cut(block, last, extent, damages);
+            self.report_cut(block, last, extent.count_after(last, &RoaringTreemap::new()), damages);
         }
         let of_content = if content.is_packed { " of what is packed in it" } else { "" };
         let places = content.damaged.iter().map(|place| (place, ""));

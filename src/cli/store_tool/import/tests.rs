@@ -17,7 +17,7 @@ use super::stream::{Damages, Stored};
 use crate::config::Secret;
 use crate::jetstream::api::archive::{ArchiveReader, REMOVAL};
 use crate::jetstream::api::filestore::consumer;
-use crate::jetstream::api::filestore::records::record_bytes;
+use crate::jetstream::api::filestore::records::{checksum, key_of_block, record_bytes};
 use crate::wire::s2;
 
 const STORE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/storage/nats_server");
@@ -251,6 +251,51 @@ fn a_block_that_may_have_been_compacted_is_not_reported() {
     assert!(is_reported());
     stream.replace("meta.inf", r#""max_msgs_per_subject":-1"#, r#""max_msgs_per_subject":50"#);
     assert!(!is_reported());
+}
+
+/// The streams have gaps and their indexes are out of date, but compacting would not have left these blocks.
+#[test]
+fn a_block_that_cannot_have_been_compacted_is_reported() {
+    let bare_record = |name: &str, block: u32, seq: u64| {
+        let numbers = [seq, 0].map(u64::to_le_bytes).concat();
+        [&30_u32.to_le_bytes()[..], &numbers, &[0, 0], &checksum(key_of_block(name, block), &[&numbers])].concat()
+    };
+    let deletion = |block: u32, seq: u64| bare_record("PACKED", block, seq | 1 << 62);
+    let keep = |stream: &Copy, records: usize, behind: &[u8]| {
+        let whole = Content::of(fs::read(Copy::of("LAB", &stream.found.name).file("msgs/1.blk")).unwrap()).bytes;
+        let end = (0..records).fold(0, |at, _| at + record_bytes(&whole[at..]).unwrap());
+        fs::write(stream.file("msgs/1.blk"), [&whole[..end], behind].concat()).unwrap();
+    };
+    let assert_cut = |stream: &Copy, end: u64, lost: u64| {
+        let [damage] = &stream.read().unwrap().damages[..] else { panic!("one damage") };
+        assert!(
+            damage.ends_with(&format!("/1.blk: cut off behind message {end}: {lost} more are missing")),
+            "{damage}"
+        );
+    };
+
+    // The deletions since the index are all in the last block, and explain only a part.
+    let stream = Copy::of("LAB", "PACKED");
+    stream.change("msgs/3.blk", |block| block.extend(deletion(3, 20)));
+    keep(&stream, 19, b"");
+    assert_eq!(stream.read().unwrap().damages, [""; 0]);
+    keep(&stream, 0, &deletion(1, 0));
+    assert_eq!(stream.read().unwrap().damages, [""; 0]);
+    keep(&stream, 10, b"");
+    assert_cut(&stream, 10, 9);
+    // Others may have been compacted away, once that block is not the last.
+    fs::write(stream.file("msgs/4.blk"), "").unwrap();
+    assert_eq!(stream.read().unwrap().damages, [""; 0]);
+    keep(&stream, 10, &deletion(1, 5));
+    assert_cut(&stream, 10, 9);
+    keep(&stream, 0, b"");
+    assert_cut(&stream, 0, 19);
+
+    // It still has messages that were replaced before the index was written.
+    let stream = Copy::of("LAB", "LATEST");
+    fs::write(stream.file("msgs/2.blk"), bare_record("LATEST", 2, 31 | 1 << 63)).unwrap();
+    keep(&stream, 28, b"");
+    assert_cut(&stream, 28, 2);
 }
 
 #[test]

@@ -17,6 +17,8 @@
 
 use std::collections::BTreeMap;
 
+use roaring::RoaringTreemap;
+
 use super::records::{checksum, key_of};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader};
@@ -45,8 +47,8 @@ impl Extent {
         (self.first..=self.last).contains(&seq) && !is_deleted
     }
 
-    /// How many messages it has after `seq`.
-    pub(crate) fn count_after(&self, seq: u64) -> u64 {
+    /// How many messages it has after `seq`, without those that were `deleted_since`.
+    pub(crate) fn count_after(&self, seq: u64, deleted_since: &RoaringTreemap) -> u64 {
         let seq = seq.max(self.first.saturating_sub(1));
         if seq >= self.last {
             return 0;
@@ -55,7 +57,9 @@ impl Extent {
             (0..64).filter(move |bit| (bits >> bit) & 1 == 1).map(move |bit| base.saturating_add(bit))
         };
         let deleted = self.deleted.iter().flat_map(numbers).filter(|gone| (seq + 1..=self.last).contains(gone));
-        (self.last - seq).saturating_sub(deleted.count() as u64)
+        let earlier = deleted.filter(|gone| !deleted_since.contains(*gone)).count() as u64;
+        let since = deleted_since.rank(self.last) - deleted_since.rank(seq);
+        (self.last - seq - since).saturating_sub(earlier)
     }
 
     /// First and last number, if there are messages.
@@ -81,6 +85,11 @@ impl Index {
     /// since.
     pub(crate) fn is_current(&self, block: u32, tail: &[u8]) -> bool {
         self.end == (block, tail.last_chunk().copied().unwrap_or_default())
+    }
+
+    /// The block that was being written.
+    pub(crate) fn last_block(&self) -> u32 {
+        self.end.0
     }
 
     /// Whether a message of a block was gone when the index was written. That stays true however old the index is. But an
