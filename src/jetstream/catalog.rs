@@ -5,7 +5,7 @@
 //! the stream's home, which carries it out and answers. What the catalog knows is what it has decided, and the homes
 //! follow in the same order. They report each commit, which the catalog's own answers wait for ([`Uncommitted`]).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 
 use super::accounts::Account;
 use super::api::answers::{self, AccountInfo, ApiUsage, Page, StreamNames, TierInfo};
+use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::{STREAM, StreamConfig};
 use super::api::document;
 use super::api::errors::{self, ApiError};
@@ -91,6 +92,12 @@ pub(super) enum Command {
         created: Time,
         config: StreamConfig,
     },
+    /// No other stream has these deliver subjects any more.
+    Unshare {
+        account: AccountNo,
+        name: String,
+        subjects: Vec<String>,
+    },
     /// Somebody wants to create what there is already.
     Show {
         asker: Asker,
@@ -114,7 +121,7 @@ impl Command {
             | Self::Update { asker, config } => (asker.account, &config.name),
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
-            Self::Describe { account, name, .. } => (*account, name),
+            Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
         }
     }
 }
@@ -165,10 +172,28 @@ impl AccountStreams {
     }
 
     fn delete(&mut self, office: &mut Office<'_>, asker: Asker, name: String) -> Result<(), ApiError> {
-        self.remove(&name).ok_or(errors::STREAM_NOT_FOUND)?;
+        let old = self.remove(&name).ok_or(errors::STREAM_NOT_FOUND)?;
         self.creations.remove(&name);
+        let account = asker.account;
         office.command(Command::Delete { asker, name });
+        self.unshare(office, account, &old);
         Ok(())
+    }
+
+    /// Tells the streams that are alone with a deliver subject now that `old` is replaced or deleted.
+    fn unshare(&self, office: &mut Office<'_>, account: AccountNo, old: &StreamConfig) {
+        let mut left: HashSet<&str> = old.deliver_subjects().collect();
+        if left.is_empty() {
+            return;
+        }
+        let shared = shared_deliver_subjects(self.by_name.values());
+        left.retain(|subject| !shared.contains(subject));
+        for other in self.by_name.values().filter(|other| other.name != old.name) {
+            let subjects: Vec<_> = other.deliver_subjects().filter(|it| left.contains(it)).map(str::to_owned).collect();
+            if !subjects.is_empty() {
+                office.command(Command::Unshare { account, name: other.name.clone(), subjects });
+            }
+        }
     }
 
     fn reserved_in(&self, is_memory: bool) -> i64 {
@@ -210,7 +235,7 @@ pub(super) struct Office<'a> {
 impl Office<'_> {
     fn command(&mut self, command: Command) {
         let (account, name) = command.stream();
-        let changes = !matches!(command, Command::Show { .. } | Command::Describe { .. });
+        let changes = !matches!(command, Command::Show { .. } | Command::Describe { .. } | Command::Unshare { .. });
         let change = changes.then(|| self.uncommitted.begin(account));
         let account = self.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
         let (shard, _) = self.places.of(&place_key(&self.server.options, account, name.as_bytes()));
@@ -432,6 +457,10 @@ impl Catalog {
         if config.origins().next().is_some() && config.closes_cycle(self.of_account(account))? {
             return Err(ApiError::stream_config("detected cycle"));
         }
+        // nats-server allows streams to share one. They are taken, and copy nothing through it.
+        if options.is_importing {
+            return Ok(());
+        }
         config.check_deliver_subjects(old, self.of_account(account))
     }
 
@@ -566,6 +595,7 @@ impl Catalog {
         self.check_room(office, account, limits, &config, Some(&known))?;
         self.add(&account.name, config.clone());
         office.command(Command::Update { asker: asker.clone(), config });
+        self.accounts[&*account.name].unshare(office, asker.account, &known);
         Ok(())
     }
 

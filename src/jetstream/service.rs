@@ -1,6 +1,5 @@
 //! JetStream on one shard: takes what has arrived apart, and gives it to whoever it is for.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +11,7 @@ use super::catalog::{CATALOG, Catalog, Command, Office, closed, place_key};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
-use super::start::KnownChannel;
+use super::start::{KnownChannel, Named};
 use super::uncommitted::{Change, Uncommitted};
 use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
@@ -104,7 +103,7 @@ impl JetStream {
         shard: u16,
         logs: &[SharedLog],
         catalog: Option<Catalog>,
-        named: &HashSet<(LogId, Incarnation)>,
+        named: &Named,
         channels: &[KnownChannel],
     ) -> Self {
         let domain = server.options.domain.as_deref();
@@ -115,7 +114,7 @@ impl JetStream {
                 STREAMS | (place as u64) << LOG_BITS,
                 &log.store,
                 domain,
-                |of| named.contains(&(log.id, of)),
+                |of| named.get(&(log.id, of)).cloned(),
                 channels,
             )
         };

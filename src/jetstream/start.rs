@@ -1,12 +1,13 @@
 //! From the logs of a store to an instance for each shard.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use indexmap::IndexMap;
 use indexmap::map::Entry;
 
 use super::accounts::{Accounts, Ledger};
+use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::StreamConfig;
 use super::catalog::{Catalog, place_key};
 use super::home::channel_config;
@@ -94,6 +95,31 @@ fn newest_of_each_name(streams: impl Iterator<Item = Known>) -> Vec<Known> {
     newest.into_values().collect()
 }
 
+/// The streams that have their names, each with the deliver subjects that another stream of its account has too. Those
+/// come from an import or an earlier version: the catalog allows no new ones.
+pub(super) type Named = HashMap<(LogId, Incarnation), HashSet<String>>;
+
+fn named(known: &[Known]) -> Named {
+    let mut accounts = HashMap::<&str, Vec<&Known>>::new();
+    known.iter().for_each(|known| accounts.entry(&known.stream.account).or_default().push(known));
+    let mut named = Named::new();
+    for (account, streams) in accounts {
+        let shared = shared_deliver_subjects(streams.iter().map(|known| &known.stream.config));
+        for Known { log, of, stream: KnownStream { config, .. }, .. } in streams {
+            let own: HashSet<_> =
+                config.deliver_subjects().filter(|it| shared.contains(it)).map(str::to_owned).collect();
+            for subject in &own {
+                tracing::warn!(
+                    "JetStream: {account} > {} copies nothing through {subject}: another stream has that deliver subject",
+                    config.name,
+                );
+            }
+            named.insert((*log, *of), own);
+        }
+    }
+    named
+}
+
 /// A channel of NATS Streaming that is served as a stream.
 #[derive(Clone, Debug)]
 pub(super) struct KnownChannel {
@@ -109,8 +135,7 @@ pub(crate) struct Instances<'a> {
     ledger: Ledger,
     places: &'a Arc<Places>,
     known: Vec<Known>,
-    /// The streams that have their names.
-    named: HashSet<(LogId, Incarnation)>,
+    named: Named,
     channels: Vec<KnownChannel>,
     serves_streaming: bool,
 }
@@ -127,7 +152,7 @@ impl<'a> Instances<'a> {
             options: Arc::new(options.clone()),
             ledger: Ledger::default(),
             places,
-            named: known.iter().map(|known| (known.log, known.of)).collect(),
+            named: named(&known),
             known,
             channels,
             serves_streaming,

@@ -1,5 +1,7 @@
 //! The streams of a log as they were when the store was closed, or cut off; and accounts that come and go.
 
+use std::collections::HashSet;
+
 use super::notes::Notes;
 use super::operations::Operation;
 use super::positions::Positions;
@@ -14,14 +16,14 @@ use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::store::{ConsumerKey, Store};
 
 impl Home {
-    /// Takes over the streams of a store that have their names, and `channels` that are served as such. They are served when their accounts are
-    /// known: [`Home::learn_accounts`].
+    /// Takes over the streams of a store that are `named`, with the deliver subjects that they share with others, and
+    /// `channels` that are served as such. They are served when their accounts are known: [`Home::learn_accounts`].
     pub(in crate::jetstream) fn open<'a>(
         log: LogId,
         tag: u64,
         store: &Store,
         domain: Option<&str>,
-        has_name: impl Fn(Incarnation) -> bool,
+        named: impl Fn(Incarnation) -> Option<HashSet<String>>,
         channels: impl Iterator<Item = &'a KnownChannel>,
     ) -> Self {
         let known = store.streams().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)));
@@ -29,12 +31,14 @@ impl Home {
         // The record that is lost may be the one that has completed the restore.
         let is_certain = |of: &Incarnation| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
         let schedule_notes = Notes::open(store, schedules::IDENTITY);
-        let streams = known.into_iter().filter(|(of, _)| has_name(*of)).map(|(of, known)| {
+        let streams = known.into_iter().filter_map(|(of, known)| {
+            let shared_subjects = named(of)?;
             let KnownStream { account, created, config, salt, .. } = known;
             let mut entry = StreamEntry::new(None, account.into(), config, created, domain);
             entry.salt = salt;
             entry.schedules = Schedules::from_notes(schedule_notes.of_stream(store, of));
-            (of, entry)
+            entry.intake.sourcers.shared_subjects = shared_subjects;
+            Some((of, entry))
         });
         let channels = channels.map(|channel| {
             let KnownChannel { of, created, config, .. } = channel;

@@ -113,6 +113,7 @@ impl Home {
             Command::Create { asker, config, .. } => self.create_stream(context, asker, config),
             Command::Update { asker, config } => self.update_stream(context, asker, config),
             Command::Delete { asker, name } => self.delete_stream(context, &asker, &name),
+            Command::Unshare { subjects, .. } => self.unshare(context, account, &name, &subjects),
             Command::Show { asker, name } => match self.find(asker.account, name.as_bytes()) {
                 Some(of) => {
                     self.stream_info(context, asker, of, Box::new(InfoWish { did_create: true, ..Default::default() }))

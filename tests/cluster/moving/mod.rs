@@ -161,6 +161,49 @@ fn the_first_start_imports_and_no_later_one() {
     is_as_left();
 }
 
+/// Each would acknowledge jobs that only the other has copied.
+#[test]
+fn streams_with_one_deliver_subject_are_served_and_copy_when_one_is_left() {
+    let volume = Volume::new();
+    let source =
+        |name: &str, subject: &str| json!({ "name": "JOBS", "consumer": { "name": name, "deliver_subject": subject } });
+    volume.with_nats_server(|server| {
+        let mut api = api(server);
+        api.create_stream("JOBS", &json!({ "retention": "interest" }));
+        for name in ["shared", "own"] {
+            api.create_consumer("JOBS", name, &json!({ "deliver_subject": name, "ack_policy": "flow_control" }));
+        }
+        for name in ["A", "B", "C"] {
+            api.expect(
+                &format!("STREAM.CREATE.{name}"),
+                &json!({ "name": name, "sources": [source("shared", "shared")] }),
+            );
+        }
+    });
+    let server = volume.leat().start();
+    server.await_stderr("$G > B copies nothing through shared: another stream has that deliver subject");
+    let mut api = api(&server);
+    api.store("JOBS", 3);
+    let assert_barred = |api: &mut JsApi, name: &str| {
+        let info = api.expect(&format!("STREAM.INFO.{name}"), &Value::Null);
+        assert_eq!(info["sources"][0]["error"]["description"], "another source has the same deliver subject");
+    };
+    api.expect("STREAM.DELETE.C", &Value::Null);
+    api.expect(
+        "STREAM.UPDATE.A",
+        &json!({ "name": "A", "description": "new", "sources": [source("shared", "shared")] }),
+    );
+    assert_barred(&mut api, "A");
+    assert_barred(&mut api, "B");
+    api.expect("STREAM.UPDATE.B", &json!({ "name": "B", "sources": [source("own", "own")] }));
+    wait_until("both have copied", PATIENCE, || api.messages("A") == 3 && api.messages("B") == 3);
+    // B has shared the subject, and is alone with it when it comes back.
+    api.expect("STREAM.DELETE.A", &Value::Null);
+    api.expect("STREAM.UPDATE.B", &json!({ "name": "B", "sources": [source("shared", "shared")] }));
+    api.store("JOBS", 1);
+    wait_until("B copies", PATIENCE, || api.messages("B") > 3);
+}
+
 /// Earlier versions have left such directories: they started without a look at the old files.
 #[test]
 fn a_store_that_was_there_goes_on_unchanged() {

@@ -90,6 +90,13 @@ pub(crate) fn reference_hash(text: &str) -> String {
     name_hash::<8>(text).into_iter().map(char::from).collect()
 }
 
+/// The deliver subjects that several of these streams have.
+pub(crate) fn shared_deliver_subjects<'a>(streams: impl Iterator<Item = &'a StreamConfig>) -> HashSet<&'a str> {
+    let mut seen = HashSet::new();
+    let all = streams.flat_map(|config| config.deliver_subjects().collect::<HashSet<_>>());
+    all.filter(|subject| !seen.insert(*subject)).collect()
+}
+
 /// How far the copy of a stream is.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct StreamSourceInfo {
@@ -338,10 +345,15 @@ impl StreamConfig {
         Ok(())
     }
 
+    /// Where the configured consumers of its origins deliver.
+    pub(crate) fn deliver_subjects(&self) -> impl Iterator<Item = &str> {
+        self.origins().filter_map(StreamSource::deliver_subject)
+    }
+
     /// The deliver subjects that several of its origins have.
     pub(crate) fn repeated_deliver_subjects(&self) -> HashSet<&str> {
         let mut seen = HashSet::new();
-        self.origins().filter_map(StreamSource::deliver_subject).filter(|subject| !seen.insert(*subject)).collect()
+        self.deliver_subjects().filter(|subject| !seen.insert(*subject)).collect()
     }
 
     /// Checks the deliver subjects that `old` did not have against the other streams of its account.
@@ -353,13 +365,12 @@ impl StreamConfig {
         old: Option<&Self>,
         others: impl Iterator<Item = &'a Self>,
     ) -> Result<(), ApiError> {
-        let mut own: HashSet<&str> = self.origins().filter_map(StreamSource::deliver_subject).collect();
-        for known in old.into_iter().flat_map(Self::origins).filter_map(StreamSource::deliver_subject) {
+        let mut own: HashSet<&str> = self.deliver_subjects().collect();
+        for known in old.into_iter().flat_map(Self::deliver_subjects) {
             own.remove(known);
         }
         for other in others.take_while(|_| !own.is_empty()).filter(|other| other.name != self.name) {
-            if let Some(subject) = other.origins().filter_map(StreamSource::deliver_subject).find(|it| own.contains(it))
-            {
+            if let Some(subject) = other.deliver_subjects().find(|it| own.contains(it)) {
                 let text = format!("deliver subject {subject} is in use by stream {}", other.name);
                 return Err(ApiError::stream_config(text));
             }

@@ -29,6 +29,7 @@ use super::positions::ArchivedPositions;
 use super::publish::append::{Origin, Rejection};
 use super::publish::{Objection, Publish, Undecided, refusal_of};
 use super::{Context, Home, Leader};
+use crate::auth::AccountNo;
 use crate::shard::service::ServiceMessage;
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::Messages;
@@ -48,6 +49,16 @@ impl Home {
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.configure(context, &mut home, &owner, occasion);
         }
+    }
+
+    /// Lets a stream copy through deliver subjects that it has shared with another.
+    pub(super) fn unshare(&mut self, context: &mut Context<'_>, account: AccountNo, name: &str, subjects: &[String]) {
+        let Some(of) = self.find(account, name.as_bytes()) else { return };
+        let Some((sourcers, _)) = self.sourcers(of) else { return };
+        for subject in subjects {
+            sourcers.shared_subjects.remove(subject);
+        }
+        self.configure_sourcing(context, of, Occasion::Configured(self.leader.answers.stream_pending(account, name)));
     }
 
     /// Ceases to copy into a stream that is served no longer.

@@ -35,6 +35,8 @@ pub(in crate::jetstream::home) struct Sourcers {
     pub(super) routes: Routes,
     /// The positions from a backup, until the sourcers begin: a stream in memory has no notes.
     pub(super) restored: ArchivedPositions,
+    /// The deliver subjects that another stream has too.
+    pub(in crate::jetstream::home) shared_subjects: HashSet<String>,
     /// By the full name of the stream that they copy.
     groups: HashMap<String, Group>,
     /// What a copier has just asked for.
@@ -129,7 +131,11 @@ impl Sourcers {
         if is_found {
             self.recall_retired(context, home, owner, &origins, after);
         }
-        let repeated = owner.config.repeated_deliver_subjects();
+        let mut repeated = owner.config.repeated_deliver_subjects();
+        // The catalog lets a subject that was given up come back only if no other stream has it.
+        let shared: Vec<_> = owner.config.deliver_subjects().filter(|to| self.shared_subjects.contains(*to)).collect();
+        self.shared_subjects = shared.iter().copied().map(str::to_owned).collect();
+        repeated.extend(shared);
         let is_barred = |origin: &StreamSource| origin.deliver_subject().is_some_and(|to| repeated.contains(to));
         let mut leaving = VecDeque::new();
         for key in std::mem::replace(&mut self.keys, keys) {
