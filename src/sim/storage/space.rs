@@ -1,15 +1,18 @@
-//! Full disks under checkpoints and removals that are larger than the reserved segments.
+//! Full disks under checkpoints and removals that are larger than the reserved segments, and space that comes back.
 
 use super::disk::Faults;
 use super::world::{Shape, World};
 use crate::base::clock::Clock;
+use crate::sim::seeds::seeds;
 use crate::storage::consumer::{self, Origin};
+use crate::storage::log::segments::Sizes;
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
 use crate::storage::stream::{Config, Inbound, Purge, RefusalReason, State};
 
 const CAPACITY: u64 = 48 << 20;
 const STEP_NS: i64 = 100_000_000;
+const MIB: u64 = 1 << 20;
 
 /// A stream of empty messages with long subjects, so that the records of their removal are as large as they are.
 struct Filler {
@@ -25,6 +28,53 @@ impl Filler {
         world.disk.capacity = capacity;
         let of = world.store.create_stream(&Clock::at(world.now), Config::default(), b"").0;
         Self { world, of, subjects }
+    }
+
+    /// With segments of the sizes that a server has.
+    fn with_large_segments(capacity: u64, subjects: u64) -> Self {
+        let mut filler = Self::new(capacity, subjects);
+        filler.world.options.log.sizes = Sizes::default();
+        filler.world.restart(true);
+        filler
+    }
+
+    fn create(&mut self, config: Config) -> Incarnation {
+        self.world.store.create_stream(&Clock::at(self.world.now), config, b"").0
+    }
+
+    fn delete(&mut self, of: Incarnation) {
+        let World { store, now, face, .. } = &mut self.world;
+        let deleted = store.delete_stream(&Clock::at(*now), of, face).expect("is there");
+        while !self.world.face.is_proven(deleted) {
+            self.world.step();
+        }
+    }
+
+    /// Publishes 64 KiB to each of these, and lets the disk and the cleaner work for a moment.
+    fn publish_large(&mut self, to: impl IntoIterator<Item = (Incarnation, u64)>) {
+        for (of, subject) in to {
+            let subject = subject.to_string();
+            let message = Inbound { subject: subject.as_bytes(), payload: &[7; 64 << 10], ..Default::default() };
+            let outcome = self.world.store.publish(&Clock::at(self.world.now), of, &message);
+            assert!(outcome.is_ok(), "{outcome:?}: {:?}", self.world.store.log().segments().collect::<Vec<_>>());
+        }
+        self.settle();
+    }
+
+    /// Lets time pass until the store has neither a request nor a timer. Returns the bytes of its files.
+    fn come_to_rest(&mut self) -> u64 {
+        for _ in 0..20_000 {
+            let next = self.world.turn();
+            if !next.again && next.deadline.is_none() && self.world.disk.is_idle() {
+                return self.file_bytes();
+            }
+            self.world.step();
+        }
+        panic!("the store does not come to rest: {:?}", self.world.store.log());
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.world.disk.capacity - self.world.disk.free()
     }
 
     fn settle(&mut self) {
@@ -239,5 +289,65 @@ fn acknowledgements_leave_room_for_checkpoints_and_deletes() {
         assert_eq!(confirmed == 2000, !is_shared, "{confirmed} are confirmed: {:?}", filler.world.store.log());
         assert!(filler.world.store.reset_consumer(&Clock::at(filler.world.now), key, 1).is_some());
         filler.assert_recovers_by_deletion();
+    }
+}
+
+/// Of each eight messages so many are removed, which leaves segments that are empty, half empty, or nearly full.
+#[test]
+fn an_idle_log_gives_its_files_back_and_is_quiet() {
+    for removed in [8, 7, 2] {
+        let mut filler = Filler::with_large_segments(1 << 40, 1);
+        let (kept, other) = (filler.of, filler.create(Config::default()));
+        for _ in 0..160 {
+            filler.publish_large((0..8).map(|nth| (if nth < removed { other } else { kept }, 0)));
+        }
+        assert!(filler.file_bytes() > 120 * MIB, "a busy log has large files ready");
+        filler.delete(other);
+        let (bytes, live) = (filler.come_to_rest(), filler.messages() << 16);
+        assert!(bytes <= live + 28 * MIB && (live > 0 || bytes <= 6 * MIB), "{bytes} bytes for {live}");
+        let flushes = filler.world.disk.flushes;
+        filler.soon(|_| false);
+        assert_eq!(filler.world.disk.flushes, flushes);
+        // A burst is taken before there are files for it.
+        filler.publish_large([(kept, 0); 400]);
+    }
+}
+
+#[test]
+fn a_heartbeat_does_not_keep_a_log_from_giving_files_back() {
+    let mut filler = Filler::with_large_segments(1 << 40, 1);
+    let other = filler.create(Config::default());
+    (0..60).for_each(|_| filler.publish_large([(other, 0); 8]));
+    filler.delete(other);
+    assert!((0..3).any(|_| filler.soon(|it| it.publish() && it.file_bytes() <= 8 * MIB)), "{}", filler.file_bytes());
+}
+
+/// Checkpoints are as large as the messages here, so each leaves garbage that is worth another.
+#[test]
+fn large_checkpoints_do_not_keep_an_idle_log_at_work() {
+    let mut filler = Filler::with_large_segments(1 << 40, u64::MAX);
+    assert!((0..1500).all(|_| filler.publish()));
+    filler.come_to_rest();
+    filler.delete(filler.of);
+    let bytes = filler.come_to_rest();
+    assert!(bytes <= 16 * MIB, "{bytes} bytes");
+}
+
+#[test]
+fn a_crash_while_an_idle_log_tidies_up_loses_nothing() {
+    for seed in seeds(4) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut filler = Filler::with_large_segments(1 << 40, 1);
+        let (kept, other) = (filler.of, filler.create(Config::default()));
+        (0..40).for_each(|_| filler.publish_large((0..8).map(|nth| (if nth == 0 { kept } else { other }, 0))));
+        filler.delete(other);
+        for _ in 0..6 {
+            (0..rng.usize(..40)).for_each(|_| filler.world.step());
+            filler.world.restart(false);
+        }
+        let bytes = filler.come_to_rest();
+        assert!(bytes <= 16 * MIB, "seed {seed}: {bytes} bytes");
+        filler.world.restart(false);
+        assert!((1..=40).all(|seq| filler.world.get(kept, seq).is_some_and(|(_, it)| it == [7; 64 << 10])), "{seed}");
     }
 }

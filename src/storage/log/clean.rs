@@ -14,11 +14,6 @@ use super::request::{Request, RequestId};
 use super::segments::Segment;
 use crate::base::clock::Clock;
 
-/// A sealed segment is worth cleaning when this share of what is written in it is no live message.
-const WORTHWHILE: f64 = 0.5;
-/// The same when the disk is full.
-const WORTHWHILE_WHEN_FULL: f64 = 0.05;
-
 /// A segment that could be cleaned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
@@ -45,15 +40,12 @@ impl Log {
     #[must_use]
     pub(crate) fn checkpoint_due(&self) -> bool {
         let total = self.segments.total_bytes();
-        // A checkpoint that begins before the last records about a segment are flushed does nothing for it.
-        let retired = self.retired.iter().filter(|retired| retired.at.is_some());
-        let retired = retired.filter_map(|retired| self.segments.in_use.get(&retired.segment));
-        let retired = retired.map(|segment| u64::from(segment.bytes)).sum::<u64>();
+        let retired = self.retired_bytes();
         let erases =
             || self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no));
         let is_much = || retired >= total / 4 && self.checkpoints.pays_for(retired);
         let pressed = retired > 0 && (self.is_full() || self.is_losing_room() || is_much() || erases());
-        self.checkpoints.due(total / 8) || pressed && self.checkpoints.may_begin()
+        self.checkpoints.due(total / 8) || (pressed || self.awaits_checkpoint()) && self.checkpoints.may_begin()
     }
 
     /// Whether a checkpoint has begun and is not complete, or was abandoned and is not flushed.
@@ -66,6 +58,7 @@ impl Log {
     pub(crate) fn begin_checkpoint(&mut self) {
         let (floor, next) = self.walk_from();
         self.checkpoints.begin(floor, next);
+        self.note_checkpoint();
     }
 
     /// Appends a chunk of a snapshot, see [`snapshot_chunks`]. The first one comes at once, since its place
@@ -138,6 +131,7 @@ impl Log {
     pub(crate) fn dead(&mut self, segment: SegmentNo, record_bytes: u64) {
         if let Some(segment) = self.segments.in_use.get_mut(&segment) {
             segment.dead += record_bytes;
+            self.note_garbage(record_bytes);
         }
     }
 
@@ -219,8 +213,8 @@ impl Log {
         if let Some((no, segment)) = to_erase {
             return Some(Candidate::of(*no, segment));
         }
-        let share = if self.is_full() { WORTHWHILE_WHEN_FULL } else { WORTHWHILE };
-        let worthwhile = sealed.filter(|(_, segment)| segment.reclaimable() as f64 >= share * f64::from(segment.end));
+        let is_worthwhile = self.worth_cleaning();
+        let worthwhile = sealed.filter(|(no, segment)| is_worthwhile(**no, segment));
         let (no, segment) = worthwhile.max_by_key(|(_, segment)| segment.reclaimable())?;
         Some(Candidate::of(*no, segment))
     }
@@ -233,6 +227,8 @@ impl Log {
             let after = self.pending();
             let at = self.proof().covers(after).then(|| self.tail_position());
             self.retired.push(Retired { segment, after, at });
+            // A reader may have held it until after the log has tidied up.
+            self.note_garbage(self.segments.in_use.get(&segment).map_or(0, |segment| segment.records));
         }
     }
 

@@ -23,11 +23,15 @@ const QUICK_BYTES: u32 = 16 << 20;
 /// Larger segments are used only where the log is at least this many times as large.
 const SHARE: u64 = 32;
 
+/// The small files of an idle log are a 16th of its messages up to this size, and from there on a 256th: a log that
+/// grows slowly consists of such files.
+const SMALL_BYTES: u64 = 4 << 20;
+
 /// Sizes of segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
     /// The first one. Each later one is twice as large, up to 16 MiB and then up to a 32nd of the log, so that what is
-    /// kept ready stays in proportion.
+    /// kept ready stays in proportion. An idle log goes back to small ones.
     pub min: u32,
     /// The largest, whatever the size of the log.
     pub max: u32,
@@ -111,6 +115,8 @@ pub(super) struct Segments {
     pub(super) wanted: bool,
     /// Bytes beside the reserved segments that messages leave to checkpoints.
     pub(super) for_checkpoints: u64,
+    /// The size of new files while the log is idle. Larger spare ones are exchanged.
+    pub(super) small_bytes: Option<u32>,
 }
 
 impl Segments {
@@ -133,6 +139,7 @@ impl Segments {
             out_of_space: false,
             wanted: false,
             for_checkpoints: 0,
+            small_bytes: None,
         }
     }
 
@@ -181,6 +188,36 @@ impl Segments {
 
     pub(super) fn spares(&self) -> usize {
         self.spare.len()
+    }
+
+    /// Bytes of each spare file, in the order of their use.
+    pub(super) fn spare_sizes(&self) -> impl Iterator<Item = u32> {
+        self.spare.iter().map(|spare| spare.bytes)
+    }
+
+    /// Goes over to small files. Three of them still take the checkpoints that give space back, should another program
+    /// fill the disk.
+    pub(super) fn shrink(&mut self) {
+        let live = self.in_use.values().map(|segment| segment.records.saturating_sub(segment.dead)).sum::<u64>();
+        let for_checkpoints = (self.for_checkpoints / 3).min(QUICK_BYTES.into());
+        let bytes = (live / 16).min(SMALL_BYTES).max(live / 256).max(for_checkpoints);
+        let bytes = 1 << u32::try_from(bytes).unwrap_or(u32::MAX).max(1).ilog2();
+        self.small_bytes = Some(self.sizes.max.min(bytes).max(self.sizes.min));
+    }
+
+    /// The size that spare files are exchanged for. On a disk that is nearly full the reserve stays as it is.
+    fn shrinks_to(&self) -> Option<u32> {
+        self.small_bytes.filter(|small| self.unclaimed() >= PLENTY * (u64::from(*small) + self.for_checkpoints))
+    }
+
+    /// Whether a small file is to be made, so that a large one can go.
+    pub(super) fn wants_small_file(&self) -> bool {
+        self.shrinks_to().is_some_and(|small| self.spare_sizes().any(|bytes| bytes > small))
+    }
+
+    /// Whether spare files are still being exchanged.
+    pub(super) fn is_shrinking(&self) -> bool {
+        self.is_preparing() || self.wants_small_file()
     }
 
     /// A file that holds another segment than this one, or none.
@@ -326,7 +363,7 @@ impl Segments {
     fn adapted_bytes(&self) -> u32 {
         let room = self.free.min(self.limit.saturating_sub(self.total_bytes()));
         let share = u32::try_from(self.total_bytes() / SHARE).unwrap_or(u32::MAX).max(QUICK_BYTES);
-        let mut bytes = self.next_bytes.min(1 << share.ilog2()).max(self.sizes.min);
+        let mut bytes = self.small_bytes.unwrap_or(self.next_bytes.min(1 << share.ilog2())).max(self.sizes.min);
         while bytes > self.sizes.min && u64::from(bytes) * 8 > room {
             bytes /= 2;
         }
@@ -392,6 +429,11 @@ impl Segments {
 
     /// A spare file more than the log is going to need soon; its space goes back to the file system.
     pub(super) fn take_surplus(&mut self) -> Option<Spare> {
+        if self.shrinks_to().is_some() && !self.more_wanted() {
+            let largest = (0..self.spare.len()).max_by_key(|index| self.spare[*index].bytes);
+            let largest = largest.filter(|_| self.spare.len() > RESERVED_SEGMENTS + 1);
+            return self.tainted.pop_back().or_else(|| self.spare.remove(largest?));
+        }
         let last = self.spare.back().filter(|_| self.spare.len() > SPARES_MAX)?;
         if self.checkpoints_want_files(last.bytes.into()) { None } else { self.spare.pop_back() }
     }

@@ -66,7 +66,12 @@ impl Cleaner {
 
     /// When it goes on, if it has anything to do.
     pub(super) fn deadline(&self) -> Option<Tick> {
-        self.work.as_ref().filter(|_| self.awake).map(|_| self.not_before)
+        self.awake.then_some(self.not_before)
+    }
+
+    /// Whether it has work, or has yet to look for some.
+    pub(super) fn is_cleaning(&self) -> bool {
+        self.awake || self.work.is_some()
     }
 }
 

@@ -128,6 +128,9 @@ impl Store {
         // Nothing goes on the word of a damaged log.
         let is_damaged = report.senseless > 0 || report.repairs.iter().any(Repair::is_damage);
         opened.was_damaged = is_damaged;
+        if !is_damaged {
+            opened.log.tidy_up_soon();
+        }
         for slot in opened.streams.values_mut() {
             for (number, entry) in &mut slot.consumers {
                 entry.consumer.fit_to_stream(slot.stream.last_seq(), is_damaged);

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::checkpoint::Stopping;
 use super::{Access, ConsumerKey, Notice, Outlet, Store};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{
@@ -66,10 +67,14 @@ impl Store {
             }
         }
         debug_assert!(self.access != Access::None || self.log.is_at_rest(), "nothing is appended without files");
+        let tidies = self.access == Access::ReadWrite && self.stopping == Stopping::No;
         if self.access == Access::ReadWrite {
             self.watch_checkpoint_size();
             self.go_on_with_checkpoint(now);
             self.clean(now);
+            if tidies && self.log.tidy_up(now, self.cleaner.is_cleaning()) {
+                self.cleaner.awake = true;
+            }
             self.log.end_turn(now, &mut self.requests);
         }
         requests.append(&mut self.requests);
@@ -87,8 +92,8 @@ impl Store {
         self.shrunk.drain(..).for_each(|of| outlet.shrunk(of));
         let timer = self.timers.first().map(|(due, _)| *due);
         // Nothing is cleaned during a stop: the cleaner's deadline would stay in the past, and the shard would spin.
-        let cleaning = self.cleaner.deadline().filter(|_| self.stopping == super::checkpoint::Stopping::No);
-        let deadlines = [timer, self.log.deadline(), cleaning, self.next_retry()];
+        let cleaning = self.cleaner.deadline().map(|due| due.max(now.tick())).or(self.log.idle_at());
+        let deadlines = [timer, self.log.deadline(), cleaning.filter(|_| tidies), self.next_retry()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
         let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
         let again = self.cache.end_turn() || again;

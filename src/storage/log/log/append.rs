@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use smallvec::SmallVec;
 
 use super::commit::{Body, ClosedBatch};
-use super::{BATCH_BYTES, Log, Refused};
+use super::{Log, Refused};
 use crate::base::clock::Clock;
 use crate::storage::log::checkpoint::CHUNK_BYTES;
 use crate::storage::log::durable::Pending;
@@ -194,7 +194,7 @@ impl Log {
         let (since, so_far) = self.open_since.unwrap_or((now.tick(), urgency));
         self.open_since = Some((since, so_far.max(urgency)));
         let pending = self.open_pending;
-        if self.open.bytes() >= BATCH_BYTES {
+        if self.open.bytes() >= self.open_bytes_max {
             self.close_open();
         }
         pending
@@ -208,6 +208,7 @@ impl Log {
         self.closed.push_back(ClosedBatch { body, pending: Some(self.open_pending) });
         self.open_pending = self.open_pending.next();
         self.open_since = None;
+        self.open_bytes_max = self.next_batch_bytes();
     }
 }
 

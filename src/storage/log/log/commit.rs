@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Event, Log, RETRY_NS};
+use super::{BATCH_BYTES, Event, Log, RETRY_NS};
 use crate::base::clock::Clock;
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::checkpoint::chunks;
@@ -16,6 +16,7 @@ use crate::storage::log::format::run::{Kind, PlacedRun, TransactionPart, Urgency
 use crate::storage::log::format::segment::{Seal, SegmentHead};
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Position, SegmentNo};
 use crate::storage::log::request::{DiskFault, Request, RequestId};
+use crate::storage::log::segments::Segment;
 
 /// One commit takes so many bytes at most: while it is on its way nothing else is acknowledged.
 const COMMIT_BYTES: usize = 8 << 20;
@@ -23,6 +24,10 @@ const COMMIT_BYTES: usize = 8 << 20;
 const COMMIT_BATCHES: usize = 512;
 /// Room for the batch that ends a segment, without its footer.
 const SEAL_ROOM: usize = BLOCK_BYTES;
+/// A batch that is to fill its segment is closed so far before the end: its last record goes beyond that.
+const LAST_RECORD_ROOM: usize = 80 << 10;
+/// And is at least so large.
+const FILLING_BYTES_MIN: usize = 32 << 10;
 /// Builders and buffers kept for the next commits.
 const KEPT_BUFFERS: usize = 16;
 
@@ -120,6 +125,42 @@ pub(super) struct Tail {
 }
 
 impl Log {
+    /// The segment that is being written, unless its first commit is still on its way.
+    pub(super) fn open_segment(&self) -> Option<&Segment> {
+        self.segments.in_use.get(&self.tail.segment).filter(|segment| !segment.sealed)
+    }
+
+    /// Has a commit end the open segment, however much room it has left.
+    pub(in crate::storage::log) fn seal(&mut self, now: &Clock) {
+        self.to_seal = Some(self.tail.segment);
+        self.control(now, None, Kind::Mark, &[], Urgency::Now);
+    }
+
+    pub(super) fn is_sealing(&self) -> bool {
+        self.to_seal == Some(self.tail.segment) && self.open_segment().is_some()
+    }
+
+    /// The size at which the batch behind the closed ones fits the rest of the segment that it will lie in. Batches
+    /// of the full size would leave up to half of a small segment unused.
+    pub(super) fn next_batch_bytes(&self) -> usize {
+        let (after, has_ended) =
+            self.commit.as_ref().map_or((self.tail, self.between_segments), |commit| (commit.after, commit.seals));
+        let segment = self.segments.in_use.get(&after.segment).filter(|_| !has_ended);
+        let mut rest = segment.map_or(0, |segment| segment.bytes.saturating_sub(after.end) as usize);
+        let mut files = self.segments.spare_sizes();
+        for need in self.closed.iter().map(ClosedBatch::bytes) {
+            if need + SEAL_ROOM > rest {
+                let Some(bytes) = files.next() else { return BATCH_BYTES };
+                rest = bytes as usize - BLOCK_BYTES;
+            }
+            rest = rest.saturating_sub(need);
+        }
+        match rest.saturating_sub(LAST_RECORD_ROOM) {
+            fits @ FILLING_BYTES_MIN..BATCH_BYTES => fits,
+            _ => BATCH_BYTES,
+        }
+    }
+
     /// Encodes closed batches behind the end of the log, and asks for them to be written and flushed.
     ///
     /// `self.tail` stays at the end that the last flush has proven; `after` runs ahead of it. If the commit fails, the
@@ -144,7 +185,8 @@ impl Log {
         let (slot, size, erase) = (segment.slot, segment.bytes, segment.erase);
         let id = self.request_id();
         // Segments with erased messages end early, so that cleaning can move the rest and overwrite the file.
-        let mut commit = Commit { id, batches: Vec::new(), fresh, seals: !fresh && erase, after };
+        let seals = !fresh && (erase || self.to_seal == Some(after.segment));
+        let mut commit = Commit { id, batches: Vec::new(), fresh, seals, after };
         let mut bytes = 0;
         while let Some(closed) = self.closed.pop_front() {
             let need = closed.bytes();
@@ -311,6 +353,7 @@ impl Log {
         segment.sealed = commit.seals;
         self.commit_bytes = (7 * self.commit_bytes + written) / 8;
         self.checkpoints.flushed(written, &runs);
+        self.note_activity(now, written, &runs);
         self.recycle_retired(events);
         let segments = || {
             let in_use = self.segments.in_use.iter().filter(|(no, _)| !is_retired(&self.retired, **no));

@@ -35,7 +35,13 @@ impl Log {
             return;
         }
         self.prepare_at = None;
-        if self.segments.more_wanted() || self.segments.has_to_erase() || self.segments.checkpoints_want_files(0) {
+        let is_needed =
+            self.segments.more_wanted() || self.segments.has_to_erase() || self.segments.checkpoints_want_files(0);
+        if !is_needed && let Some(spare) = self.segments.take_surplus() {
+            let id = self.request_id();
+            self.removing.push((id, spare.slot));
+            requests.push(Request::Remove { id, slot: spare.slot });
+        } else if is_needed || self.segments.wants_small_file() {
             if self.yields_space() {
                 return;
             }
@@ -46,10 +52,6 @@ impl Log {
             } else {
                 self.prepare_at = Some(now.tick() + RETRY_NS);
             }
-        } else if let Some(spare) = self.segments.take_surplus() {
-            let id = self.request_id();
-            self.removing.push((id, spare.slot));
-            requests.push(Request::Remove { id, slot: spare.slot });
         }
     }
 

@@ -23,11 +23,14 @@
 //! in the segment that is being written, in files that are ready, and in the space known to be free; else they are
 //! refused ([`Refused::Full`]). The [reserved segments](super::segments::RESERVED_SEGMENTS) are for everything else.
 //! When a file can be made ready again, because space has come back or a segment was recycled, messages are taken
-//! again. Checkpoints may be larger than the reserve: `space.rs` tells how they find room.
+//! again. Checkpoints may be larger than the reserve: `space.rs` tells how they find room. `garbage.rs` tells which
+//! segments are worth cleaning, and `idle.rs` how a log gives files back when little is written.
 
 mod append;
 mod commit;
 mod files;
+mod garbage;
+mod idle;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -41,6 +44,7 @@ use bytes::Bytes;
 pub use self::append::RecordBytes;
 pub(crate) use self::append::{Control, Entry};
 use self::commit::{Body, ClosedBatch, Commit, Tail};
+use self::idle::Idleness;
 use super::aligned::AlignedBuf;
 use super::checkpoint::Checkpoints;
 use super::durable::{Durable, Pending};
@@ -73,7 +77,7 @@ impl Default for Options {
     }
 }
 
-/// A batch is closed when it has this size, and the next one opened.
+/// A batch is closed when it has this size, or fills its segment, and the next one opened.
 pub(crate) const BATCH_BYTES: usize = 512 << 10;
 /// An idle log tells on disk how far it is flushed after this time, so that later damage to the last batch cannot pass
 /// for a torn tail.
@@ -128,6 +132,8 @@ pub struct Log {
     open_pending: Pending,
     /// When the open batch was begun, and how urgent it is.
     open_since: Option<(Tick, Urgency)>,
+    /// The open batch is closed when it has this size.
+    open_bytes_max: usize,
     closed: VecDeque<ClosedBatch>,
     /// Bytes in `closed` and the commit in flight.
     closed_bytes: usize,
@@ -143,6 +149,9 @@ pub struct Log {
     pub(super) segments: Segments,
     /// No segment is open for writing: at the beginning, after a seal and after a fault. The next commit begins one.
     between_segments: bool,
+    /// The next commit to this segment is its last.
+    to_seal: Option<SegmentNo>,
+    idleness: Idleness,
     footer: Footer,
     fault: Option<DiskFault>,
     /// Earliest time of the next commit, after a fresh segment has failed.
@@ -244,7 +253,10 @@ impl Log {
         Self::begin(id, store, options, RecoveredLog::empty(Segments::new(options.sizes, options.bytes_max)))
     }
 
-    pub(super) fn begin(id: LogId, store: StoreId, options: Options, from: RecoveredLog) -> Self {
+    pub(super) fn begin(id: LogId, store: StoreId, options: Options, mut from: RecoveredLog) -> Self {
+        if from.segments.in_use.is_empty() {
+            from.segments.shrink();
+        }
         let tail = Tail { segment: from.segment, end: from.end, next: from.next };
         let room = usize::try_from(from.segments.room()).unwrap_or(usize::MAX);
         Self {
@@ -254,6 +266,7 @@ impl Log {
             open: BatchBuilder::default(),
             open_pending: Pending::FIRST,
             open_since: None,
+            open_bytes_max: BATCH_BYTES,
             closed: VecDeque::new(),
             closed_bytes: 0,
             commit: None,
@@ -265,6 +278,8 @@ impl Log {
             commit_bytes: 0,
             segments: from.segments,
             between_segments: from.between_segments,
+            to_seal: None,
+            idleness: Idleness::default(),
             footer: from.footer,
             fault: None,
             retry_at: None,
@@ -420,6 +435,11 @@ impl Log {
         if !self.marked {
             self.control(now, None, super::Kind::Mark, &[], Urgency::Now);
         }
+    }
+
+    /// So many bytes of messages are needed no longer.
+    pub(super) fn note_garbage(&mut self, bytes: u64) {
+        self.idleness.removed(bytes);
     }
 
     /// Whether everything is flushed and nothing is under way but the making of files.
