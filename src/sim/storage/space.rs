@@ -351,3 +351,24 @@ fn a_crash_while_an_idle_log_tidies_up_loses_nothing() {
         assert!((1..=40).all(|seq| filler.world.get(kept, seq).is_some_and(|(_, it)| it == [7; 64 << 10])), "{seed}");
     }
 }
+
+/// Ten erasures a second for half a minute, each in the open segment. A stop comes before the last are overwritten.
+#[test]
+fn erasures_share_the_rewriting_of_a_segment() {
+    let mut filler = Filler::new(1 << 40, 1);
+    let secret = |nth: u64| format!("secret {nth:03}").into_bytes();
+    for nth in 1..=300 {
+        let (now, payload) = (Clock::at(filler.world.now), secret(nth));
+        let message = Inbound { subject: b"s", payload: &payload, ..Default::default() };
+        filler.world.store.publish(&now, filler.of, &message).expect("is taken");
+        filler.settle();
+        filler.world.store.erase(&Clock::at(filler.world.now), filler.of, nth).expect("is there").expect("is flushed");
+        filler.world.now += STEP_NS;
+        filler.settle();
+        assert!(nth % 20 != 0 || nth <= 119 || !filler.world.disk.contains(&secret(nth - 119)), "{nth}");
+    }
+    let newest = filler.world.store.log().segments().last().expect("is written").segment;
+    assert!(newest.0 <= 8, "{newest:?}");
+    filler.world.restart(true);
+    assert!(filler.soon(|it| !it.world.disk.contains(b"secret")));
+}

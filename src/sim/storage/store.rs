@@ -131,6 +131,8 @@ fn erased_messages_leave_the_disk_after_a_crash() {
     for steps in [1, 2, 3, 5, 8, 13, 21, 34, 55, 89, 144, 233] {
         erases(7, Some(steps));
     }
+    // While it waits for further erasures.
+    erases(6, Some(1));
 }
 
 /// Erasing one message makes the cleaner move its neighbour, which is erased some steps later.
@@ -146,13 +148,15 @@ fn a_message_that_is_being_moved_is_erased_in_both_places() {
         }
         world.settle();
         world.store.erase(&Clock::at(world.now), of, 1).unwrap().unwrap();
+        world.settle();
+        world.now = world.store.log().erasing_due().expect("waits for others").nanos() as i64;
         (0..steps).for_each(|_| world.step());
         world.turn();
         while world.store.erase(&Clock::at(world.now), of, 2).unwrap().is_none() {
             has_waited = true;
             world.step();
         }
-        for _ in 0..40 {
+        for _ in 0..140 {
             world.now += 100_000_000;
             world.settle();
         }
@@ -178,7 +182,7 @@ fn erases(seed: u64, crash_after_steps: Option<u32>) {
     let erased = world.store.erase(&Clock::at(world.now), of, 1501).unwrap().unwrap();
     // The cleaner is quicker than the disk.
     for _ in 0..20 {
-        world.now += 10_000_000;
+        world.now += if seed.is_multiple_of(2) { 10_000_000 } else { 100_000_000 };
         world.turn();
     }
     if let Some(steps) = crash_after_steps {

@@ -7,7 +7,6 @@
 
 use super::durable::Pending;
 use super::format::run::{Kind, Urgency};
-use super::format::varint;
 use super::ids::{BLOCK_BYTES, Incarnation, Position, SegmentNo, Slot};
 use super::log::{Event, Log, OpenSegment, Retired};
 use super::request::{Request, RequestId};
@@ -154,25 +153,6 @@ impl Log {
     /// A log that was just opened lacks files, or has these `empty` ones in their place: they may be put back.
     pub(crate) fn expect_files_back(&mut self, empty: &[Slot]) {
         self.segments.leave_missing_slots(empty);
-    }
-
-    /// What has been removed from these segments is to be overwritten soon: the commit that follows ends the one that
-    /// is being written, cleaning takes them before others, and their files are filled with zeros. When what this
-    /// returns is flushed, it is done after a crash too.
-    pub fn erase(&mut self, now: &Clock, segments: &[SegmentNo]) -> Pending {
-        let mut content = Vec::new();
-        for no in segments {
-            if let Some(segment) = self.segments.in_use.get_mut(no) {
-                segment.erase = true;
-            }
-            varint::put(&mut content, no.0.into());
-        }
-        self.control(now, None, Kind::Mark, &content, Urgency::Now)
-    }
-
-    /// Whether the file of a segment is to be overwritten.
-    pub(crate) fn is_to_be_erased(&self, segment: SegmentNo) -> bool {
-        self.segments.in_use.get(&segment).is_some_and(|segment| segment.erase)
     }
 
     /// Bytes of messages that may be moved now, as that takes space before it gives any back: where messages may go,

@@ -57,7 +57,7 @@ pub(super) struct Segment {
     pub(super) records: u64,
     /// Of those, bytes of messages that have been removed or moved since. A hint for cleaning: recycling looks exactly.
     pub(super) dead: u64,
-    /// Something that was removed from it is to be overwritten.
+    /// Something that was removed from it is to be overwritten, and waits for no further erasures.
     pub(super) erase: bool,
     /// `dead` when cleaning found that there was too little to gain; see [`super::clean`].
     pub(super) spared_at: Option<u64>,
@@ -89,6 +89,8 @@ pub(super) struct Segments {
     /// Segments in which streams have messages, and whose files were not found. Checkpoints list them, so that a file
     /// that is put back is not taken for a spare one.
     pub(super) missing: BTreeSet<SegmentNo>,
+    /// Segments in use that are to be overwritten, and wait for further erasures before that.
+    pub(super) gathered: BTreeSet<SegmentNo>,
     /// Ready for use.
     spare: VecDeque<Spare>,
     /// Being made ready.
@@ -125,6 +127,7 @@ impl Segments {
             sizes,
             in_use: BTreeMap::new(),
             missing: BTreeSet::new(),
+            gathered: BTreeSet::new(),
             spare: VecDeque::new(),
             preparing: None,
             erases: false,
@@ -235,7 +238,7 @@ impl Segments {
     pub(super) fn unerased(&self) -> Vec<SegmentNo> {
         let unused = (self.erases || self.has_to_erase()).then_some(UNUSED);
         let in_use = self.in_use.iter().filter(|(_, segment)| segment.erase).map(|(no, _)| *no);
-        in_use.chain(unused).collect()
+        in_use.chain(self.gathered.iter().copied()).chain(unused).collect()
     }
 
     /// Overwrites these segments, as [`Segments::unerased`] has told them before a restart. Which files the others
@@ -417,7 +420,7 @@ impl Segments {
     pub(super) fn recycle(&mut self, no: SegmentNo, failed: bool) {
         let Some(segment) = self.in_use.remove(&no) else { return };
         let spare = Spare { slot: segment.slot, bytes: segment.bytes };
-        match (segment.erase, failed) {
+        match (self.gathered.remove(&no) || segment.erase, failed) {
             (true, _) => self.erasing.push_back(spare),
             (false, true) => self.tainted.push_back(spare),
             (false, false) => self.spare.push_back(spare),

@@ -168,7 +168,6 @@ impl Store {
         if segments.is_empty() {
             return Ok(Some(after));
         }
-        self.cleaner.awake = true;
         Ok(Some(after.max(self.log.erase(now, &segments))))
     }
 

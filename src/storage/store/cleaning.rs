@@ -150,6 +150,7 @@ impl Store {
     pub(crate) fn clean_all(&mut self, now: &Clock) -> Option<SegmentNo> {
         let segments = self.log.segments().map(|open| open.segment).collect::<Vec<_>>();
         self.log.erase(now, &segments);
+        self.log.begin_erasing(now);
         segments.last().copied()
     }
 

@@ -68,6 +68,10 @@ impl Store {
         }
         debug_assert!(self.access != Access::None || self.log.is_at_rest(), "nothing is appended without files");
         let tidies = self.access == Access::ReadWrite && self.stopping == Stopping::No;
+        if tidies && self.log.erasing_due().is_some_and(|due| due <= now.tick()) {
+            self.log.begin_erasing(now);
+            self.cleaner.awake = true;
+        }
         if self.access == Access::ReadWrite {
             self.watch_checkpoint_size();
             self.go_on_with_checkpoint(now);
@@ -92,7 +96,8 @@ impl Store {
         self.shrunk.drain(..).for_each(|of| outlet.shrunk(of));
         let timer = self.timers.first().map(|(due, _)| *due);
         // Nothing is cleaned during a stop: the cleaner's deadline would stay in the past, and the shard would spin.
-        let cleaning = self.cleaner.deadline().map(|due| due.max(now.tick())).or(self.log.idle_at());
+        let cleaning = self.cleaner.deadline().map(|due| due.max(now.tick()));
+        let cleaning = [cleaning, self.log.idle_at(), self.log.erasing_due()].into_iter().flatten().min();
         let deadlines = [timer, self.log.deadline(), cleaning.filter(|_| tidies), self.next_retry()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
         let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);

@@ -28,6 +28,7 @@
 
 mod append;
 mod commit;
+mod erase;
 mod files;
 mod garbage;
 mod idle;
@@ -44,6 +45,7 @@ use bytes::Bytes;
 pub use self::append::RecordBytes;
 pub(crate) use self::append::{Control, Entry};
 use self::commit::{Body, ClosedBatch, Commit, Tail};
+use self::erase::Erasures;
 use self::idle::Idleness;
 use super::aligned::AlignedBuf;
 use super::checkpoint::Checkpoints;
@@ -152,6 +154,7 @@ pub struct Log {
     /// The next commit to this segment is its last.
     to_seal: Option<SegmentNo>,
     idleness: Idleness,
+    erasures: Erasures,
     footer: Footer,
     fault: Option<DiskFault>,
     /// Earliest time of the next commit, after a fresh segment has failed.
@@ -280,6 +283,7 @@ impl Log {
             between_segments: from.between_segments,
             to_seal: None,
             idleness: Idleness::default(),
+            erasures: Erasures::default(),
             footer: from.footer,
             fault: None,
             retry_at: None,
