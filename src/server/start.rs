@@ -388,7 +388,8 @@ pub fn store_options(options: &Options) -> store::Options {
     let max = u32::try_from(options.segment_size).unwrap_or(u32::MAX);
     let commit_delay_ns = i64::try_from(options.commit_delay_us.saturating_mul(1000)).unwrap_or(i64::MAX);
     let sizes = Sizes { max, ..defaults.log.sizes };
-    let log = log::Options { sizes, commit_delay_ns, ..defaults.log };
+    let quota = jetstream_options(options).and_then(|jetstream| u64::try_from(jetstream.max_storage?).ok());
+    let log = log::Options { sizes, quota: quota.unwrap_or(u64::MAX), commit_delay_ns, ..defaults.log };
     store::Options { log, cache_bytes: options.cache_size, ..defaults }
 }
 

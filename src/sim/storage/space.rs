@@ -372,3 +372,33 @@ fn erasures_share_the_rewriting_of_a_segment() {
     filler.world.restart(true);
     assert!(filler.soon(|it| !it.world.disk.contains(b"secret")));
 }
+
+/// Beside the ring there are a few messages that stay, so that no segment becomes empty by itself.
+#[test]
+fn a_ring_may_take_most_of_a_small_volume() {
+    const VOLUME: u64 = 128 * MIB;
+    let mut filler = Filler::with_large_segments(VOLUME, 1);
+    let ring = filler.create(Config { max_bytes: Some(VOLUME * 85 / 100), ..Config::default() });
+    for nth in 0..3 * VOLUME / (8 << 16) {
+        filler.publish_large([(ring, 0); 8]);
+        assert!(nth % 8 != 0 || filler.publish());
+    }
+    filler.come_to_rest();
+    filler.delete(ring);
+    assert!(filler.come_to_rest() <= 16 * MIB);
+}
+
+#[test]
+fn files_stay_near_the_quota_while_keys_are_overwritten() {
+    const QUOTA: u64 = 40 * MIB;
+    let mut filler = Filler::with_large_segments(1 << 40, 1);
+    filler.world.options.log.quota = QUOTA;
+    filler.world.restart(true);
+    let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
+    let mut rng = fastrand::Rng::with_seed(1);
+    for _ in 0..250 {
+        filler.publish_large([(); 8].map(|()| (keys, rng.u64(..QUOTA >> 16))));
+        assert!(filler.file_bytes() <= QUOTA * 3 / 2, "{} bytes", filler.file_bytes());
+    }
+    filler.come_to_rest();
+}

@@ -31,7 +31,7 @@ const SMALL_BYTES: u64 = 4 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
     /// The first one. Each later one is twice as large, up to 16 MiB and then up to a 32nd of the log, so that what is
-    /// kept ready stays in proportion. An idle log goes back to small ones.
+    /// kept ready stays in proportion. A small volume or quota gets smaller ones, and so does an idle log.
     pub min: u32,
     /// The largest, whatever the size of the log.
     pub max: u32,
@@ -57,6 +57,8 @@ pub(super) struct Segment {
     pub(super) records: u64,
     /// Of those, bytes of messages that have been removed or moved since. A hint for cleaning: recycling looks exactly.
     pub(super) dead: u64,
+    /// What `dead` has grown by lately: halved whenever a segment is begun.
+    pub(super) dying: u64,
     /// Something that was removed from it is to be overwritten, and waits for no further erasures.
     pub(super) erase: bool,
     /// `dead` when cleaning found that there was too little to gain; see [`super::clean`].
@@ -107,6 +109,10 @@ pub(super) struct Segments {
     next_slot: u32,
     next_no: u32,
     next_bytes: u32,
+    /// The largest new file that is in proportion to volume and quota.
+    largest: u32,
+    /// Bytes of the files in use.
+    used: u64,
     /// Free bytes of the file system that other logs have not claimed, as last told.
     free: u64,
     /// Most bytes that all files of the log may have.
@@ -137,6 +143,8 @@ impl Segments {
             next_slot: 0,
             next_no: 1,
             next_bytes: sizes.min,
+            largest: sizes.max,
+            used: 0,
             free: u64::MAX,
             limit,
             out_of_space: false,
@@ -151,6 +159,7 @@ impl Segments {
         self.next_slot = self.next_slot.max(segment.slot.0 + 1);
         self.next_no = self.next_no.max(no.0 + 1);
         self.next_bytes = self.next_bytes.max(segment.bytes.saturating_mul(2)).min(self.sizes.max);
+        self.used += u64::from(segment.bytes);
         self.in_use.insert(no, segment);
     }
 
@@ -184,6 +193,16 @@ impl Segments {
         self.free = bytes;
     }
 
+    pub(super) fn set_largest(&mut self, bytes: u64) {
+        self.largest = self.size_within(bytes);
+    }
+
+    /// The largest size of a file that has at most so many bytes, or else the smallest.
+    fn size_within(&self, bytes: u64) -> u32 {
+        let bytes = 1 << u32::try_from(bytes).unwrap_or(u32::MAX).max(1).ilog2();
+        self.sizes.max.min(bytes).max(self.sizes.min)
+    }
+
     /// Whether the smallest file fits into the free space.
     pub(super) fn has_free_space(&self) -> bool {
         self.free >= u64::from(self.sizes.min)
@@ -204,8 +223,7 @@ impl Segments {
         let live = self.in_use.values().map(|segment| segment.records.saturating_sub(segment.dead)).sum::<u64>();
         let for_checkpoints = (self.for_checkpoints / 3).min(QUICK_BYTES.into());
         let bytes = (live / 16).min(SMALL_BYTES).max(live / 256).max(for_checkpoints);
-        let bytes = 1 << u32::try_from(bytes).unwrap_or(u32::MAX).max(1).ilog2();
-        self.small_bytes = Some(self.sizes.max.min(bytes).max(self.sizes.min));
+        self.small_bytes = Some(self.size_within(bytes).min(self.largest));
     }
 
     /// The size that spare files are exchanged for. On a disk that is nearly full the reserve stays as it is.
@@ -263,7 +281,6 @@ impl Segments {
 
     /// Bytes of all files.
     pub(super) fn total_bytes(&self) -> u64 {
-        let used = self.in_use.values().map(|segment| u64::from(segment.bytes)).sum::<u64>();
         let spare = self
             .spare
             .iter()
@@ -271,7 +288,7 @@ impl Segments {
             .chain(&self.erasing)
             .chain(self.failed.iter().map(|(spare, _)| spare))
             .chain(self.preparing.as_ref().map(|(_, spare)| spare));
-        used + spare.map(|spare| u64::from(spare.bytes)).sum::<u64>()
+        self.used + spare.map(|spare| u64::from(spare.bytes)).sum::<u64>()
     }
 
     /// Whether another file is to be made ready: one for what follows the segment that is being written, and the
@@ -366,7 +383,8 @@ impl Segments {
     fn adapted_bytes(&self) -> u32 {
         let room = self.free.min(self.limit.saturating_sub(self.total_bytes()));
         let share = u32::try_from(self.total_bytes() / SHARE).unwrap_or(u32::MAX).max(QUICK_BYTES);
-        let mut bytes = self.small_bytes.unwrap_or(self.next_bytes.min(1 << share.ilog2())).max(self.sizes.min);
+        let mut bytes =
+            self.small_bytes.unwrap_or(self.next_bytes.min(1 << share.ilog2())).min(self.largest).max(self.sizes.min);
         while bytes > self.sizes.min && u64::from(bytes) * 8 > room {
             bytes /= 2;
         }
@@ -402,6 +420,7 @@ impl Segments {
             sealed: false,
             records: 0,
             dead: 0,
+            dying: 0,
             erase: false,
             spared_at: None,
         };
@@ -410,6 +429,8 @@ impl Segments {
             "{:?} is spare, and a segment in use lies in it",
             spare.slot
         );
+        self.used += u64::from(spare.bytes);
+        self.in_use.values_mut().for_each(|segment| segment.dying /= 2);
         let before = self.in_use.insert(no, segment);
         assert!(before.is_none(), "{no:?} is begun, and in use already");
         Some((no, spare))
@@ -419,6 +440,7 @@ impl Segments {
     /// erased, or if it `failed` to take its first commit.
     pub(super) fn recycle(&mut self, no: SegmentNo, failed: bool) {
         let Some(segment) = self.in_use.remove(&no) else { return };
+        self.used -= u64::from(segment.bytes);
         let spare = Spare { slot: segment.slot, bytes: segment.bytes };
         match (self.gathered.remove(&no) || segment.erase, failed) {
             (true, _) => self.erasing.push_back(spare),

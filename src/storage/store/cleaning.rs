@@ -218,7 +218,7 @@ impl Store {
             position = Position::new(work.segment, position.offset() + batch.len() as u32);
             work.at = (position.offset() < work.end).then_some((position, 0));
         }
-        if !self.log.is_full() {
+        if !self.log.is_short_of_space() {
             let rate = self.cleaner.bytes_per_second as i64;
             self.cleaner.not_before = now.tick() + (bytes as i64).saturating_mul(1_000_000_000) / rate;
         }

@@ -6,7 +6,14 @@
 //! |---|---|
 //! | usually | a half of garbage |
 //! | tidies up (`idle.rs`) | a tenth of removed messages, until little is left; a large file that is half empty |
-//! | is full | a twentieth |
+//! | exceeds the quota, with the other logs | a fifth |
+//! | is about to be full, or is | a twentieth |
+//!
+//! A store may stay beyond its quota or nearly full for ever. So until it is full, eager cleaning writes no more than a
+//! multiple of what users write, and ends when they do.
+//!
+//! A busy log leaves a segment alone whose messages are being removed one after the other, as by the limit of a stream.
+//! It is about to be empty, and copies of its messages would be garbage among new ones for as long as those live.
 
 use super::Log;
 use super::idle::GAIN_BYTES;
@@ -17,20 +24,87 @@ use crate::storage::log::segments::Segment;
 /// One part in so many of what is written in a segment has to be garbage.
 const PARTS: u64 = 2;
 const PARTS_WHEN_IDLE: u64 = 10;
+const PARTS_BEYOND_QUOTA: u64 = 5;
 const PARTS_WHEN_FULL: u64 = 20;
 
 /// Removed messages that an idle log leaves where they lie among many others. As much of one file may stay unused.
 const TOLERATED_BYTES: u64 = 12 << 20;
 
+/// A log is about to be full when messages have room in less than one part in so many of the volume.
+const PARTS_OF_VOLUME: u64 = 16;
+/// So many of the largest files fit into the volume, and half as many into the quota. Several are not filled with live
+/// messages in each log: the spare ones, the open one, and those that are being emptied.
+const FILES_PER_VOLUME: u64 = 64;
+
+/// Bytes that eager cleaning may write for each that users do, and the most that it saves up.
+const CREDIT_PER_BYTE: u64 = 8;
+const CREDIT_MAX: u64 = 64 << 20;
+
+/// What the files of the logs take, as of the last turn.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    own: u64,
+    all: u64,
+    /// The most that they could take.
+    volume: u64,
+    /// Bytes that eager cleaning may still write.
+    credit: u64,
+}
+
+impl Usage {
+    /// A commit had so many bytes of users, and so many in all.
+    pub(super) fn wrote(&mut self, of_users: u64, all: u64) {
+        self.credit = (self.credit + (CREDIT_PER_BYTE + 1) * of_users).saturating_sub(all).min(CREDIT_MAX);
+    }
+}
+
 impl Log {
+    /// Tells the other logs what its files take, and keeps new ones in proportion to volume and quota.
+    pub(super) fn measure_usage(&mut self) {
+        let own = self.segments.total_bytes();
+        self.usage.all = self.free_space.set_used(std::mem::replace(&mut self.usage.own, own), own);
+        self.usage.volume = self.free_space.volume().min(self.options.bytes_max);
+        self.segments.set_largest(self.usage.volume.min(self.options.quota.saturating_mul(2)) / FILES_PER_VOLUME);
+    }
+
+    /// One part in how many of a segment has to be garbage, if `coming` bytes of files are about to be recycled.
+    fn parts(&self, coming: u64) -> u64 {
+        let Usage { all, volume, credit, .. } = self.usage;
+        let is_eager = credit > 0;
+        if self.is_full() || is_eager && self.segments.room().saturating_add(coming) < volume / PARTS_OF_VOLUME {
+            PARTS_WHEN_FULL
+        } else if is_eager && all.saturating_sub(coming) > self.options.quota {
+            PARTS_BEYOND_QUOTA
+        } else {
+            PARTS
+        }
+    }
+
+    /// Whether the log is full or about to be, or beyond the quota: cleaning and checkpoints are in a hurry.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.parts(0) > PARTS
+    }
+
+    /// Tells whether a segment is about to be empty: it has had a quarter of the latest removals.
+    fn emptying(&self) -> impl Fn(&Segment) -> bool {
+        let live = |segment: &Segment| segment.records.saturating_sub(segment.dead);
+        // A few messages that outlive the others are moved at once.
+        let has_many = move |segment: &Segment| live(segment) * 64 > u64::from(segment.end);
+        let dying = self.segments.in_use.values().filter(|segment| has_many(segment)).map(|segment| segment.dying);
+        let all = (self.idleness.is_busy() && !self.is_full()).then(|| dying.sum::<u64>());
+        move |segment| {
+            has_many(segment) && all.is_some_and(|all| segment.dying * 4 >= all && segment.dying * 32 >= live(segment))
+        }
+    }
+
     /// Tells whether a sealed segment is worth cleaning for its space, as things are now.
     pub(in crate::storage::log) fn worth_cleaning(&self) -> impl Fn(SegmentNo, &Segment) -> bool {
-        let parts = if self.is_full() { PARTS_WHEN_FULL } else { PARTS };
+        let (parts, is_emptying) = (self.parts(self.retired_bytes()), self.emptying());
         // Later segments hold what tidying up has written: it would not end if it took those too.
         let scattered_upto = self.idleness.tidies_upto().filter(|_| self.dead_bytes() > TOLERATED_BYTES);
         move |no, segment| {
             let end = u64::from(segment.end);
-            segment.reclaimable() * parts >= end
+            segment.reclaimable() * parts >= end && !is_emptying(segment)
                 || scattered_upto.is_some_and(|upto| no <= upto) && segment.dead * PARTS_WHEN_IDLE >= end
                 || self.is_oversized(segment)
         }

@@ -91,6 +91,7 @@ impl Log {
         let idleness = &mut self.idleness;
         idleness.written += written;
         let of_users = bytes_of_users(runs);
+        self.usage.wrote(of_users, written);
         let (end, bytes) = idleness.period.filter(|(end, _)| now.tick() < *end).unwrap_or((now.tick() + IDLE_NS, 0));
         idleness.period = Some((end, bytes + of_users));
         if bytes + of_users >= BUSY_BYTES {

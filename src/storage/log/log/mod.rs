@@ -46,6 +46,7 @@ pub use self::append::RecordBytes;
 pub(crate) use self::append::{Control, Entry};
 use self::commit::{Body, ClosedBatch, Commit, Tail};
 use self::erase::Erasures;
+use self::garbage::Usage;
 use self::idle::Idleness;
 use super::aligned::AlignedBuf;
 use super::checkpoint::Checkpoints;
@@ -67,6 +68,9 @@ pub struct Options {
     pub sizes: Sizes,
     /// Most bytes that the files of the log may take.
     pub bytes_max: u64,
+    /// Bytes that the files of all logs of its file system should stay near. Nothing is refused for it: beyond it the log
+    /// cleans more eagerly.
+    pub quota: u64,
     /// Appended but not flushed: above this [`Log::has_room`] says no.
     pub unflushed_max: usize,
     /// How long the first record of a batch waits for company. Zero is right unless flushes are very dear.
@@ -75,7 +79,13 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { sizes: Sizes::default(), bytes_max: u64::MAX, unflushed_max: 64 << 20, commit_delay_ns: 0 }
+        Self {
+            sizes: Sizes::default(),
+            bytes_max: u64::MAX,
+            quota: u64::MAX,
+            unflushed_max: 64 << 20,
+            commit_delay_ns: 0,
+        }
     }
 }
 
@@ -153,6 +163,7 @@ pub struct Log {
     between_segments: bool,
     /// The next commit to this segment is its last.
     to_seal: Option<SegmentNo>,
+    usage: Usage,
     idleness: Idleness,
     erasures: Erasures,
     footer: Footer,
@@ -282,6 +293,7 @@ impl Log {
             segments: from.segments,
             between_segments: from.between_segments,
             to_seal: None,
+            usage: Usage::default(),
             idleness: Idleness::default(),
             erasures: Erasures::default(),
             footer: from.footer,
@@ -340,10 +352,10 @@ impl Log {
     }
 
     /// Whether more may be appended. Whoever feeds the log waits while it says no; what is appended all the same is
-    /// taken.
+    /// taken. Where space is short it says no before messages are refused: the flush may bring space back.
     #[must_use]
     pub(crate) fn has_room(&self) -> bool {
-        self.unflushed() < self.options.unflushed_max
+        self.unflushed() < self.options.unflushed_max.min((self.room / 4).max(2 * BATCH_BYTES))
     }
 
     pub(super) fn unflushed(&self) -> usize {
@@ -364,6 +376,7 @@ impl Log {
     /// Joins the other logs of its file system, before anything is appended.
     pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
         assert_eq!(self.claimed, 0, "a claim cannot move");
+        self.usage = Usage::default();
         self.free_space = free_space;
     }
 
@@ -405,6 +418,7 @@ impl Log {
 
     /// Asks for what is to be done now: the last step of a turn.
     pub(crate) fn end_turn(&mut self, now: &Clock, requests: &mut Vec<Request>) {
+        self.measure_usage();
         self.ask(now, requests);
         self.measure_room();
     }
