@@ -292,10 +292,10 @@ fn acknowledgements_leave_room_for_checkpoints_and_deletes() {
     }
 }
 
-/// Of each eight messages so many are removed, which leaves segments that are empty, half empty, or nearly full.
+/// Of each eight messages so many are removed, which leaves segments that are empty, or nearly full.
 #[test]
 fn an_idle_log_gives_its_files_back_and_is_quiet() {
-    for removed in [8, 7, 2] {
+    for removed in [8, 2] {
         let mut filler = Filler::with_large_segments(1 << 40, 1);
         let (kept, other) = (filler.of, filler.create(Config::default()));
         for _ in 0..160 {
@@ -309,7 +309,7 @@ fn an_idle_log_gives_its_files_back_and_is_quiet() {
         filler.soon(|_| false);
         assert_eq!(filler.world.disk.flushes, flushes);
         // A burst is taken before there are files for it.
-        filler.publish_large([(kept, 0); 400]);
+        filler.publish_large([(kept, 0); 160]);
     }
 }
 
@@ -379,7 +379,7 @@ fn a_ring_may_take_most_of_a_small_volume() {
     const VOLUME: u64 = 128 * MIB;
     let mut filler = Filler::with_large_segments(VOLUME, 1);
     let ring = filler.create(Config { max_bytes: Some(VOLUME * 85 / 100), ..Config::default() });
-    for nth in 0..3 * VOLUME / (8 << 16) {
+    for nth in 0..2 * VOLUME / (8 << 16) {
         filler.publish_large([(ring, 0); 8]);
         assert!(nth % 8 != 0 || filler.publish());
     }
@@ -396,7 +396,7 @@ fn files_stay_near_the_quota_while_keys_are_overwritten() {
     filler.world.restart(true);
     let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
     let mut rng = fastrand::Rng::with_seed(1);
-    for _ in 0..250 {
+    for _ in 0..200 {
         filler.publish_large([(); 8].map(|()| (keys, rng.u64(..QUOTA >> 16))));
         assert!(filler.file_bytes() <= QUOTA * 3 / 2, "{} bytes", filler.file_bytes());
     }

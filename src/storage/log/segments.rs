@@ -57,6 +57,8 @@ pub(super) struct Segment {
     pub(super) records: u64,
     /// Of those, bytes of messages that have been removed or moved since. A hint for cleaning: recycling looks exactly.
     pub(super) dead: u64,
+    /// Bytes of the index entries of moved runs. Not known after a restart.
+    pub(super) moved_entries: u64,
     /// What `dead` has grown by lately: halved whenever a segment is begun.
     pub(super) dying: u64,
     /// Something that was removed from it is to be overwritten, and waits for no further erasures.
@@ -67,10 +69,12 @@ pub(super) struct Segment {
 
 impl Segment {
     /// Written bytes that are no records of live messages. What was never written because the next batch did not fit is
-    /// no reason to clean: the same would come of it again.
+    /// no reason to clean: the same would come of it again. Nor are the entries of live runs that cleaning has written,
+    /// which are most of a segment where many streams have one small message each.
     pub(super) fn reclaimable(&self) -> u64 {
         let written = u64::from(self.end).saturating_sub(BLOCK_BYTES as u64);
-        written.saturating_sub(self.records.saturating_sub(self.dead))
+        let live = self.records.saturating_sub(self.dead);
+        written.saturating_sub(live + self.moved_entries * live / self.records.max(1))
     }
 }
 
@@ -379,13 +383,13 @@ impl Segments {
         Some((spare, is_old))
     }
 
-    /// The next size, made smaller where little space is left: at least eight more should fit.
+    /// The next size, made smaller where little space is left: another one should fit.
     fn adapted_bytes(&self) -> u32 {
         let room = self.free.min(self.limit.saturating_sub(self.total_bytes()));
         let share = u32::try_from(self.total_bytes() / SHARE).unwrap_or(u32::MAX).max(QUICK_BYTES);
         let mut bytes =
             self.small_bytes.unwrap_or(self.next_bytes.min(1 << share.ilog2())).min(self.largest).max(self.sizes.min);
-        while bytes > self.sizes.min && u64::from(bytes) * 8 > room {
+        while bytes > self.sizes.min && u64::from(bytes) * 2 > room {
             bytes /= 2;
         }
         bytes
@@ -420,6 +424,7 @@ impl Segments {
             sealed: false,
             records: 0,
             dead: 0,
+            moved_entries: 0,
             dying: 0,
             erase: false,
             spared_at: None,

@@ -12,7 +12,7 @@ use crate::storage::log::clean::is_retired;
 use crate::storage::log::durable::{Durable, Pending};
 use crate::storage::log::format::batch::{Head, Next, place_again};
 use crate::storage::log::format::builder::BatchBuilder;
-use crate::storage::log::format::run::{Kind, PlacedRun, TransactionPart, Urgency};
+use crate::storage::log::format::run::{ENTRY_BYTES, Kind, PlacedRun, TransactionPart, Urgency};
 use crate::storage::log::format::segment::{Seal, SegmentHead};
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Position, SegmentNo};
 use crate::storage::log::request::{DiskFault, Request, RequestId};
@@ -349,6 +349,7 @@ impl Log {
         let segment = self.segments.in_use.get_mut(&self.tail.segment).expect("the segment that is written is in use");
         let records = runs.iter().filter(|run| run.kind == Kind::Messages).map(|run| u64::from(run.content_bytes));
         segment.records += records.sum::<u64>();
+        segment.moved_entries += (runs.iter().filter(|run| run.moved_from.is_some()).count() * ENTRY_BYTES) as u64;
         segment.end = self.tail.end;
         segment.sealed = commit.seals;
         self.commit_bytes = (7 * self.commit_bytes + written) / 8;

@@ -27,6 +27,9 @@ const PARTS_WHEN_IDLE: u64 = 10;
 const PARTS_BEYOND_QUOTA: u64 = 5;
 const PARTS_WHEN_FULL: u64 = 20;
 
+/// Less garbage than this is lost again at the end of the segment that takes the copies, and to checkpoints.
+const EAGER_GAIN_BYTES: u64 = 192 << 10;
+
 /// Removed messages that an idle log leaves where they lie among many others. As much of one file may stay unused.
 const TOLERATED_BYTES: u64 = 12 << 20;
 
@@ -91,7 +94,7 @@ impl Log {
         // A few messages that outlive the others are moved at once.
         let has_many = move |segment: &Segment| live(segment) * 64 > u64::from(segment.end);
         let dying = self.segments.in_use.values().filter(|segment| has_many(segment)).map(|segment| segment.dying);
-        let all = (self.idleness.is_busy() && !self.is_full()).then(|| dying.sum::<u64>());
+        let all = (!self.is_full()).then(|| dying.sum::<u64>());
         move |segment| {
             has_many(segment) && all.is_some_and(|all| segment.dying * 4 >= all && segment.dying * 32 >= live(segment))
         }
@@ -104,7 +107,9 @@ impl Log {
         let scattered_upto = self.idleness.tidies_upto().filter(|_| self.dead_bytes() > TOLERATED_BYTES);
         move |no, segment| {
             let end = u64::from(segment.end);
-            segment.reclaimable() * parts >= end && !is_emptying(segment)
+            let (garbage, is_emptying) = (segment.reclaimable(), is_emptying(segment));
+            garbage * PARTS >= end && !(is_emptying && self.idleness.is_busy())
+                || garbage * parts >= end && garbage >= EAGER_GAIN_BYTES && !is_emptying
                 || scattered_upto.is_some_and(|upto| no <= upto) && segment.dead * PARTS_WHEN_IDLE >= end
                 || self.is_oversized(segment)
         }

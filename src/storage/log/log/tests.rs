@@ -75,6 +75,7 @@ fn no_file_holds_two_segments() {
         sealed: true,
         records: 0,
         dead: 0,
+        moved_entries: 0,
         dying: 0,
         erase: false,
         spared_at: None,

@@ -306,6 +306,7 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
                     sealed: last.is_none_or(|end| end.sealed),
                     records: 0,
                     dead: 0,
+                    moved_entries: 0,
                     dying: 0,
                     erase: false,
                     spared_at: None,
