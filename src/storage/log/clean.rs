@@ -42,7 +42,7 @@ impl Log {
         let retired = self.retired_bytes();
         let erases =
             || self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no));
-        let is_much = || (retired >= total / 4 || self.is_short_of_space()) && self.checkpoints.pays_for(retired);
+        let is_much = || (retired >= total / 4 || self.needs_back(retired)) && self.checkpoints.pays_for(retired);
         let pressed = retired > 0 && (self.is_full() || self.is_losing_room() || is_much() || erases());
         self.checkpoints.due(total / 8) || (pressed || self.awaits_checkpoint()) && self.checkpoints.may_begin()
     }

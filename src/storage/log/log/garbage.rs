@@ -83,9 +83,15 @@ impl Log {
         }
     }
 
-    /// Whether the log is full or about to be, or beyond the quota: cleaning and checkpoints are in a hurry.
+    /// Whether the log is full or about to be, or beyond the quota: cleaning is in a hurry.
     pub(crate) fn is_short_of_space(&self) -> bool {
         self.parts(0) > PARTS
+    }
+
+    /// Whether so many bytes of retired files are worth hurrying checkpoints for. Those are garbage among the messages
+    /// afterwards: two for each segment would take more of a small volume than they give back.
+    pub(in crate::storage::log) fn needs_back(&self, retired: u64) -> bool {
+        self.is_short_of_space() && retired >= self.segments.room().min(self.options.quota / PARTS_OF_VOLUME)
     }
 
     /// Tells whether a segment is about to be empty: it has had a quarter of the latest removals.
