@@ -29,6 +29,7 @@ mod restarts;
 mod retention;
 mod rollups;
 mod schedules;
+mod space;
 #[path = "../support/mod.rs"]
 mod support;
 mod uncommitted;
