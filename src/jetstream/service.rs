@@ -324,7 +324,7 @@ impl JetStream {
         let mirror = self.homes[place].direct_stream(account, mirror, true);
         let context = context!(self, now, logs[place], out);
         match mirror {
-            Some(mirror) => self.homes[place].asked_directly(context, asker, mirror, of, payload),
+            Some(mirror) => self.homes[place].asked_directly(context, source.cid, asker, mirror, of, payload),
             None => context.out.refuse(account, source, subject, reply),
         }
     }
@@ -460,10 +460,10 @@ impl JetStream {
             Call::StreamInfo(stream) => home.asked_for_info(context, asker, stream, payload),
             Call::PurgeStream(stream) => home.asked_to_purge(context, asker, stream, payload),
             Call::SnapshotStream(stream) => home.asked_for_snapshot(context, asker, stream, payload),
-            Call::GetMessage(stream) => home.asked_for_message(context, asker, stream, payload),
+            Call::GetMessage(stream) => home.asked_for_message(context, source.cid, asker, stream, payload),
             Call::DeleteMessage(stream) => home.asked_to_delete(context, &asker, stream, payload),
             Call::DirectGet { stream, subject: of } => match home.direct_stream(account, stream, false) {
-                Some(stream) => home.asked_directly(context, asker, stream, of, payload),
+                Some(stream) => home.asked_directly(context, source.cid, asker, stream, of, payload),
                 None if home.find(account, stream.as_bytes()).is_some() => {
                     context.out.refuse(account, source, subject, reply);
                 }
@@ -526,6 +526,11 @@ impl JetStream {
         if let Some(home) = self.homes.get_mut(place as usize) {
             home.stalled(now, flow);
         }
+    }
+
+    /// A client has fallen behind with what it has asked for, or has caught up.
+    pub(crate) fn set_behind(&mut self, client: u64, is_behind: bool) {
+        self.homes.iter_mut().for_each(|home| home.set_behind(client, is_behind));
     }
 
     /// Somebody has begun or ceased to listen where a push consumer delivers to.

@@ -96,6 +96,7 @@ use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
 use self::service::hosted::Hosted;
 use self::service::intake::Intake;
+use self::service::signals::Signals;
 use self::slots::{ConnSlot, Slots, SubSlot};
 use self::snapshot::{ConnSnapshot, Counters};
 use crate::auth::{AccessTable, Grant, Looks};
@@ -293,6 +294,9 @@ struct Local {
     stalled: Vec<ConnSlot>,
     /// Messages and relays for the service, if there is one.
     intake: Intake,
+    /// There is a service, also while it is away at work.
+    hosts_service: bool,
+    signals: Signals,
     /// The way to the thread of the system account, once that runs.
     system: Option<system::Attached>,
     scratch: Vec<u8>,
@@ -300,6 +304,8 @@ struct Local {
     traces: bool,
     /// `max_pending`.
     pending_max: usize,
+    /// Connections fall behind above this; never more than `gate_bytes`.
+    pace_bytes: usize,
     /// Stall gates rise above this.
     gate_bytes: usize,
     /// A connection is written to whenever its queue passes a multiple of two to the power of this.
@@ -378,11 +384,14 @@ impl Shard {
             stalls: Vec::new(),
             stalled: Vec::new(),
             intake: Intake::default(),
+            hosts_service: false,
+            signals: Signals::new(),
             system: None,
             scratch: Vec::new(),
             hasher: RandomState::default(),
             traces: crate::host::logging::trace_enabled(),
             pending_max: config.max_pending,
+            pace_bytes: connection::pacing::pace_bytes(config.max_pending),
             gate_bytes: config.max_pending / 4 * 3,
             flush_shift: routing::deliver::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
             neighbour_flush_shift: neighbours::delivery::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),

@@ -170,11 +170,12 @@ impl Shard {
         self.settle(io);
         self.siblings.ring(io);
         self.flush_dirty(io);
-        // Writing found broken or slow connections: what they were subscribed to is withdrawn at once.
-        while !self.local.cut_off.is_empty() {
+        // Writing found connections that are broken or slow, or have caught up: other shards hear of it at once.
+        while !self.local.cut_off.is_empty() || !self.local.signals.is_empty() {
             for (slot, reason) in std::mem::take(&mut self.local.cut_off) {
                 self.close(io, slot, reason);
             }
+            self.send_signals();
             self.settle(io);
             self.siblings.ring(io);
             self.flush_dirty(io);
@@ -304,6 +305,11 @@ impl Shard {
 
     /// Writes what is pending, as far as the socket takes it.
     fn flush<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        self.write_out(io, slot);
+        self.local.check_lag(slot);
+    }
+
+    fn write_out<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         let Some(conn) = self.local.conns.get_mut(slot) else { return };
         conn.dirty = false;
         conn.out.end_part(&mut self.local.buffers);

@@ -7,8 +7,6 @@ use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::shard::service::{Interest, Outbox};
 
-/// A turn that has delivered so much ends, since only the next one knows whether to pause.
-pub(super) const TURN_BYTES: usize = 1 << 20;
 /// Wanted exactly while the connection is there, which wants everything.
 const ANY_SUBJECT: &[u8] = b"_INBOX.any";
 /// A marker that has not come back after this time is sent again: it may have been lost with a connection.

@@ -16,7 +16,7 @@ use super::protocol::pb::{
     CloseRequest, CloseResponse, Ping, PingResponse, SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest,
 };
 use super::protocol::wire::PubMsg;
-use super::reach::{Reach, TURN_BYTES};
+use super::reach::Reach;
 use super::records::ClientRecord;
 use super::registry::Registry;
 use super::relay::{Closing, RelayMessage};
@@ -490,7 +490,7 @@ impl Streaming {
 
     /// Takes what the store of the log at that place gives out.
     pub(crate) fn outlet(&mut self, log: usize) -> home::Outlet<'_> {
-        self.homes[log].outlet(&mut self.traffic, if self.reach.is_some() { TURN_BYTES } else { usize::MAX })
+        self.homes[log].outlet(&mut self.traffic)
     }
 
     pub(crate) fn rest(&mut self) {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::consumers::pull::status;
 use super::messages::{send, status_of};
-use super::{Asker, Context, Home, StoreView, Task};
+use super::{Asker, Context, Home, StoreView};
 use crate::base::clock::Time;
 use crate::base::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
 use crate::jetstream::api::requests::GetRequest;
@@ -21,7 +21,7 @@ const SCANS_MAX: usize = 16;
 const SHAPES_MAX: usize = 64;
 /// Subjects whose last messages one request gets.
 const SUBJECTS_MAX: usize = 1024;
-/// Bytes after which a batch ends, also if more are asked for: far less than a client may have waiting.
+/// Bytes after which a batch ends, also if more are asked for.
 const BYTES_MAX: u64 = 16 << 20;
 /// Messages that are looked for, or sent, in one turn.
 const SLICE: usize = 1024;
@@ -29,6 +29,7 @@ const SLICE: usize = 1024;
 /// A request for several messages.
 #[derive(Debug)]
 pub(super) struct Batch {
+    pub(super) client: u64,
     asker: Asker,
     of: Incarnation,
     sought: Sought,
@@ -84,20 +85,20 @@ enum Sought {
 }
 
 impl Home {
-    /// Looks for messages and sends them, as far as nothing has to be read for that.
-    pub(super) fn batch(&mut self, context: &mut Context<'_>, mut batch: Box<Batch>) {
+    /// Looks for messages and sends them, as far as nothing has to be read for that, and until the outbox has `out_max`
+    /// bytes. Gives the batch back if it is not complete.
+    pub(super) fn batch(&self, context: &mut Context<'_>, mut batch: Box<Batch>, out_max: usize) -> Option<Box<Batch>> {
         let Some(entry) = self.streams.get(&batch.of) else {
-            return status(context.out, batch.asker.account, &batch.asker.reply, "404 Message Not Found", "");
+            status(context.out, batch.asker.account, &batch.asker.reply, "404 Message Not Found", "");
+            return None;
         };
-        if batch.go_on(context, &entry.config.name).is_none() {
-            self.leader.tasks.push(Task::Batch(batch));
-        }
+        batch.go_on(context, &entry.config.name, out_max).is_none().then_some(batch)
     }
 }
 
 impl Batch {
     /// What a request asks for; `None` if that is one message, or contradicts itself.
-    pub(super) fn of(asker: &Asker, of: Incarnation, request: &GetRequest) -> Option<Self> {
+    pub(super) fn of(client: u64, asker: &Asker, of: Incarnation, request: &GetRequest) -> Option<Self> {
         let GetRequest { seq, start_time, next_by_subj, last_by_subj, multi_last, up_to_seq, up_to_time, .. } = request;
         let is_single = multi_last.is_empty() && request.batch <= 0;
         let contradicts = *seq > 0 && !start_time.is_none()
@@ -115,6 +116,7 @@ impl Batch {
             None => Sought::From(*seq, next_by_subj.clone().into_bytes()),
         };
         Some(Self {
+            client,
             asker: asker.clone(),
             of,
             sought,
@@ -132,10 +134,10 @@ impl Batch {
     }
 
     /// Goes on up to the status that ends the batch. `None` if that is not sent yet: ask again in a later turn.
-    fn go_on(&mut self, context: &mut Context<'_>, stream: &str) -> Option<()> {
+    fn go_on(&mut self, context: &mut Context<'_>, stream: &str, out_max: usize) -> Option<()> {
         let searched = if matches!(self.sought, Sought::Nothing) { Ok(()) } else { self.search(context)? };
         let sent = match searched {
-            Ok(()) => self.send(context, stream)?,
+            Ok(()) => self.send(context, stream, out_max)?,
             Err(line) => Err(line),
         };
         let Asker { account, ref reply, .. } = self.asker;
@@ -258,7 +260,7 @@ impl Batch {
 
     /// Goes on sending what was found, and gives the number of messages that follow those. `None` and errors are as
     /// for [`Batch::search`].
-    fn send(&mut self, context: &mut Context<'_>, stream: &str) -> Option<Result<u64, String>> {
+    fn send(&mut self, context: &mut Context<'_>, stream: &str, out_max: usize) -> Option<Result<u64, String>> {
         self.found.hold(&mut context.store, self.of, 1);
         self.found.seqs = Vec::new();
         let Some((hold, left)) = &mut self.found.held else {
@@ -271,6 +273,9 @@ impl Batch {
         for _ in 0..SLICE {
             if *left == 0 || self.max_bytes == 0 {
                 break;
+            }
+            if context.out.bytes() >= out_max {
+                return None;
             }
             let place = format!("Nats-Num-Pending: {}\r\nNats-Last-Sequence: {}\r\n", self.more + *left - 1, self.last);
             let place = (!self.without_headers).then_some(&*place);

@@ -3,6 +3,7 @@
 use super::batches::Batch;
 use super::consumers::pull::status;
 use super::operations::{Denied, Operation};
+use super::pacing::Read;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
@@ -19,6 +20,7 @@ use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 /// A request for a message.
 #[derive(Debug)]
 pub(super) struct Get {
+    pub(super) client: u64,
     asker: Asker,
     of: Incarnation,
     which: Which,
@@ -77,6 +79,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_message(
         &mut self,
         context: &mut Context<'_>,
+        client: u64,
         asker: Asker,
         stream: &str,
         body: &[u8],
@@ -92,7 +95,8 @@ impl Home {
                     (Some(_), None) => errors::BAD_REQUEST,
                     (Some(of), Some(which)) => {
                         let form = Form::Json { without_headers: request.no_hdr };
-                        return self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
+                        let get = Get { barrier: Barrier::default(), client, asker, of, which, form };
+                        return self.begin_read(context, Read::One(get));
                     }
                 }
             }
@@ -115,6 +119,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_directly(
         &mut self,
         context: &mut Context<'_>,
+        client: u64,
         asker: Asker,
         of: Incarnation,
         subject: &[u8],
@@ -131,8 +136,8 @@ impl Home {
             if !request.selects() {
                 return say(context.out, "408 Empty Request");
             }
-            if let Some(batch) = Batch::of(&asker, of, &request) {
-                return self.batch(context, Box::new(batch));
+            if let Some(batch) = Batch::of(client, &asker, of, &request) {
+                return self.begin_read(context, Read::Batch(Box::new(batch)));
             }
             Which::of(&request).filter(|_| request.batch <= 0 && request.multi_last.is_empty())
         } else {
@@ -141,14 +146,14 @@ impl Home {
         };
         let Some(which) = which else { return say(context.out, "408 Bad Request") };
         let form = Form::Direct { without_headers: request.no_hdr };
-        self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
+        self.begin_read(context, Read::One(Get { barrier: Barrier::default(), client, asker, of, which, form }));
     }
 
     /// Looks for a message, and answers if nothing has to be read for that.
     pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
         let store = &mut context.store;
         if !store.is_current(get.of, &mut get.barrier) {
-            return self.leader.tasks.push(Task::Get(get));
+            return self.leader.tasks.push(Task::Read(Read::One(get)));
         }
         let found = match &mut get.which {
             Which::Seq(seq) => Search::Found(*seq),
@@ -168,7 +173,7 @@ impl Home {
             Search::Found(seq) => seq,
             Search::Nothing => return self.got_nothing(context, &get),
             Search::Failed(error) => return self.read_failed(context, &get, error),
-            Search::Later => return self.leader.tasks.push(Task::Get(get)),
+            Search::Later => return self.leader.tasks.push(Task::Read(Read::One(get))),
         };
         let (asker, form, stream) = (&get.asker, get.form, self.streams.get(&get.of));
         let name = stream.map(|entry| entry.config.name.clone()).unwrap_or_default();
@@ -186,7 +191,7 @@ impl Home {
                     self.leader.answers.answer(context, get.of, Pending::NONE, &get.asker, &MessageAnswer { message });
                 }
             }
-            Ok(Got::Later) => self.leader.tasks.push(Task::Get(get)),
+            Ok(Got::Later) => self.leader.tasks.push(Task::Read(Read::One(get))),
             Ok(Got::Unreadable(error)) => self.read_failed(context, &get, error),
             Ok(Got::Nothing) | Err(_) => self.got_nothing(context, &get),
         }

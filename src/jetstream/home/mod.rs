@@ -23,6 +23,7 @@
 //! | [`Backlog`] | [`Intake`] | publishes that cannot be decided yet |
 //! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
+//! | [`Pacing`] | [`Leader`] | gets and pull requests that wait until their clients have read more |
 //! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
 //! | [`Batch`](batches::Batch) | a [`Task`] | one request for several messages |
 
@@ -34,6 +35,7 @@ mod consumers;
 mod messages;
 mod notes;
 mod operations;
+mod pacing;
 mod positions;
 mod publish;
 mod quota;
@@ -57,9 +59,9 @@ pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 pub(super) use self::consumers::pull::{Asked, status};
-use self::messages::Get;
 use self::notes::Notes;
 pub(super) use self::operations::StoreView;
+use self::pacing::{Pacing, Read};
 use self::positions::Positions;
 use self::publish::atomic::Batches;
 use self::publish::backlog::Backlog;
@@ -174,10 +176,9 @@ pub(super) const COPIES: u64 = 1 << 60;
 enum Task {
     StreamInfo(Asker, Incarnation, Box<streams::InfoWish>),
     Purge(Asker, Incarnation, Box<streams::PurgeWish>),
-    Get(Get),
+    Read(Read),
     /// The message is not committed yet, and so has no place to be erased from.
     Erase(Asker, Incarnation, u64),
-    Batch(Box<batches::Batch>),
     CreateConsumer(Box<consumers::Creation>),
     /// The answer also waits for a flush.
     ConsumerInfo(Asker, ConsumerKey, Pending, Barrier),
@@ -256,6 +257,7 @@ pub(crate) struct Home {
 struct Leader {
     answers: Answers,
     tasks: Vec<Task>,
+    pacing: Pacing,
     timers: Timers,
     backups: Backups,
     restores: Restores,
@@ -336,6 +338,7 @@ impl Home {
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.leader.turn += 1;
+        self.leader.pacing.begin_turn(around.may_deliver);
         for key in std::mem::take(&mut self.leader.inactive) {
             self.remove_if_inactive(context, key);
         }
@@ -373,6 +376,7 @@ impl Home {
         for task in std::mem::take(&mut self.leader.tasks) {
             self.attempt(context, task);
         }
+        self.pace(context);
         for of in std::mem::take(&mut self.leader.undecided) {
             self.decide(context, of);
         }
@@ -390,7 +394,7 @@ impl Home {
             || !self.leader.touched.is_empty()
             || !self.grown.is_empty()
             || !self.leader.marked.is_empty();
-        has_changed || waits && has_found
+        has_changed || waits && has_found || self.leader.pacing.goes_on()
     }
 
     /// Tries a request that has waited.
@@ -398,9 +402,8 @@ impl Home {
         match task {
             Task::StreamInfo(asker, of, wish) => self.stream_info(context, asker, of, wish),
             Task::Purge(asker, of, wish) => self.purge(context, asker, of, wish),
-            Task::Get(get) => self.get(context, get),
+            Task::Read(read) => self.resume_read(context, read),
             Task::Erase(asker, of, seq) => self.remove_message(context, &asker, of, seq, true),
-            Task::Batch(batch) => self.batch(context, batch),
             Task::CreateConsumer(creation) => self.go_on_creating(context, creation),
             Task::ConsumerInfo(asker, key, pending, barrier) => {
                 self.try_consumer_info(context, asker, key, pending, barrier)

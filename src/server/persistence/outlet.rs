@@ -3,7 +3,7 @@
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::jetstream;
-use crate::shard::service::{Interest, Outbox, Surroundings};
+use crate::shard::service::{Interest, Outbox, Surroundings, TURN_BYTES};
 use crate::storage::consumer::{Delivery, Event, Target};
 use crate::storage::log::{Durable, Incarnation, Message, Outcome, RequestId};
 use crate::storage::shared::SharedLog;
@@ -19,6 +19,10 @@ struct Outlet<'a> {
     proof: &'a mut Option<Durable>,
     faults: &'a mut Vec<String>,
     out: &'a mut Outbox,
+    /// Deliveries end for this turn when `out` has so many bytes.
+    out_max: usize,
+    /// The consumer that had more to deliver then.
+    interrupted: Option<ConsumerKey>,
 }
 
 /// Lets consumers deliver, and asks for what the log needs.
@@ -33,7 +37,14 @@ pub(super) fn turn(
     log.store.set_delivering(around.may_deliver);
     let SharedLog { store, proof, faults, requests, .. } = log;
     let interest = &mut *around.interest;
-    store.turn(now, &mut Outlet { streaming, jetstream, interest, proof, faults, out }, requests)
+    let out_max = out.bytes() + TURN_BYTES;
+    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max, interrupted: None };
+    let mut next = store.turn(now, &mut outlet, requests);
+    if let Some(consumer) = outlet.interrupted {
+        store.wake_consumer(consumer);
+        next.again = true;
+    }
+    next
 }
 
 /// Tells the store how a request for a file has ended.
@@ -45,7 +56,8 @@ pub(super) fn completed(log: &mut SharedLog, now: &Clock, id: RequestId, outcome
     // Deliveries are of the turn.
     let out = &mut Outbox::default();
     let (streaming, jetstream, interest) = (None, None, &mut Nobody);
-    store.completed(now, id, outcome, &mut Outlet { streaming, jetstream, interest, proof, faults, out });
+    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max: 0, interrupted: None };
+    store.completed(now, id, outcome, &mut outlet);
     debug_assert!(out.is_empty(), "nothing is delivered here");
 }
 
@@ -68,10 +80,15 @@ impl<'a> Outlet<'a> {
 
 impl store::Outlet for Outlet<'_> {
     fn is_full(&self) -> bool {
-        self.streaming.as_ref().is_some_and(streaming::Outlet::is_full)
+        self.out.bytes() >= self.out_max
     }
 
     fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
+        if self.is_full() {
+            debug_assert!(self.interrupted.is_none_or(|other| other == consumer), "the store stops at a full outlet");
+            self.interrupted = Some(consumer);
+            return Takes::Later;
+        }
         let is_only = self.streaming.is_none();
         match self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has_consumer(consumer)) {
             Some(jetstream) => jetstream.takes(self.interest, consumer, to),

@@ -74,6 +74,12 @@ impl Service for Persistence {
         }
     }
 
+    fn set_behind(&mut self, cid: u64, is_behind: bool) {
+        if let Some(jetstream) = &mut self.jetstream {
+            jetstream.set_behind(cid, is_behind);
+        }
+    }
+
     fn interest_changed(&mut self, account: AccountNo, subject: &[u8]) {
         if let Some(jetstream) = &mut self.jetstream {
             jetstream.interest_changed(account, subject);

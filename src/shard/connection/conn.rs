@@ -26,6 +26,7 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::outbound::Outbound;
+use super::pacing::Lag;
 use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence};
 use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
@@ -190,6 +191,7 @@ pub(crate) struct Conn {
     pub(crate) expects_block: bool,
     pub(crate) input: Input,
     pub(crate) out: Outbound,
+    pub(crate) lag: Lag,
     /// Total bytes taken by the kernel.
     pub(crate) written: u64,
     /// `written` has to reach this before the write deadline; 0 if no deadline is running.
@@ -246,6 +248,7 @@ impl Conn {
             expects_block: false,
             input: Input::Empty,
             out: Outbound::default(),
+            lag: Lag::default(),
             written: 0,
             write_goal: 0,
             write_due: 0,

@@ -272,6 +272,7 @@ impl Shard {
             conn.dirty = true;
             self.local.dirty.push(slot);
         }
+        self.local.check_lag(slot);
         self.remove_all_subs(slot);
     }
 

@@ -20,6 +20,8 @@
 //! is `u32` length and name, and so is the destination of a message for subscribers of another subject than its own; an answer to another account has no groups, but may have one entry that says who gives it.
 //! The body is not here if it is shared.
 //!
+//! A signal is laid out like a stall: kind 6, its own kind in byte 1, and its connection as the origin.
+//!
 //! A message for plain subscriptions only, of the same account and origin as the message before it, has a shorter form:
 //! kind 3, flags, and the five lengths of bytes 24–43 as `u16`; then subject, arguments, body.
 
@@ -32,6 +34,7 @@ use crate::shard::links::masks::ShardMask;
 use crate::shard::neighbours::card::Holder;
 /// Where a message was published.
 pub(crate) use crate::shard::service::Source as Origin;
+use crate::shard::service::signals::Signal;
 use crate::shard::slots::ConnSlot;
 use crate::wire::message::{Message, Tail};
 
@@ -150,6 +153,8 @@ pub(crate) enum BatchItem<'a> {
     NoResponders { account: AccountNo, origin: Origin, subject: &'a [u8], reply: &'a [u8] },
     /// Read this connection more slowly.
     Stall { origin: Origin, millis: u8 },
+    /// Flow control between a connection and a service.
+    Signal(Signal),
     /// One of several destinations of a request has no taker.
     Refusal { share: Share },
     /// A text from the sender's service to the one here, caused by a message from `origin`.
@@ -382,6 +387,11 @@ impl Batch {
         Header::without_account(2, millis, origin).write(&mut self.bytes);
     }
 
+    pub(crate) fn push_signal(&mut self, signal: Signal) {
+        let (kind, conn, cid) = signal.encode();
+        Header::without_account(6, kind, Origin { shard: 0, conn, cid }).write(&mut self.bytes);
+    }
+
     /// Adds that a request found no taker here, which may have others elsewhere.
     pub(crate) fn push_refusal(&mut self, origin: Origin, share: Share) {
         Header::without_account(4, 0, origin).write(&mut self.bytes);
@@ -488,6 +498,7 @@ impl<'a> Iterator for Items<'a> {
             5 => {
                 BatchItem::Relay { origin, said: self.blocks.next().expect("a block was pushed with each shared item") }
             }
+            6 => BatchItem::Signal(Signal::decode(header.flags, origin.conn, origin.cid)),
             _ => BatchItem::Refusal { share: Share::read(self.take(SHARE_BYTES)) },
         })
     }

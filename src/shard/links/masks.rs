@@ -85,6 +85,10 @@ impl ShardMask {
         self.0.count_ones() as usize
     }
 
+    pub(crate) fn iter(self) -> impl Iterator<Item = u16> {
+        (0..u64::BITS as u16).filter(move |shard| self.0 >> shard & 1 != 0)
+    }
+
     /// Those of them that are siblings of `shard`.
     pub(crate) fn siblings_of(self, shard: u16) -> SiblingMask {
         let below = (1 << shard) - 1;

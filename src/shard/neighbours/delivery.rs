@@ -224,7 +224,7 @@ impl Shard {
         if pending_now >> local.neighbour_flush_shift != pending >> local.neighbour_flush_shift {
             local.large.push(slot);
         }
-        local.gate(pending, publisher);
+        local.gate(slot, pending, publisher);
     }
 }
 

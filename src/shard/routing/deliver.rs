@@ -518,13 +518,16 @@ impl Local {
             self.finished.push(slot);
         }
         let pending = conn.out.pending();
-        if pending > self.gate_bytes {
-            if self.drops_at_gate {
-                return false;
-            }
-            if publisher.here != Some(sub.conn) {
-                conn.traffic.stalls += 1;
-                slow_down(&mut self.stalls, publisher, pending >= self.pending_max);
+        if pending > self.pace_bytes {
+            conn.fall_behind(publisher.origin, self.pace_bytes, &mut self.signals);
+            if pending > self.gate_bytes {
+                if self.drops_at_gate {
+                    return false;
+                }
+                if publisher.here != Some(sub.conn) {
+                    conn.traffic.stalls += 1;
+                    slow_down(&mut self.stalls, publisher, pending >= self.pending_max);
+                }
             }
         }
         sub.delivered += 1;
@@ -561,8 +564,12 @@ impl Local {
         true
     }
 
-    /// The stall gate of a connection to another server, which has so many bytes pending.
-    pub(crate) fn gate(&mut self, pending: usize, publisher: &Publisher) {
+    /// Pacing and stall gate of a connection to another server, which has so many bytes pending.
+    pub(crate) fn gate(&mut self, slot: ConnSlot, pending: usize, publisher: &Publisher) {
+        if pending <= self.pace_bytes {
+            return;
+        }
+        self.conns[slot].fall_behind(publisher.origin, self.pace_bytes, &mut self.signals);
         if pending > self.gate_bytes && !self.drops_at_gate {
             slow_down(&mut self.stalls, publisher, pending >= self.pending_max);
         }

@@ -34,6 +34,7 @@ impl Shard {
                 }
                 BatchItem::Refusal { share } => self.refused(share),
                 BatchItem::Stall { origin, millis } => self.local.stall(origin.conn, origin.cid, millis),
+                BatchItem::Signal(signal) => self.take_signal(signal),
                 BatchItem::Relay { origin, said } => {
                     self.local.intake.push_relay(self.siblings.shard_at(from), origin, said);
                 }
@@ -45,6 +46,7 @@ impl Shard {
         if !self.local.stalls.is_empty() {
             self.send_stalls();
         }
+        self.send_signals();
     }
 
     /// Delivers a message of another shard: to the plain subscriptions here if `flags` say so, and to one member of

@@ -71,6 +71,7 @@ impl Hosted {
                 ServiceInput::Message(mail) => service.message(now, &mail, outbox),
                 ServiceInput::Relay { from, source, said } => service.relayed(now, from, source, said, outbox),
                 ServiceInput::Stall { flow } => service.stalled(now, flow),
+                ServiceInput::Lag { cid, is_behind } => service.set_behind(cid, is_behind),
             }
         }
         self.mail.clear();
@@ -103,6 +104,7 @@ impl Shard {
         if let Some(joined) = service.joined() {
             self.accounts[AccountNo::DEFAULT.index()].join(joined, self.local.subs.next());
         }
+        self.local.hosts_service = true;
         self.service = Some(Box::new(Hosted {
             service,
             outbox: Outbox::default(),
@@ -221,6 +223,7 @@ impl Shard {
             } else {
                 self.tell(io, &mut hosted);
             }
+            self.send_signals();
         }
         if !self.local.large.is_empty() {
             self.flush_large(io);

@@ -51,6 +51,7 @@ enum Kind {
     Message { account: AccountNo, tag: u64, subject_bytes: u32, shown_bytes: u32, reply_bytes: u32, header_bytes: u32 },
     Relay { from: u16 },
     Stall { flow: u64 },
+    Lag { cid: u64, is_behind: bool },
 }
 
 /// One of the things that wait.
@@ -59,6 +60,7 @@ pub(crate) enum ServiceInput<'a> {
     Message(ServiceMessage<'a>),
     Relay { from: u16, source: Source, said: &'a [u8] },
     Stall { flow: u64 },
+    Lag { cid: u64, is_behind: bool },
 }
 
 impl Intake {
@@ -105,6 +107,12 @@ impl Intake {
     pub(crate) fn push_stall(&mut self, flow: u64) {
         let source = Source::of_service(0);
         self.waiting.entries.push(IntakeEntry { source, kind: Kind::Stall { flow }, bytes: 0 });
+    }
+
+    /// Takes note that a connection has fallen behind, or has caught up.
+    pub(crate) fn push_lag(&mut self, cid: u64, is_behind: bool) {
+        let source = Source::of_service(0);
+        self.waiting.entries.push(IntakeEntry { source, kind: Kind::Lag { cid, is_behind }, bytes: 0 });
     }
 
     /// Bytes of what waits.
@@ -162,6 +170,7 @@ impl Waiting {
             }
             Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },
             Kind::Stall { flow } => ServiceInput::Stall { flow },
+            Kind::Lag { cid, is_behind } => ServiceInput::Lag { cid, is_behind },
         })
     }
 

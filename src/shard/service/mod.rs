@@ -47,9 +47,10 @@ pub(crate) mod interest;
 mod outbox;
 pub(crate) mod purpose;
 mod return_path;
+pub(crate) mod signals;
 
 pub use outbox::Outbox;
-pub(crate) use outbox::{Letter, ServiceAction};
+pub(crate) use outbox::{Letter, ServiceAction, TURN_BYTES};
 pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
 
@@ -210,6 +211,12 @@ pub trait Service {
     /// Whoever gets the messages of this [flow](Letter::flow) has much waiting: for some milliseconds less is welcome.
     fn stalled(&mut self, now: &Clock, flow: u64) {
         let _ = (now, flow);
+    }
+
+    /// The connection with this id has fallen behind with its replies, so that what it has asked for should wait; or it
+    /// has caught up, or gone.
+    fn set_behind(&mut self, cid: u64, is_behind: bool) {
+        let _ = (cid, is_behind);
     }
 
     /// Somebody has begun or ceased to listen to a subject that is [watched](Outbox::watch).

@@ -5,6 +5,10 @@ use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
 use crate::wire::message::{Message, Tail, push_arguments};
 
+/// Deliveries of one turn end after so many bytes, and so do the answers to gets: only the next turn knows which
+/// connections have fallen behind.
+pub(crate) const TURN_BYTES: usize = 1 << 20;
+
 /// Actions that a service asks its shard for, in order.
 #[derive(Debug, Default)]
 pub struct Outbox {
@@ -141,6 +145,12 @@ impl Outbox {
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Bytes of what is to be sent.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     /// Publishes a message in the default account whose payload of `payload_bytes` is written by `write`.
@@ -334,4 +344,4 @@ impl Outbox {
 }
 
 /// Buffer capacity that an emptied outbox keeps.
-const BYTES_KEPT: usize = 1 << 20;
+const BYTES_KEPT: usize = 4 * TURN_BYTES;

@@ -173,6 +173,13 @@ impl Consumer {
         self.requests.as_mut().is_some_and(|requests| requests.cancel(id))
     }
 
+    /// Passes over the pull requests that `is_paused` names, and no others. They keep their places, and expire.
+    pub(crate) fn pause_requests(&mut self, is_paused: impl Fn(RequestId) -> bool) {
+        if let Some(requests) = &mut self.requests {
+            requests.pause(is_paused);
+        }
+    }
+
     /// Lets the client go that gets all messages: the next one is that of the next pull request.
     pub(crate) fn unpin(&mut self) {
         if let Some(requests) = &mut self.requests {

@@ -19,8 +19,6 @@ pub(crate) struct Outlet<'a> {
     pub(super) members: &'a HashMap<u64, Member, RandomState>,
     pub(super) recipients: &'a HashMap<(ConsumerKey, MemberId), Recipient, RandomState>,
     pub(super) traffic: &'a mut Traffic,
-    /// Bytes after which this turn serves no further consumer.
-    pub(super) room: usize,
 }
 
 impl Outlet<'_> {
@@ -40,10 +38,6 @@ impl Outlet<'_> {
     /// The channel whose messages a stream holds.
     pub(crate) fn channel_of(&self, stream: Incarnation) -> Option<&str> {
         self.channels.iter().find(|(_, channel)| channel.stream == stream).map(|(_, channel)| &*channel.name)
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.room == 0
     }
 
     /// Sends a message to a subscriber.
@@ -71,7 +65,6 @@ impl Outlet<'_> {
         };
         self.traffic.out_msgs += 1;
         let bytes = message.encoded_bytes();
-        self.room = self.room.saturating_sub(bytes);
         self.traffic.out_bytes += bytes as u64;
         out.publish(&recipient.inbox, b"", bytes, |bytes| message.encode(bytes));
     }

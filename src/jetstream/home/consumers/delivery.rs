@@ -68,6 +68,9 @@ impl Outlet<'_> {
                 if inbox.heard_in == turn {
                     return Takes::Now;
                 }
+                if self.home.leader.pacing.pauses(inbox.client, consumer) {
+                    return Takes::Later;
+                }
                 if inbox.is_reachable(interest, entry.account, self.now.tick()) {
                     inbox.heard_in = turn;
                     return Takes::Now;

@@ -40,6 +40,8 @@ pub(in crate::jetstream) struct Asked {
 /// Where the messages of a request go.
 #[derive(Debug)]
 pub(in crate::jetstream::home) struct PullInbox {
+    /// Id of the connection that the request has come from.
+    pub(in crate::jetstream::home) client: u64,
     pub(in crate::jetstream::home) reply: Box<[u8]>,
     /// Where `reply` leads, if the request has come through imports.
     path: Option<Box<ReturnPath>>,
@@ -145,7 +147,14 @@ impl Home {
         match context.store.pull(context.now, key, pull) {
             Ok(Some(id)) => {
                 let beat = if request.idle_heartbeat > 0 { request.idle_heartbeat.max(HEARTBEAT_NS_MIN) } else { 0 };
-                let inbox = PullInbox { reply: asked.reply, path: asked.path, beat, active_at: now, heard_in: 0 };
+                let inbox = PullInbox {
+                    client: asked.source.cid,
+                    reply: asked.reply,
+                    path: asked.path,
+                    beat,
+                    active_at: now,
+                    heard_in: 0,
+                };
                 entry.requests.insert(id.0, inbox);
                 if beat > 0 {
                     self.leader.timers.insert((now + beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));

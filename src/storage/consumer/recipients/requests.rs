@@ -75,6 +75,8 @@ pub(crate) struct Waiting {
     pub(crate) id: RequestId,
     pub(crate) left: u32,
     got_any: bool,
+    /// Its client can take nothing at present: it is passed over.
+    is_paused: bool,
     bytes_left: Option<u64>,
     ask: PullRequest,
     /// See [`Requests::pinned`].
@@ -103,7 +105,7 @@ impl Waiting {
 pub(crate) struct Requests {
     queue: VecDeque<Waiting>,
     last_id: u64,
-    /// How many of them have conditions: without any, the front one is next.
+    /// How many of them have conditions.
     conditional: u32,
     /// How many of them may not wait.
     impatient: u32,
@@ -143,7 +145,7 @@ impl Requests {
         let id = RequestId(self.last_id);
         let bytes_left = ask.max_bytes.map(NonZeroU64::get);
         let pin = if ask.is_pinned { self.pinned } else { 0 };
-        let waiting = Waiting { id, left: ask.batch.get(), got_any: false, bytes_left, ask, pin };
+        let waiting = Waiting { id, left: ask.batch.get(), got_any: false, is_paused: false, bytes_left, ask, pin };
         self.wanted += u64::from(waiting.left);
         self.conditional += u32::from(waiting.conditional());
         self.impatient += u32::from(ask.no_wait);
@@ -156,13 +158,14 @@ impl Requests {
 
     /// Who gets the next message. `pins` if one client gets all of them.
     pub(crate) fn choose(&self, pins: bool, pending: u64, ack_pending: u64) -> Option<RequestId> {
-        if pins {
-            return self.queue.iter().find(|waiting| waiting.pin == self.pinned).map(|waiting| waiting.id);
-        }
-        if self.conditional == 0 {
-            return self.queue.front().map(|waiting| waiting.id);
-        }
-        self.queue.iter().find(|waiting| waiting.met(pending, ack_pending)).map(|waiting| waiting.id)
+        let is_served =
+            |waiting: &Waiting| if pins { waiting.pin == self.pinned } else { waiting.met(pending, ack_pending) };
+        self.queue.iter().find(|waiting| !waiting.is_paused && is_served(waiting)).map(|waiting| waiting.id)
+    }
+
+    /// Passes over the requests that `is_paused` names, and no others.
+    pub(crate) fn pause(&mut self, is_paused: impl Fn(RequestId) -> bool) {
+        self.queue.iter_mut().for_each(|waiting| waiting.is_paused = is_paused(waiting.id));
     }
 
     /// Takes `bytes` of a request for one message, and those of its `numbers` if they count. False if it is gone, or

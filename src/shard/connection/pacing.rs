@@ -1,0 +1,54 @@
+//! Tells services which connections are behind with their replies.
+//!
+//! A connection *falls behind* when a reply of a service finds more than [`PACE_BYTES`] queued for it. That service is
+//! told, and keeps back what the connection has asked for. The connection has *caught up* when its socket has taken
+//! most of what was queued then. What is queued later does not count, so that other traffic cannot starve the replies.
+
+use super::conn::Conn;
+use crate::shard::Local;
+use crate::shard::links::masks::ShardMask;
+use crate::shard::service::signals::{Signal, Signals};
+use crate::shard::service::{Purpose, Source};
+use crate::shard::slots::ConnSlot;
+
+/// Enough to keep a socket busy until the service has heard that more is wanted.
+const PACE_BYTES: usize = 1 << 20;
+
+/// A connection with more than this queued falls behind. What is on its way by then has to fit too.
+pub(crate) fn pace_bytes(max_pending: usize) -> usize {
+    PACE_BYTES.min(max_pending / 8)
+}
+
+/// How far one connection is behind.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lag {
+    /// The shards whose services have been told.
+    told: ShardMask,
+    /// It has caught up when it has written so many bytes in all.
+    goal: u64,
+}
+
+impl Conn {
+    /// A message from `origin` has found more than `pace_bytes` queued.
+    #[cold]
+    pub(crate) fn fall_behind(&mut self, origin: Source, pace_bytes: usize, signals: &mut Signals) {
+        let told = self.lag.told.with(origin.shard);
+        if origin.purpose() == Some(Purpose::Reply) && told != self.lag.told {
+            let goal = self.written + self.out.pending().saturating_sub(pace_bytes / 2) as u64;
+            self.lag = Lag { told, goal };
+            signals.push((origin.shard, Signal::Behind(self.cid)));
+        }
+    }
+}
+
+impl Local {
+    /// Tells the services that wait for a connection if it has caught up, or is being closed.
+    #[inline]
+    pub(crate) fn check_lag(&mut self, slot: ConnSlot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        if conn.lag.told != ShardMask::default() && (conn.written >= conn.lag.goal || conn.closing.is_some()) {
+            let told = std::mem::take(&mut conn.lag).told;
+            self.signals.extend(told.iter().map(|shard| (shard, Signal::CaughtUp(conn.cid))));
+        }
+    }
+}
