@@ -289,6 +289,17 @@ pub(crate) fn kill(pid: i32, signal: i32) -> io::Result<()> {
     outcome(code.into()).map(drop)
 }
 
+/// Resident size of this process.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    Some(statm.split_ascii_whitespace().nth(1)?.parse::<u64>().ok()? * page_bytes())
+}
+
+/// Bytes of memory that the machine has.
+pub(crate) fn physical_memory() -> Option<u64> {
+    Some(sysconf(libc::_SC_PHYS_PAGES)? * page_bytes())
+}
+
 /// Bytes of a memory page.
 pub(crate) fn page_bytes() -> u64 {
     sysconf(libc::_SC_PAGESIZE).unwrap_or(4096)

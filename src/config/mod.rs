@@ -19,6 +19,7 @@ pub(crate) mod leafnodes;
 pub(crate) mod links;
 pub(crate) mod listeners;
 mod load;
+mod machine;
 pub(crate) mod options;
 mod reload;
 mod sample;

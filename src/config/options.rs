@@ -14,6 +14,7 @@ use crate::config::gateway::GatewayOptions;
 use crate::config::leafnodes::{LeafnodeOptions, domains};
 use crate::config::listeners::address::{ListenAddress, advertised};
 use crate::config::listeners::websocket::WebsocketOptions;
+use crate::config::machine::{MEMORY_LIMIT_MIN, Machine};
 use crate::config::reload::LogValue as _;
 use crate::config::values::{self, duration};
 use crate::config::{jetstream, streaming};
@@ -182,8 +183,12 @@ pub struct Options {
     pub ring_bytes: usize,
     /// Most bytes of a segment of a log.
     pub segment_size: usize,
-    /// Bytes of recently written or read messages that each log keeps in memory.
-    pub cache_size: usize,
+    /// Most bytes of recently written or read messages that each log keeps in memory; `None` leaves it to the budget.
+    pub cache_size: Option<usize>,
+    /// The budget of the process as it was given: see [`Options::memory_limit`].
+    pub memory_limit: Option<usize>,
+    /// What has been found at the start.
+    pub machine: Machine,
     /// Microseconds that the first record of a commit waits for company.
     pub commit_delay_us: u64,
 }
@@ -324,7 +329,9 @@ impl Default for Options {
             ring_slots: 256,
             ring_bytes: 1 << 20,
             segment_size: 64 << 20,
-            cache_size: 64 << 20,
+            cache_size: None,
+            memory_limit: None,
+            machine: Machine::default(),
             commit_delay_us: 0,
         }
     }
@@ -464,7 +471,8 @@ impl Options {
             ("ring_bytes", self.ring_bytes as u64, 4096, 1 << 30),
             ("spin_us", self.spin_us, 0, 1_000_000),
             ("segment_size", self.segment_size as u64, 1 << 20, 1 << 30),
-            ("cache_size", self.cache_size as u64, 1 << 20, 1 << 40),
+            ("cache_size", self.cache_size.unwrap_or(1 << 20) as u64, 1 << 20, 1 << 40),
+            ("memory_limit", self.memory_limit.unwrap_or(MEMORY_LIMIT_MIN) as u64, MEMORY_LIMIT_MIN as u64, 1 << 50),
             ("commit_delay_us", self.commit_delay_us, 0, 1_000_000),
         ] {
             rule((low..=high).contains(&value), &|| format!("{name} ({value}) must be between {low} and {high}"));

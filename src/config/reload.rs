@@ -266,6 +266,12 @@ impl LogValue for Vec<ListenAddress> {
     }
 }
 
+impl LogValue for Option<usize> {
+    fn log_value(&self) -> String {
+        self.map_or_else(|| "default".to_owned(), |bytes| bytes.to_string())
+    }
+}
+
 impl LogValue for Option<u8> {
     fn log_value(&self) -> String {
         self.unwrap_or(0).to_string()

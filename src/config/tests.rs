@@ -96,7 +96,8 @@ fn keys_to_options() {
             (o.cores, o.cores_are_given, o.spin_us, o.ring_slots) = (vec![0, 0], true, 5, 8);
             (o.ring_bytes, o.io_memory) = (64 << 10, 1 << 20);
         }),
-        ("leat { cache_size: 2MB }", |o| o.cache_size = 2 << 20),
+        ("leat { cache_size: 2MB }", |o| o.cache_size = Some(2 << 20)),
+        ("leat { memory_limit: 1GB }", |o| o.memory_limit = Some(1 << 30)),
         ("leat { io: epoll }", |o| (o.io, o.io_is_given) = (Some(IoMethod::Epoll), true)),
         ("leat { ring_depth: 1024, segment_size: 1MB, commit_delay_us: 9, cores: 0 }", |o| {
             (o.ring_depth, o.cores, o.cores_are_given) = (1024, vec![0], true);

@@ -66,10 +66,13 @@ pub(crate) struct Prepared {
 }
 
 /// Runs all checks and prepares the process for its shards. Shards that the machine has no processor time or no room
-/// for are left out of `options` if their number was not given, and the way of doing I/O is noted there. What is found
+/// for are left out of `options` if their number was not given, and the way of doing I/O and the size of
+/// the memory are noted there. What is found
 /// is for the caller to log: the log itself has a thread and must therefore be installed later than this.
 pub(crate) fn prepare(options: &mut Options) -> Result<Prepared, Problem> {
     let mut problems = Vec::new();
+    let memory = sys::physical_memory().into_iter().chain(quota::memory()).min();
+    options.machine.memory = memory.and_then(|bytes| usize::try_from(bytes).ok());
     let allowed = sys::allowed_processors();
     cpus::check(&options.cores, &allowed)?;
     let mut reason = if options.cores_are_given { Reason::Configured } else { Reason::Allowed };

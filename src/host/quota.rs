@@ -1,11 +1,16 @@
-//! How much processor time the control groups of this process allow, as containers and systemd units set it.
+//! How much processor time and memory the control groups of this process allow, as containers and systemd units set it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Processors' worth of time that the tightest group around this process allows; `None` if no group limits it.
 pub(super) fn processors() -> Option<f64> {
-    tightest(Path::new("/"))
+    tightest(Path::new("/"), "cpu", processors_of)
+}
+
+/// Bytes of memory, likewise.
+pub(super) fn memory() -> Option<u64> {
+    tightest(Path::new("/"), "memory", memory_of)
 }
 
 /// The two ways in which the kernel shows control groups.
@@ -15,28 +20,30 @@ enum Version {
     Two,
 }
 
-fn tightest(root: &Path) -> Option<f64> {
+/// The lowest `limit` of the groups around this process that `controller` governs.
+fn tightest<T: PartialOrd>(root: &Path, controller: &str, limit: fn(&Path, Version) -> Option<T>) -> Option<T> {
+    let lower = |one: T, other: T| if other < one { other } else { one };
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let mounts = fs::read_to_string(root.join("proc/self/mountinfo")).ok()?;
-    let limits = mounts.lines().filter_map(mount).filter_map(|(version, top, mount_point)| {
-        let group = groups.lines().find_map(|line| own_group(line, version))?;
+    let limits = mounts.lines().filter_map(|line| mount(line, controller)).filter_map(|(version, top, mount_point)| {
+        let group = groups.lines().find_map(|line| own_group(line, version, controller))?;
         let below = below(group, &top)?;
         let mount_point = root.join(mount_point.strip_prefix("/").ok()?);
         let around = below.ancestors().filter_map(|group| limit(&mount_point.join(group), version));
-        around.min_by(f64::total_cmp)
+        around.reduce(lower)
     });
-    limits.min_by(f64::total_cmp)
+    limits.reduce(lower)
 }
 
-/// The hierarchy that a line of `mountinfo` mounts, if processor time may be limited there: its version, the group at
+/// The hierarchy that a line of `mountinfo` mounts, if it may have `controller`: its version, the group at
 /// the top of the mount, and where it is mounted.
-fn mount(line: &str) -> Option<(Version, PathBuf, PathBuf)> {
+fn mount(line: &str, controller: &str) -> Option<(Version, PathBuf, PathBuf)> {
     let (place, kind) = line.split_once(" - ")?;
     let mut place = place.split(' ').skip(3);
     let (top, mount_point) = (place.next()?, place.next()?);
     let mut kind = kind.split(' ');
     let version = match kind.next()? {
-        "cgroup" if kind.nth(1)?.split(',').any(|option| option == "cpu") => Version::One,
+        "cgroup" if kind.nth(1)?.split(',').any(|option| option == controller) => Version::One,
         "cgroup2" => Version::Two,
         _ => return None,
     };
@@ -51,11 +58,11 @@ fn unescape(text: &str) -> String {
 }
 
 /// The group of this process, if this line of `/proc/self/cgroup` is about that hierarchy.
-fn own_group(line: &str, version: Version) -> Option<&Path> {
+fn own_group<'a>(line: &'a str, version: Version, controller: &str) -> Option<&'a Path> {
     let mut fields = line.splitn(3, ':').skip(1);
     let (controllers, group) = (fields.next()?, fields.next()?);
     let is_meant = match version {
-        Version::One => controllers.split(',').any(|controller| controller == "cpu"),
+        Version::One => controllers.split(',').any(|name| name == controller),
         Version::Two => controllers.is_empty(),
     };
     is_meant.then_some(Path::new(group))
@@ -70,8 +77,17 @@ fn below<'a>(group: &'a Path, top: &Path) -> Option<&'a Path> {
     group.strip_prefix(top).ok()
 }
 
-/// What one group allows by itself.
-fn limit(group: &Path, version: Version) -> Option<f64> {
+/// The memory that one group allows by itself. Above `memory.high` the kernel throttles, above the others it kills.
+fn memory_of(group: &Path, version: Version) -> Option<u64> {
+    let names: &[&str] = match version {
+        Version::One => &["memory.limit_in_bytes"],
+        Version::Two => &["memory.max", "memory.high"],
+    };
+    names.iter().filter_map(|name| fs::read_to_string(group.join(name)).ok()?.trim().parse().ok()).min()
+}
+
+/// The processor time that one group allows by itself.
+fn processors_of(group: &Path, version: Version) -> Option<f64> {
     let read = |name| fs::read_to_string(group.join(name)).ok();
     let (quota, period) = match version {
         Version::One => (read("cpu.cfs_quota_us")?, read("cpu.cfs_period_us")?),
@@ -92,13 +108,17 @@ mod tests {
 
     /// A machine with these files, and what it allows.
     fn allowed(files: &[(&str, &str)]) -> Option<f64> {
+        tightest(machine(files).path(), "cpu", processors_of)
+    }
+
+    fn machine(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = root.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        tightest(root.path())
+        root
     }
 
     const MOUNT_2: &str =
@@ -148,6 +168,28 @@ mod tests {
             ];
             assert_eq!(allowed(&files), Some(2.0), "{top}");
         }
+    }
+
+    #[test]
+    fn memory_in_both_versions() {
+        let memory = |files: &[(&str, &str)]| tightest(machine(files).path(), "memory", memory_of);
+        let version_2 = |max, high| {
+            memory(&[
+                ("proc/self/cgroup", "0::/slice/unit\n"),
+                ("proc/self/mountinfo", MOUNT_2),
+                ("sys/fs/cgroup/slice/memory.max", max),
+                ("sys/fs/cgroup/slice/unit/memory.high", high),
+            ])
+        };
+        assert_eq!(version_2("4096\n", "max\n"), Some(4096));
+        assert_eq!(version_2("4096\n", "1024\n"), Some(1024));
+        assert_eq!(version_2("max\n", "max\n"), None);
+        let version_1 = [
+            ("proc/self/cgroup", "5:memory:/docker/ab\n4:cpu:/other\n"),
+            ("proc/self/mountinfo", "41 32 0:31 /docker/ab /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "8192\n"),
+        ];
+        assert_eq!(memory(&version_1), Some(8192));
     }
 
     /// Where nothing can be known there is no limit.

@@ -439,6 +439,7 @@ impl Catalog {
         let options = &office.server.options;
         let of_account = if is_memory { limits.max_memory } else { limits.max_storage };
         let of_server = if is_memory { options.max_memory } else { options.max_storage };
+        let by_default = if is_memory { options.default_max_memory } else { options.default_max_storage };
         let replaced = old.map_or(0, |old| old.reservation().0);
         let reserved = |streams: &AccountStreams| streams.reserved[usize::from(is_memory)];
         let everything: i128 = self.accounts.values().map(reserved).sum();
@@ -447,7 +448,8 @@ impl Catalog {
         let bytes = if old.is_none() { bytes.max(1) } else { bytes };
         let more = i128::from(bytes) - i128::from(replaced);
         let exceeds = of_account >= 0 && all + more > i128::from(of_account)
-            || of_server.is_some_and(|max| everything + more > i128::from(max));
+            || of_server.is_some_and(|max| everything + more > i128::from(max))
+            || of_server.is_none() && more > 0 && by_default.is_some_and(|max| bytes > max.max(1));
         if bytes > 0 && exceeds {
             return Err(if is_memory { errors::NO_MEMORY } else { errors::NO_STORAGE });
         }

@@ -80,6 +80,7 @@ pub(crate) use service::{JetStream, TAGS};
 pub(crate) use start::{Instances, known_streams};
 
 use crate::config::jetstream::Options;
+use crate::shard::memory::Budget;
 
 /// The level of the API that requests may ask for.
 pub(crate) const API_LEVEL: u32 = 5;
@@ -94,6 +95,7 @@ struct Server {
     /// The largest message that clients may publish.
     max_payload: usize,
     accounts: Accounts,
+    budget: Arc<Budget>,
     /// The clients of NATS Streaming are served too.
     serves_streaming: bool,
 }

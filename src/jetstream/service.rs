@@ -17,6 +17,7 @@ use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard;
+use crate::shard::memory::Figures;
 use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{Incarnation, LogId, Pending};
@@ -143,6 +144,7 @@ impl JetStream {
         self.server.name.clone_from(&config.info.server_name);
         self.server.id.clone_from(&config.info.server_id);
         self.server.max_payload = config.max_payload;
+        self.server.budget = config.budget.clone();
         self.server.accounts.learn(&config.access);
         for (number, facts) in config.access.accounts().iter().enumerate().skip(self.served) {
             let account = AccountNo::at(number);
@@ -591,6 +593,11 @@ impl JetStream {
             }
         }
         snapshot
+    }
+
+    /// Adds what waits outside of the stores.
+    pub(crate) fn add_memory(&self, figures: &mut Figures) {
+        self.homes.iter().for_each(|home| home.add_memory(figures));
     }
 
     pub(crate) fn rest(&mut self) {

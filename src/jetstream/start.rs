@@ -166,6 +166,7 @@ impl<'a> Instances<'a> {
             name: String::new(),
             id: String::new(),
             max_payload: 0,
+            budget: Arc::default(),
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,
         };

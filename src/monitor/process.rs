@@ -13,7 +13,6 @@ const SAMPLE_AGE_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct ProcessUsage {
     last: Mutex<Sample>,
-    page_bytes: u64,
     ticks_per_second: u64,
 }
 
@@ -27,13 +26,12 @@ struct Sample {
 impl ProcessUsage {
     pub(super) fn start() -> Self {
         let first = Sample { at: Instant::now(), ticks: read_ticks().unwrap_or(0), percent: 0.0 };
-        Self { last: Mutex::new(first), page_bytes: sys::page_bytes(), ticks_per_second: sys::ticks_per_second() }
+        Self { last: Mutex::new(first), ticks_per_second: sys::ticks_per_second() }
     }
 
     /// Resident bytes.
     pub(super) fn memory(&self) -> u64 {
-        let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        resident_pages(&statm).unwrap_or(0) * self.page_bytes
+        sys::resident_bytes().unwrap_or(0)
     }
 
     /// Percent of one processor used lately; 200 means two processors.
@@ -73,10 +71,6 @@ fn read_ticks() -> Option<u64> {
     processor_ticks(&fs::read_to_string("/proc/self/stat").ok()?)
 }
 
-fn resident_pages(statm: &str) -> Option<u64> {
-    statm.split_ascii_whitespace().nth(1)?.parse().ok()
-}
-
 /// User and system time: fields 14 and 15, counted after the name in parentheses, which may contain anything.
 fn processor_ticks(stat: &str) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
@@ -90,8 +84,6 @@ mod tests {
 
     #[test]
     fn proc_files() {
-        assert_eq!(resident_pages("6100 1500 900 3 0 700 0\n"), Some(1500));
-        assert_eq!(resident_pages(""), None);
         let stat = "77 (a) b (c)) S 1 77 77 0 -1 4194560 500 0 0 0 120 30 0 0 20 0 5 0 1000 1 1";
         assert_eq!(processor_ticks(stat), Some(150));
         assert_eq!(processor_ticks("77 (x) S 1 2"), None);

@@ -41,6 +41,7 @@ use crate::io::driver::Order;
 use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
 use crate::io::net::upgrades::Upgrades;
 use crate::io::poller::doorbell::Doorbell;
+use crate::shard::memory::Budget;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
 use crate::topology::{Certificates, Outer, Overview, Settings, Topology};
@@ -64,6 +65,7 @@ pub struct Server {
     upgrades: Option<Upgrades>,
     /// Some shards have a service inside.
     has_services: bool,
+    budget: Arc<Budget>,
     websocket_addresses: Vec<SocketAddr>,
     threads: Vec<JoinHandle<io::Result<()>>>,
     /// Where clients connect: for each host of the options the addresses that it means, at least one.
@@ -281,7 +283,7 @@ impl Server {
 
     fn config(&self, options: &Options) -> Config {
         let config = Config::new(options, self.orders.len(), self.access.clone(), self.info.clone());
-        Config { websocket_info: self.websocket_info.clone(), ..config }
+        Config { websocket_info: self.websocket_info.clone(), budget: self.budget.clone(), ..config }
     }
 
     fn order_all(&self, mut order: impl FnMut() -> Order) {

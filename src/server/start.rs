@@ -26,6 +26,7 @@ use crate::io::net::upgrades::{self, Upgrades};
 use crate::io::poller::doorbell::Doorbell;
 use crate::server::persistence::start::{self, CannotStart, Protocols};
 use crate::shard::links::siblings;
+use crate::shard::memory::Budget;
 use crate::shard::{ServerState, Shard};
 use crate::storage::log;
 use crate::storage::log::segments::Sizes;
@@ -40,6 +41,9 @@ const UPGRADE_TIME: Duration = Duration::from_secs(2);
 /// glommio's preempt timer, as good as off: the driver is the executor's only task. (When the timer fires between the
 /// reactor's poll and the first task, glommio 0.9 parks although a task can run.)
 const PREEMPT_TIMER: Duration = Duration::from_secs(3600);
+
+/// A log may have so much unflushed, however small the memory limit: more than a batch, so that a commit is under way.
+const UNFLUSHED_BYTES_MIN: usize = 1 << 20;
 
 /// Why a server did not start.
 #[derive(Debug)]
@@ -160,6 +164,7 @@ impl Server {
             handshakes,
             upgrades,
             has_services,
+            budget: Arc::new(Budget::new(options.memory_limit())),
             websocket_addresses,
             threads: Vec::with_capacity(shards),
             addresses,
@@ -307,10 +312,15 @@ fn listen_for_clients(options: &Options, shards: usize) -> Result<ClientListener
     Ok((addresses, listeners))
 }
 
-/// The options of JetStream, with the directory that is said for all stores.
+/// The options of JetStream, with the directory that is said for all stores and the defaults of this machine.
 fn jetstream_options(options: &Options) -> Option<jetstream::Options> {
     let jetstream = options.jetstream.clone()?;
-    Some(jetstream::Options { store_dir: jetstream.store_dir.or_else(|| options.store_dir.clone()), ..jetstream })
+    Some(jetstream::Options {
+        store_dir: jetstream.store_dir.or_else(|| options.store_dir.clone()),
+        default_max_memory: options.default_max_memory_store(),
+        default_max_storage: options.default_max_file_store(),
+        ..jetstream
+    })
 }
 
 /// Where the files of the store are; `None` if there are none.
@@ -389,8 +399,10 @@ pub fn store_options(options: &Options) -> store::Options {
     let commit_delay_ns = i64::try_from(options.commit_delay_us.saturating_mul(1000)).unwrap_or(i64::MAX);
     let sizes = Sizes { max, ..defaults.log.sizes };
     let quota = jetstream_options(options).and_then(|jetstream| u64::try_from(jetstream.max_storage?).ok());
-    let log = log::Options { sizes, quota: quota.unwrap_or(u64::MAX), commit_delay_ns, ..defaults.log };
-    store::Options { log, cache_bytes: options.cache_size, ..defaults }
+    let share = options.memory_limit().map_or(usize::MAX, |limit| limit / 16 / options.cores.len().max(1));
+    let unflushed_max = share.clamp(UNFLUSHED_BYTES_MIN, defaults.log.unflushed_max);
+    let log = log::Options { sizes, quota: quota.unwrap_or(u64::MAX), commit_delay_ns, unflushed_max, ..defaults.log };
+    store::Options { log, cache_bytes: options.cache_size.unwrap_or(defaults.cache_bytes), ..defaults }
 }
 
 fn server_info(options: &Options, address: SocketAddr) -> ServerInfo {

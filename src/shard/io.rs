@@ -45,6 +45,12 @@ pub trait Io {
     fn file(&mut self, log: LogId, request: Request);
     /// Adds what has become of such requests since the last call.
     fn file_answers(&mut self, answers: &mut Vec<Answer>);
+    /// Resident size of the process, if that can be known.
+    fn resident_bytes(&mut self) -> Option<usize> {
+        None
+    }
+    /// Has the allocator give back to the system what was freed.
+    fn release_freed_memory(&mut self) {}
     /// The shard has had nothing to do for long and has freed its buffers.
     fn rest(&mut self) {}
 }

@@ -61,6 +61,7 @@ pub(crate) mod fake;
 pub mod io;
 mod ledger;
 pub mod links;
+pub mod memory;
 pub mod neighbours;
 mod reload;
 pub(crate) mod routing;
@@ -87,6 +88,7 @@ use self::connection::conn::{Conn, Sub};
 use self::connection::timers::Timers;
 use self::links::batch::Origin;
 use self::links::siblings::{Links, Siblings};
+use self::memory::{Budget, Meter};
 use self::neighbours::Neighbours;
 use self::neighbours::delivery::PENDING_FACTOR;
 use self::neighbours::handover::ClusterNotice;
@@ -148,6 +150,12 @@ pub struct Config {
     pub gateway: Option<Arc<str>>,
     /// Clients of other servers may use the services of this one.
     pub has_other_servers: bool,
+    /// How many shards there are.
+    pub shards: u16,
+    /// The memory of the process: the same one for all shards, and after each reload.
+    pub budget: Arc<Budget>,
+    /// Caches may grow beyond the size that they begin with.
+    pub caches_grow: bool,
 }
 
 impl Config {
@@ -174,6 +182,9 @@ impl Config {
             access,
             info,
             websocket_info: None,
+            shards: u16::try_from(shards).unwrap_or(u16::MAX),
+            budget: Arc::new(Budget::new(options.memory_limit())),
+            caches_grow: options.cache_size.is_none() && options.memory_limit().is_some(),
             has_other_servers: options.has_links() || options.streaming_elsewhere().is_some(),
             websocket_ping_interval: nanos(websocket_ping_interval.unwrap_or(options.ping_interval)),
             websocket_auth_timeout: nanos(websocket_auth_timeout.unwrap_or_else(|| options.auth_timeout())),
@@ -184,6 +195,11 @@ impl Config {
     /// Most bytes queued towards a connection.
     fn max_pending(&self, conn: &Conn) -> usize {
         self.max_pending.saturating_mul(if conn.neighbour.is_some() { PENDING_FACTOR } else { 1 })
+    }
+
+    /// Stall gates rise above this.
+    fn gate_bytes(&self) -> usize {
+        self.max_pending / 4 * 3
     }
 
     /// Time for them to be written.
@@ -278,6 +294,7 @@ struct Local {
     subs: Slots<SubSlot, Sub>,
     buffers: Buffers,
     counters: Counters,
+    meter: Meter,
     /// Rules that were looked at for verdicts about subjects.
     looks: Looks,
     /// Connections with output to write at the end of the turn.
@@ -376,6 +393,7 @@ impl Shard {
             subs: Slots::default(),
             buffers: Buffers::default(),
             counters: Counters::default(),
+            meter: Meter::default(),
             looks: 0,
             dirty: Vec::new(),
             large: Vec::new(),
@@ -392,7 +410,7 @@ impl Shard {
             traces: crate::host::logging::trace_enabled(),
             pending_max: config.max_pending,
             pace_bytes: connection::pacing::pace_bytes(config.max_pending),
-            gate_bytes: config.max_pending / 4 * 3,
+            gate_bytes: config.gate_bytes(),
             flush_shift: routing::deliver::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
             neighbour_flush_shift: neighbours::delivery::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
             drops_at_gate: config.no_fast_producer_stall,

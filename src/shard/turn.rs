@@ -170,6 +170,7 @@ impl Shard {
         self.settle(io);
         self.siblings.ring(io);
         self.flush_dirty(io);
+        self.keep_to_budget(io);
         // Writing found connections that are broken or slow, or have caught up: other shards hear of it at once.
         while !self.local.cut_off.is_empty() || !self.local.signals.is_empty() {
             for (slot, reason) in std::mem::take(&mut self.local.cut_off) {
@@ -180,6 +181,7 @@ impl Shard {
             self.siblings.ring(io);
             self.flush_dirty(io);
         }
+        self.local.meter.tell(&self.config.budget);
         self.local.buffers.end_turn();
     }
 
@@ -307,6 +309,7 @@ impl Shard {
     fn flush<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         self.write_out(io, slot);
         self.local.check_lag(slot);
+        self.local.charge(slot);
     }
 
     fn write_out<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {

@@ -26,6 +26,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::subject::channel::channel_name_is_valid;
 use crate::config::streaming::Options;
 use crate::shard::Config;
+use crate::shard::memory::Budget;
 use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, Source, Subscription};
 use crate::storage::consumer::Presence;
 use crate::storage::log::LogId;
@@ -51,6 +52,7 @@ pub(crate) struct Streaming {
     shared: Arc<SharedCounters>,
     places: Arc<Places>,
     shard: u16,
+    budget: Arc<Budget>,
     registry: Registry,
     /// The logs of this shard.
     homes: Vec<Home>,
@@ -73,6 +75,7 @@ macro_rules! context {
             options: &$self.options,
             shared: &$self.shared,
             registry: &$self.registry,
+            budget: &$self.budget,
             out: $out,
         }
     };
@@ -97,6 +100,7 @@ impl Streaming {
         homes: Vec<Home>,
     ) -> Self {
         Self {
+            budget: Arc::default(),
             reach: (!options.outer.urls.is_empty()).then(Reach::default),
             options,
             shared,
@@ -393,6 +397,7 @@ impl Streaming {
     }
 
     pub(crate) fn configured(&mut self, config: &Config, out: &mut Outbox) {
+        self.budget = config.budget.clone();
         for (home, tag) in self.homes.iter_mut().zip(ACKS..).filter(|_| config.has_other_servers) {
             for pattern in home.meet_other_servers().into_iter().map(String::into_bytes) {
                 out.subscribe(&Subscription { account: AccountNo::DEFAULT, pattern, tag, of_own_shard: false });

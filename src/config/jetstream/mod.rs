@@ -34,7 +34,7 @@ const KEYS: &[Key<Options>] = &[
         &["max_memory_store", "max_mem_store", "max_mem", "max_memory"],
         "size",
         "unlimited",
-        "Memory that streams may reserve together",
+        "Memory that streams may reserve together; 3/4 of memory_limit if absent",
         |options, item, _| {
             options.max_memory = size(item.node)?;
             Ok(())
@@ -44,7 +44,7 @@ const KEYS: &[Key<Options>] = &[
         &["max_file_store", "max_file", "max_store", "max_disk"],
         "size",
         "unlimited",
-        "Disk space that streams may reserve together",
+        "Disk space that streams may reserve together; 3/4 of the disk if absent",
         |options, item, _| {
             options.max_storage = size(item.node)?;
             Ok(())

@@ -12,10 +12,14 @@ use crate::config::Secret;
 pub struct Options {
     /// Where the store is; see [`Options::directory`].
     pub(crate) store_dir: Option<PathBuf>,
-    /// Bytes of memory that streams may reserve together; no limit if absent.
+    /// Bytes of memory that streams may reserve together, if that is given.
     pub(crate) max_memory: Option<i64>,
     /// Bytes on disk, likewise.
     pub(crate) max_storage: Option<i64>,
+    /// What the machine makes the defaults of these two. They refuse only a stream that alone wants to reserve more:
+    /// what streams hold is bounded by the memory budget and the disk.
+    pub(crate) default_max_memory: Option<i64>,
+    pub(crate) default_max_storage: Option<i64>,
     /// Name by which others reach this server's streams.
     pub(crate) domain: Option<String>,
     /// Requests with unknown members are taken, and those passed over.

@@ -62,8 +62,24 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .flag(&[], "number"),
     number!(&["io_memory"], "64KB", "Memory registered with each io_uring", io_memory, read::count).flag(&[], "size"),
     number!(&["segment_size"], "64MB", "Largest log segment", segment_size, read::count).flag(&[], "size"),
-    number!(&["cache_size"], "64MB", "Messages that each log keeps in memory", cache_size, read::count)
-        .flag(&[], "size"),
+    number!(
+        &["memory_limit"],
+        "4GB",
+        "Memory of the process; 3/4 of the machine or the container if absent",
+        memory_limit,
+        given
+    )
+    .flag(&[], "size")
+    .example(),
+    number!(
+        &["cache_size"],
+        "64MB",
+        "Most that each log caches; what memory_limit leaves if absent",
+        cache_size,
+        given
+    )
+    .flag(&[], "size")
+    .example(),
     number!(
         &["commit_delay_us"],
         "0",
@@ -87,6 +103,10 @@ pub(crate) const KEYS: &[Key<Options>] = &[
 fn set_cores(options: &mut Options, text: &str) -> Result<(), String> {
     (options.cores, options.cores_are_given) = (values::processors(text)?, true);
     Ok(())
+}
+
+fn given(number: i64) -> Result<Option<usize>, String> {
+    read::count(number).map(Some)
 }
 
 fn u64_value(number: i64) -> Result<u64, String> {

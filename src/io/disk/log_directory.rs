@@ -184,6 +184,15 @@ pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     (outcome == 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
+/// Bytes that a store at `path` can have: those that are free, and those of its files. It need not exist yet.
+pub(crate) fn space_for_store(path: &Path) -> Option<u64> {
+    use std::os::unix::fs::MetadataExt as _;
+    let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
+    let files = entries(path).flat_map(|log| entries(&log.path())).filter_map(|file| file.metadata().ok());
+    let free = std::path::absolute(path).ok()?.ancestors().find_map(free_bytes)?;
+    Some(free.saturating_add(files.map(|file| file.blocks() * 512).sum()))
+}
+
 fn probe_direct(path: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);

@@ -451,6 +451,14 @@ impl Io for Sockets {
     fn rest(&mut self) {
         self.scratch = Scratch::default();
         self.poller.rest();
+        self.release_freed_memory();
+    }
+
+    fn resident_bytes(&mut self) -> Option<usize> {
+        usize::try_from(crate::base::sys::resident_bytes()?).ok()
+    }
+
+    fn release_freed_memory(&mut self) {
         // The allocator keeps what was freed, gigabytes after hundreds of slow consumers, unless it is asked.
         // SAFETY: takes no pointers; the allocator locks what it looks at.
         unsafe { libc::malloc_trim(0) };

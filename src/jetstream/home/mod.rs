@@ -78,7 +78,8 @@ use super::api::subjects::Call;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
-use crate::shard::service::{Outbox, Purpose, ServiceMessage, Surroundings};
+use crate::shard::memory::{Figures, Use};
+use crate::shard::service::{Backpressure, Outbox, Purpose, ServiceMessage, Surroundings};
 use crate::storage::log::{Durable, Incarnation, LogId, Pending};
 use crate::storage::store::{Barrier, ConsumerKey, Store};
 use crate::storage::stream::{Draft, Marked};
@@ -263,6 +264,11 @@ struct Leader {
     restores: Restores,
     /// Streams with a backlog.
     undecided: Vec<Incarnation>,
+    /// Streams that may have atomic batches which are not complete.
+    batching: BTreeSet<Incarnation>,
+    /// Publishers that wait for room in the log, and those that wait until backlogs are short.
+    log_pressure: Backpressure,
+    backlog_pressure: Backpressure,
     /// Markers that streams have stored, and that may have to be published again.
     marked: Vec<(Incarnation, Marked)>,
     /// Consumers by the flow that their messages are of.
@@ -380,9 +386,27 @@ impl Home {
         for of in std::mem::take(&mut self.leader.undecided) {
             self.decide(context, of);
         }
+        self.leader.log_pressure.follow(&context.store, context.out);
+        if !self.intakes(&self.leader.undecided).any(|intake| intake.backlog.is_long()) {
+            self.leader.backlog_pressure.resume(context.out);
+        }
+        self.leader.batching.retain(|of| self.streams.get(of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
         self.leader.answers.turn(context);
         self.charge(context);
         self.leader.timers.first().map(|(due, _)| *due)
+    }
+
+    /// The intakes of those streams that are still there.
+    fn intakes<'a>(&'a self, streams: impl IntoIterator<Item = &'a Incarnation>) -> impl Iterator<Item = &'a Intake> {
+        streams.into_iter().filter_map(|of| Some(&self.streams.get(of)?.intake))
+    }
+
+    /// Adds what waits here.
+    pub(super) fn add_memory(&self, figures: &mut Figures) {
+        figures[Use::Unflushed] +=
+            self.intakes(&self.leader.undecided).map(|intake| intake.backlog.bytes()).sum::<usize>();
+        figures[Use::Batches] +=
+            self.intakes(&self.leader.batching).map(|intake| intake.batches.bytes()).sum::<usize>();
     }
 
     /// Whether it has something to do although nothing happens.

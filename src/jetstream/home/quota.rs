@@ -35,6 +35,10 @@ impl Charge {
         Self { account, is_memory: config.storage == StorageType::Memory, bytes: 0, is_stale: false }
     }
 
+    pub(super) fn is_memory(&self) -> bool {
+        self.is_memory
+    }
+
     pub(super) fn assign_to(&mut self, account: AccountNo) {
         self.account = Some(account);
     }

@@ -211,8 +211,8 @@ impl Config {
     fn new(facts: &Facts) -> Self {
         let Some(options) = &facts.options.jetstream else { return Self::default() };
         Self {
-            max_memory: options.max_memory.unwrap_or(-1),
-            max_storage: options.max_storage.unwrap_or(-1),
+            max_memory: options.max_memory.or(facts.options.default_max_memory_store()).unwrap_or(-1),
+            max_storage: options.max_storage.or(facts.options.default_max_file_store()).unwrap_or(-1),
             store_dir: facts.store_dir.as_ref().map(|path| path.display().to_string()),
             sync_interval: Some(0),
             sync_always: true,

@@ -14,6 +14,7 @@ use crate::config::IoMethod;
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::elapsed;
+use crate::shard::memory::{Figures, Use};
 use crate::shard::snapshot::{ConnKind, Counters, Flow, PerKind, ShardSnapshot, Want};
 
 /// What `/varz` needs to know about this process and its HTTP requests.
@@ -180,7 +181,38 @@ struct Leat<'a> {
     /// How the shards do their I/O, by its name in the configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     io: Option<&'static str>,
+    memory: Memory,
     shards: Vec<Shard>,
+}
+
+/// The memory budget, and what is used for what; bytes.
+#[derive(Serialize)]
+struct Memory {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<usize>,
+    connections: usize,
+    unflushed: usize,
+    batches: usize,
+    streams: usize,
+    caches: usize,
+    /// The rest of the resident size.
+    other: u64,
+}
+
+impl Memory {
+    fn new(facts: &Facts, shards: &[ShardSnapshot], resident: u64) -> Self {
+        let mut used = Figures::default();
+        shards.iter().for_each(|shard| used += shard.memory);
+        Self {
+            limit: facts.options.memory_limit(),
+            connections: used[Use::Connections],
+            unflushed: used[Use::Unflushed],
+            batches: used[Use::Batches],
+            streams: used[Use::Streams],
+            caches: used[Use::Caches],
+            other: resident.saturating_sub(used.sum() as u64),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -281,6 +313,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
             version: VERSION,
             also_listen: &facts.more_addresses,
             io: options.io.map(IoMethod::name),
+            memory: Memory::new(facts, shards, around.memory),
             shards: shards.iter().map(Shard::from).collect(),
         },
     }

@@ -34,6 +34,7 @@ use crate::host::logging::{FATAL, Logging};
 use crate::host::patience::{self, UNTIL_DRAINED};
 use crate::host::ports::{self, Ports, PortsFile};
 use crate::host::{self, Prepared, Problem};
+use crate::io::disk::log_directory::space_for_store;
 use crate::io::net::listen;
 use crate::monitor::system::{Announcement, SystemThread};
 use crate::monitor::{self, Facts, MonitorServer, Readiness, Reporter, Source};
@@ -98,7 +99,7 @@ pub(crate) fn run(
 }
 
 fn start(
-    options: Options,
+    mut options: Options,
     prepared: Result<Prepared, Problem>,
     warnings: &[String],
     plan_import: PlanImport,
@@ -122,6 +123,9 @@ fn start(
     if let Some(io) = options.io {
         tracing::info!("  I/O:      {}", io.name());
     }
+    if let Some(limit) = options.memory_limit() {
+        tracing::info!("  Memory:   {} MiB", limit >> 20);
+    }
     if let Some(file) = &options.config_file {
         tracing::info!("Using configuration file: {} ({})", file.display(), options.config_digest);
     }
@@ -139,6 +143,7 @@ fn start(
             meanwhile.stop();
         }
     }
+    options.machine.disk = super::store_directory(&options).and_then(|path| space_for_store(&path));
     let mut server = Server::start(&options).map_err(|error| error.to_string())?;
     let options = Arc::new(options);
     let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started().label)));

@@ -34,6 +34,7 @@ impl Running {
         if !options.io_is_given && !self.options.io_is_given {
             options.io = self.options.io;
         }
+        options.machine = self.options.machine;
         let changes = config::diff(&self.options, &options).map_err(|error| error.to_string())?;
         config::cluster::check_added_accounts(&self.options, &options)?;
         let log = logging.prepare(&LogConfig::from(&*self.options), &LogConfig::from(&options));

@@ -6,6 +6,7 @@ use crate::base::clock::Clock;
 use crate::jetstream::{self, JetStream};
 use crate::monitor::{ServiceReport, ServiceWant};
 use crate::shard::Config;
+use crate::shard::memory::{Figures, Use};
 use crate::shard::service::{Due, Joined, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
@@ -126,6 +127,18 @@ impl Service for Persistence {
         if let Some(log) = self.logs.iter_mut().find(|known| known.id == log) {
             outlet::completed(log, now, id, outcome, free);
         }
+    }
+
+    fn memory(&self) -> Figures {
+        let mut figures = Figures::default();
+        for SharedLog { store, .. } in &self.logs {
+            figures[Use::Unflushed] += store.log().unflushed();
+            figures[Use::Streams] += store.memory_stream_bytes();
+        }
+        if let Some(jetstream) = &self.jetstream {
+            jetstream.add_memory(&mut figures);
+        }
+        figures
     }
 
     fn rest(&mut self) {

@@ -6,6 +6,7 @@
 //! |---|---|---|---|
 //! | `stage` is `Undecided` | stops | | with the verdict about the login (`finish_logins`) |
 //! | `held` | stops | stops | when the spill lists that hold its messages are empty (`settle`) |
+//! | `suspensions` | stops | | when each service that has asked for it has room again (`Signal::Resume`) |
 //! | `stall` | stops for this turn | | with the turn, which makes a pause of it (`pause_stalled`) |
 //! | `stalled_until` | stops | | at that time (`Timer::StallEnd`) |
 //! | `gated_until` | 16 KiB a millisecond | | at that time |
@@ -179,6 +180,8 @@ pub(crate) struct Conn {
     pub(crate) fed: SiblingMask,
     /// Siblings whose spill list holds something of this connection: not read.
     pub(crate) held: SiblingMask,
+    /// How often services have asked that it is not read.
+    pub(crate) suspensions: u32,
     /// Milliseconds that the stall gates of its subscribers ask it to wait, gathered during one read.
     pub(crate) stall: u8,
     /// Not read before this time; 0 when the pause is over.
@@ -191,6 +194,8 @@ pub(crate) struct Conn {
     pub(crate) expects_block: bool,
     pub(crate) input: Input,
     pub(crate) out: Outbound,
+    /// Bytes of `input` and `out` that count against the memory budget.
+    pub(crate) charged: usize,
     pub(crate) lag: Lag,
     /// Total bytes taken by the kernel.
     pub(crate) written: u64,
@@ -241,6 +246,7 @@ impl Conn {
             blocked: false,
             fed: SiblingMask::NONE,
             held: SiblingMask::NONE,
+            suspensions: 0,
             stall: 0,
             stalled_until: 0,
             gated_until: 0,
@@ -248,6 +254,7 @@ impl Conn {
             expects_block: false,
             input: Input::Empty,
             out: Outbound::default(),
+            charged: 0,
             lag: Lag::default(),
             written: 0,
             write_goal: 0,

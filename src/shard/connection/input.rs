@@ -79,6 +79,7 @@ impl Shard {
             if conn.closing.is_some()
                 || conn.stage == Stage::Undecided
                 || !conn.held.is_empty()
+                || conn.suspensions != 0
                 || conn.stall != 0
                 || self.now < conn.stalled_until
             {
@@ -112,6 +113,7 @@ impl Shard {
             + MESSAGE_OVERHEAD * (after.out_msgs - before.out_msgs)
             + LOOK_BYTES * (self.local.looks - looks);
         self.adapt_read(slot, caused);
+        self.local.charge(slot);
         match more {
             false => Served::All,
             true if caused > OUTPUT_PER_READ / 4 => Served::Enough,

@@ -190,7 +190,8 @@ impl Shard {
         tracing::debug!("{} - Client Ping Timer", conn.label());
         conn.pings.due = self.now + interval;
         let knows_rtt = conn.pings.sent_at != 0 && conn.pings.rtt != 0 && self.now - conn.pings.sent_at < RTT_MAX_AGE;
-        let has_spoken = self.now - conn.last_input < interval;
+        // The answers of a suspended client are not read.
+        let has_spoken = self.now - conn.last_input < interval || conn.suspensions != 0;
         // A client that speaks is alive; it is asked once, for the round trip. Before CONNECT nobody needs to know
         // that.
         let wants_rtt = conn.pings.started && !knows_rtt && conn.pings.outstanding == 0;
@@ -225,7 +226,14 @@ impl Shard {
             CloseReason::SlowConsumerPending => {
                 self.local.counters.slow_consumers += 1;
                 let max = self.config.max_pending(conn);
-                tracing::info!("{label} - Slow Consumer Detected: MaxPending of {max} Exceeded");
+                if conn.out.pending() > max {
+                    tracing::info!("{label} - Slow Consumer Detected: MaxPending of {max} Exceeded");
+                } else {
+                    let (limit, bytes) = (self.config.budget.limit(), conn.charged);
+                    tracing::warn!(
+                        "{label} - Slow Consumer Detected: memory_limit of {limit} reached with {bytes} total bytes."
+                    );
+                }
             }
             CloseReason::SlowConsumerDeadline => {
                 self.local.counters.slow_consumers += 1;
@@ -273,6 +281,7 @@ impl Shard {
             self.local.dirty.push(slot);
         }
         self.local.check_lag(slot);
+        self.local.charge(slot);
         self.remove_all_subs(slot);
     }
 
@@ -383,11 +392,13 @@ impl Shard {
         }
     }
 
-    /// Whether everything that clients had sent has been read and has left for the other shards: nobody is ready, held
-    /// or paused. A service has answered what has come to it.
+    /// Whether everything that clients had sent has been read and has left for the other shards: nobody is ready, held,
+    /// suspended or paused. A service has answered what has come to it.
     #[must_use]
     pub(crate) fn has_drained_input(&self) -> bool {
-        let is_waiting = |conn: &Conn| conn.closing.is_none() && (!conn.held.is_empty() || conn.stalled_until != 0);
+        let is_waiting = |conn: &Conn| {
+            conn.closing.is_none() && (!conn.held.is_empty() || conn.suspensions != 0 || conn.stalled_until != 0)
+        };
         let is_answered = self.has_service_answered();
         is_answered
             && self.ready.iter().filter_map(|slot| self.local.conns.get(*slot)).all(|conn| conn.neighbour.is_some())

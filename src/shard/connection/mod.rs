@@ -11,6 +11,7 @@
 //!   `--no_fast_producer_stall` the message is dropped for this subscriber instead.)
 //! - A connection that has more than `max_pending` queued after an attempt to write is closed, and so is one whose
 //!   socket, once full, has not taken within `write_deadline` what was queued then.
+//! - All connections together keep to the budget of the process ([`crate::shard::memory`]).
 //! - Where one read causes much output, as in a large fan-out, the next reads of that connection are made smaller.
 
 pub(crate) mod buffers;

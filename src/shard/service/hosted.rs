@@ -15,6 +15,7 @@ use foldhash::fast::RandomState;
 use super::intake::{ServiceInput, Waiting};
 use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
+use super::signals::Signal;
 use super::{Due, Letter, Outbox, Service, ServiceAction, Source, Subscription, Surroundings};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
@@ -71,6 +72,7 @@ impl Hosted {
                 ServiceInput::Message(mail) => service.message(now, &mail, outbox),
                 ServiceInput::Relay { from, source, said } => service.relayed(now, from, source, said, outbox),
                 ServiceInput::Stall { flow } => service.stalled(now, flow),
+                ServiceInput::Turn => {}
                 ServiceInput::Lag { cid, is_behind } => service.set_behind(cid, is_behind),
             }
         }
@@ -229,6 +231,7 @@ impl Shard {
             self.flush_large(io);
         }
         if rounds > 0 {
+            self.local.meter.service = hosted.service.memory();
             hosted.service.take_requests(&mut hosted.requests);
             for (log, request) in hosted.requests.drain(..) {
                 if let Request::Commit { id, .. } | Request::Prepare { id, .. } = request {
@@ -295,6 +298,7 @@ impl Shard {
             hosted.outbox = Outbox::default();
             hosted.mail = Waiting::default();
             hosted.service.rest();
+            self.local.meter.service = hosted.service.memory();
         }
     }
 
@@ -331,6 +335,10 @@ impl Shard {
                     if let Some(pos) = self.siblings.find(source.shard) {
                         self.siblings.open(pos).push_stall(source, millis);
                     }
+                }
+                ServiceAction::SetSuspended { source, is_on } => {
+                    let signal = if is_on { Signal::Suspend } else { Signal::Resume };
+                    self.send_signal(source.shard, signal(source.conn, source.cid));
                 }
                 ServiceAction::Subscribe(subscription) => {
                     let slot = self.listen(&subscription);

@@ -52,6 +52,7 @@ enum Kind {
     Relay { from: u16 },
     Stall { flow: u64 },
     Lag { cid: u64, is_behind: bool },
+    Turn,
 }
 
 /// One of the things that wait.
@@ -61,6 +62,7 @@ pub(crate) enum ServiceInput<'a> {
     Relay { from: u16, source: Source, said: &'a [u8] },
     Stall { flow: u64 },
     Lag { cid: u64, is_behind: bool },
+    Turn,
 }
 
 impl Intake {
@@ -113,6 +115,11 @@ impl Intake {
     pub(crate) fn push_lag(&mut self, cid: u64, is_behind: bool) {
         let source = Source::of_service(0);
         self.waiting.entries.push(IntakeEntry { source, kind: Kind::Lag { cid, is_behind }, bytes: 0 });
+    }
+
+    /// Brings the service a turn, although there is nothing to tell it.
+    pub(crate) fn push_turn(&mut self) {
+        self.waiting.entries.push(IntakeEntry { source: Source::of_service(0), kind: Kind::Turn, bytes: 0 });
     }
 
     /// Bytes of what waits.
@@ -170,6 +177,7 @@ impl Waiting {
             }
             Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },
             Kind::Stall { flow } => ServiceInput::Stall { flow },
+            Kind::Turn => ServiceInput::Turn,
             Kind::Lag { cid, is_behind } => ServiceInput::Lag { cid, is_behind },
         })
     }

@@ -26,8 +26,8 @@
 //! up, such a subject is looked up a second time with the two apart.
 //!
 //! At the end of a turn (`shard/service/hosted.rs`) the instance gets the intake in order, then a turn of its own, and
-//! leaves an outbox: messages to publish, *relays* to the instances of other shards, connections to be read more
-//! slowly. Relays are items in the ordinary batches. So they come behind whatever the connection that caused them has
+//! leaves an outbox: messages to publish, *relays* to the instances of other shards, connections to be suspended
+//! (`shard/service/backpressure.rs`). Relays are items in the ordinary batches. So they come behind whatever the connection that caused them has
 //! sent to that shard, on whatever subjects, and that connection is held if they have to wait for room. The outbox is
 //! carried out before anything leaves, so the two rules of order apply to it too; where large output leaves in
 //! mid-turn, the intake is handed over first. While this shard waits for room in a ring the service is told not to
@@ -41,6 +41,7 @@
 //! at its end: one flush of the disk, one turn, one write for each connection. A shard that is told to leave stops its
 //! service first, for at most ten seconds.
 
+mod backpressure;
 pub(crate) mod hosted;
 pub(crate) mod intake;
 pub(crate) mod interest;
@@ -49,6 +50,7 @@ pub(crate) mod purpose;
 mod return_path;
 pub(crate) mod signals;
 
+pub(crate) use backpressure::Backpressure;
 pub use outbox::Outbox;
 pub(crate) use outbox::{Letter, ServiceAction, TURN_BYTES};
 pub(crate) use purpose::Purpose;
@@ -57,6 +59,7 @@ pub(crate) use return_path::{ReturnPath, UsedImport};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard::Config;
+use crate::shard::memory::Figures;
 use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
@@ -232,6 +235,11 @@ pub trait Service {
 
     /// A request for a file has ended. `free` is the space left on the file system, if that has changed, in bytes.
     fn completed(&mut self, now: &Clock, log: LogId, id: RequestId, outcome: Outcome, free: Option<u64>);
+
+    /// What it takes of the memory budget. Asked after each of its turns.
+    fn memory(&self) -> Figures {
+        Figures::default()
+    }
 
     /// Nothing has happened for a while: gives back memory that only work needs.
     fn rest(&mut self) {}

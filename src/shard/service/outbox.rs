@@ -23,6 +23,7 @@ enum RecordedAction {
     Publish(RecordedLetter),
     Relay { to: Option<u16>, source: Source, said_bytes: u32 },
     Stall { source: Source, millis: u8 },
+    SetSuspended { source: Source, is_on: bool },
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
     Unsubscribe { account: AccountNo, tag: u64, pattern_bytes: u32 },
     Watch { account: AccountNo, subject_bytes: u32, is_on: bool },
@@ -67,6 +68,8 @@ pub(crate) enum ServiceAction<'a> {
         /// For so many milliseconds.
         millis: u8,
     },
+    /// Stop reading a connection, or undo that.
+    SetSuspended { source: Source, is_on: bool },
     /// Listen.
     Subscribe(Subscription),
     /// End the subscription with this tag and pattern.
@@ -224,6 +227,11 @@ impl Outbox {
         self.entries.push(RecordedAction::Stall { source, millis });
     }
 
+    /// Has a client's connection not read, until this is undone as often.
+    pub(super) fn set_suspended(&mut self, source: Source, is_on: bool) {
+        self.entries.push(RecordedAction::SetSuspended { source, is_on });
+    }
+
     fn text(&mut self, text: &[u8]) -> u32 {
         self.bytes.extend_from_slice(text);
         text.len() as u32
@@ -312,6 +320,7 @@ impl Outbox {
                 ServiceAction::Relay { to, source, said: part(said_bytes) }
             }
             RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
+            RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {
                 let pattern = part(pattern_bytes).to_vec();
                 ServiceAction::Subscribe(Subscription { account, pattern, tag, of_own_shard })

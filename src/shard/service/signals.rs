@@ -10,6 +10,12 @@ pub(crate) enum Signal {
     Behind(u64),
     /// To a service: go on with that.
     CaughtUp(u64),
+    /// To the shard of a connection: do not read it (`backpressure.rs`).
+    Suspend(ConnSlot, u64),
+    /// Undoes one [`Signal::Suspend`].
+    Resume(ConnSlot, u64),
+    /// To a service: caches have more than the budget leaves them.
+    Pressure,
 }
 
 /// Signals that are yet to be sent, in order, each with its shard.
@@ -21,13 +27,19 @@ impl Signal {
         match self {
             Self::Behind(cid) => (0, ConnSlot::SERVICE, cid),
             Self::CaughtUp(cid) => (1, ConnSlot::SERVICE, cid),
+            Self::Suspend(slot, cid) => (2, slot, cid),
+            Self::Resume(slot, cid) => (3, slot, cid),
+            Self::Pressure => (4, ConnSlot::SERVICE, 0),
         }
     }
 
-    pub(crate) fn decode(kind: u8, _slot: ConnSlot, cid: u64) -> Self {
+    pub(crate) fn decode(kind: u8, slot: ConnSlot, cid: u64) -> Self {
         match kind {
             0 => Self::Behind(cid),
             1 => Self::CaughtUp(cid),
+            2 => Self::Suspend(slot, cid),
+            3 => Self::Resume(slot, cid),
+            4 => Self::Pressure,
             _ => unreachable!("no signal is of kind {kind}"),
         }
     }
@@ -38,11 +50,11 @@ impl Shard {
     #[inline]
     pub(crate) fn send_signals(&mut self) {
         if !self.local.signals.is_empty() {
-            std::mem::take(&mut self.local.signals).into_iter().for_each(|(to, signal)| self.signal(to, signal));
+            std::mem::take(&mut self.local.signals).into_iter().for_each(|(to, signal)| self.send_signal(to, signal));
         }
     }
 
-    pub(crate) fn signal(&mut self, to: u16, signal: Signal) {
+    pub(crate) fn send_signal(&mut self, to: u16, signal: Signal) {
         match self.siblings.find(to) {
             Some(pos) => self.siblings.open(pos).push_signal(signal),
             None => self.take_signal(signal),
@@ -52,10 +64,22 @@ impl Shard {
     /// Acts on a signal for this shard.
     pub(crate) fn take_signal(&mut self, signal: Signal) {
         match signal {
+            Signal::Suspend(slot, cid) | Signal::Resume(slot, cid) => {
+                let conn = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid && conn.neighbour.is_none());
+                let Some(conn) = conn else { return };
+                if matches!(signal, Signal::Suspend(..)) {
+                    conn.suspensions += 1;
+                    self.local.counters.stalled_clients += 1;
+                } else {
+                    conn.suspensions -= 1;
+                    self.make_ready(slot);
+                }
+            }
             // The system account replies too, and is not paced.
             _ if !self.local.hosts_service => {}
             Signal::Behind(cid) => self.local.intake.push_lag(cid, true),
             Signal::CaughtUp(cid) => self.local.intake.push_lag(cid, false),
+            Signal::Pressure => self.local.intake.push_turn(),
         }
     }
 }

@@ -41,6 +41,7 @@ impl Shard {
             shard: self.id(),
             cpu: self.cpu,
             counters: self.local.counters,
+            memory: self.local.meter.figures(),
             closed: self.ledger.closed,
             accounts: accounts.unwrap_or_default(),
             connections,

@@ -15,6 +15,7 @@ pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccountNo, TokenUser};
 use crate::base::clock::Moment;
+use crate::shard::memory::Figures;
 use crate::shard::neighbours::handover::LinkSettings;
 use crate::wire::tls::TlsFacts;
 
@@ -87,6 +88,8 @@ pub struct ShardSnapshot {
     pub(crate) cpu: usize,
     /// Counters since start.
     pub(crate) counters: Counters,
+    /// What it takes of the memory budget.
+    pub(crate) memory: Figures,
     /// What closed connections have left behind.
     pub(crate) closed: Closed,
     /// The accounts that have had a connection here, if wanted.

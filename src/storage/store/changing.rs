@@ -73,6 +73,7 @@ impl Store {
             consumer.consumer.drain_events().for_each(|event| outlet.event(key, event));
         }
         if slot.stream.config().is_memory() {
+            self.memory_bytes -= slot.memory.bytes();
             return Ok(Pending::NONE);
         }
         // The log uses their files again only when what was appended before is flushed.
@@ -213,10 +214,10 @@ impl Store {
         now: &'a Clock,
         of: Incarnation,
     ) -> Option<(&'a mut Stream, &'a mut Draft, StreamRecorder<'a>)> {
-        let Self { streams, log, marked, scratch, access, .. } = self;
+        let Self { streams, log, marked, scratch, access, memory_bytes, .. } = self;
         let StreamSlot { stream, draft, memory, .. } = streams.get_mut(&of)?.as_mut();
         let destination = match access {
-            _ if stream.config().is_memory() => Destination::Memory(memory),
+            _ if stream.config().is_memory() => Destination::Memory(memory, memory_bytes),
             Access::ReadWrite => Destination::Log(log),
             Access::Read | Access::None => Destination::Nowhere,
         };
@@ -259,11 +260,15 @@ impl Store {
     /// A stream, its draft, and who hears what happens to it.
     #[inline]
     pub(super) fn observe(&mut self, of: Incarnation) -> Option<(&mut Stream, &mut Draft, StreamObserver<'_>)> {
-        let Self { streams, log, removed, .. } = self;
+        let Self { streams, log, removed, memory_bytes, .. } = self;
         debug_assert!(removed.is_empty(), "consumers have heard of all that went before");
         let StreamSlot { stream, draft, consumers, audience, memory, .. } = streams.get_mut(&of)?.as_mut();
         let removed = (!consumers.is_empty()).then_some(removed);
-        Some((stream, draft, StreamObserver { log, memory, removed, with_subjects: audience.is_selective() }))
+        Some((
+            stream,
+            draft,
+            StreamObserver { log, memory, memory_bytes, removed, with_subjects: audience.is_selective() },
+        ))
     }
 
     /// Somebody waits for what the stream has decided: it does not ride along with a later commit.

@@ -8,11 +8,14 @@ use super::reads::cache::DecodedRun;
 
 /// Numbers of a group: few, as a group stays until its last message goes.
 const GROUP: u64 = 32;
+/// What a message takes beside its run and its texts, about: two allocations, and its places here and in the index.
+const OVERHEAD_BYTES: usize = 80;
 
 /// Messages by number, in groups of neighbours, so that appending one seldom touches the tree.
 #[derive(Debug, Default)]
 pub(super) struct MemoryMessages {
     groups: BTreeMap<u64, Box<Group>>,
+    bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -22,7 +25,10 @@ struct Group {
 }
 
 impl MemoryMessages {
-    pub(super) fn insert(&mut self, seq: u64, message: DecodedRun) {
+    /// Returns the bytes that the message takes.
+    pub(super) fn insert(&mut self, seq: u64, message: DecodedRun) -> usize {
+        let bytes = footprint(&message);
+        self.bytes += bytes;
         let message = Some(Arc::new(message));
         let number = seq / GROUP;
         let group = match self.groups.last_entry() {
@@ -30,7 +36,13 @@ impl MemoryMessages {
             _ => self.groups.entry(number).or_default(),
         };
         let before = std::mem::replace(&mut group.messages[(seq % GROUP) as usize], message);
-        group.count += u32::from(before.is_none());
+        debug_assert!(before.is_none(), "a number is given once");
+        group.count += 1;
+        bytes
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The first message from `seq` on.
@@ -40,13 +52,18 @@ impl MemoryMessages {
         groups.find_map(|(number, group)| group.messages[place(*number)..].iter().flatten().next())
     }
 
-    pub(super) fn remove(&mut self, seqs: RangeInclusive<u64>) {
+    /// Returns the bytes that are freed.
+    pub(super) fn remove(&mut self, seqs: RangeInclusive<u64>) -> usize {
+        let before = self.bytes;
         let (first, last) = seqs.into_inner();
         let mut from = first;
         while let Some((&number, group)) = self.groups.range_mut(from / GROUP..=last / GROUP).next() {
             let (begin, end) = (first.max(number * GROUP), last.min(number * GROUP + GROUP - 1));
             for seq in begin..=end {
-                group.count -= u32::from(group.messages[(seq % GROUP) as usize].take().is_some());
+                if let Some(message) = group.messages[(seq % GROUP) as usize].take() {
+                    group.count -= 1;
+                    self.bytes -= footprint(&message);
+                }
             }
             if group.count == 0 {
                 self.groups.remove(&number);
@@ -56,7 +73,14 @@ impl MemoryMessages {
                 break;
             }
         }
+        before - self.bytes
     }
+}
+
+fn footprint(message: &DecodedRun) -> usize {
+    let texts =
+        message.get(0).map(|(one, _)| one.subject.len() + one.reply.len() + one.headers.len() + one.payload.len());
+    texts.unwrap_or(0) + size_of::<DecodedRun>() + OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -83,6 +107,6 @@ mod tests {
         memory.remove(32..=64);
         assert_eq!(all(&memory), [1, 31, 200, 1000]);
         memory.remove(0..=u64::MAX - GROUP);
-        assert!(all(&memory).is_empty() && memory.groups.is_empty());
+        assert!(all(&memory).is_empty() && memory.groups.is_empty() && memory.bytes() == 0);
     }
 }

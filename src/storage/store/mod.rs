@@ -231,6 +231,8 @@ pub struct Store {
     /// In boxes, as nodes of the map are half empty.
     streams: BTreeMap<Incarnation, Box<StreamSlot>>,
     key_values: KeyValues,
+    /// What the messages of all streams in memory take.
+    memory_bytes: usize,
     dirty: VecDeque<Wake>,
     timers: BTreeSet<(Tick, Wake)>,
     reads: HashMap<RequestId, reads::Reading>,
@@ -297,6 +299,7 @@ impl Store {
             log,
             streams: BTreeMap::new(),
             key_values: KeyValues::default(),
+            memory_bytes: 0,
             dirty: VecDeque::new(),
             timers: BTreeSet::new(),
             reads: HashMap::new(),
@@ -338,6 +341,12 @@ impl Store {
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.log.has_room()
+    }
+
+    /// Bytes that the messages of streams in memory take.
+    #[must_use]
+    pub(crate) fn memory_stream_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Whether the disk takes another stream or consumer. Each makes all later checkpoints larger.

@@ -25,8 +25,8 @@ pub(super) struct StreamRecorder<'a> {
 /// Where entries go.
 pub(super) enum Destination<'a> {
     Log(&'a mut Log),
-    /// The stream lives in memory: only its messages are kept.
-    Memory(&'a mut MemoryMessages),
+    /// The stream lives in memory: only its messages are kept, and added to the store's bytes of those.
+    Memory(&'a mut MemoryMessages, &'a mut usize),
     /// The store is only read.
     Nowhere,
 }
@@ -36,7 +36,7 @@ impl Recorder for StreamRecorder<'_> {
     fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full> {
         match &mut self.destination {
             Destination::Log(log) => log.reserve(messages).map_err(|_| Full),
-            Destination::Memory(_) => Ok(()),
+            Destination::Memory(..) => Ok(()),
             Destination::Nowhere => Err(Full),
         }
     }
@@ -44,7 +44,7 @@ impl Recorder for StreamRecorder<'_> {
     fn has_room_for_removals(&self, bytes: usize) -> bool {
         match &self.destination {
             Destination::Log(log) => log.has_room_for_removals(bytes),
-            Destination::Memory(_) | Destination::Nowhere => true,
+            Destination::Memory(..) | Destination::Nowhere => true,
         }
     }
 
@@ -53,9 +53,9 @@ impl Recorder for StreamRecorder<'_> {
         let Entry { first_live, messages, changes, urgency } = *entry;
         let log = match &mut self.destination {
             Destination::Log(log) => log,
-            Destination::Memory(memory) => {
+            Destination::Memory(memory, bytes) => {
                 for message in messages {
-                    memory.insert(message.seq, DecodedRun::in_memory(message));
+                    **bytes += memory.insert(message.seq, DecodedRun::in_memory(message));
                     record_bytes.push(0);
                 }
                 return Pending::NONE;
@@ -89,6 +89,7 @@ impl Recorder for StreamRecorder<'_> {
 pub(super) struct StreamObserver<'a> {
     pub(super) log: &'a mut Log,
     pub(super) memory: &'a mut MemoryMessages,
+    pub(super) memory_bytes: &'a mut usize,
     /// Messages that have gone. `None` if there are no consumers.
     pub(super) removed: Option<&'a mut Removed>,
     /// Some consumers want some subjects only.
@@ -113,6 +114,6 @@ impl Observer for StreamObserver<'_> {
     }
 
     fn gone(&mut self, seqs: RangeInclusive<u64>) {
-        self.memory.remove(seqs);
+        *self.memory_bytes -= self.memory.remove(seqs);
     }
 }

@@ -38,6 +38,8 @@ use crate::base::compact::Interner;
 use crate::base::subject;
 use crate::base::subject::channel::channel_name_is_valid;
 use crate::config::streaming::{ChannelLimits, Options, StoreType};
+use crate::shard::memory::Budget;
+use crate::shard::service::Backpressure;
 use crate::shard::service::{Joined, Outbox};
 use crate::storage::consumer::MemberId;
 use crate::storage::log::{Durable, Incarnation, LogId, Pending, Waiting};
@@ -87,6 +89,7 @@ pub(super) struct HomeContext<'a> {
     pub(super) options: &'a Options,
     pub(super) shared: &'a SharedCounters,
     pub(super) registry: &'a Registry,
+    pub(super) budget: &'a Budget,
     pub(super) out: &'a mut Outbox,
 }
 
@@ -207,6 +210,8 @@ pub(super) struct Home {
     answers: Waiting<PendingAnswer>,
     /// Acknowledgements of publishes: a reply subject of that length, then the guid.
     acks: WaitingAnswers<u32>,
+    /// Publishers that wait for room in the log.
+    backpressure: Backpressure,
     /// Subscriptions whose first message is being looked for.
     searches: Vec<StartSearch>,
     /// Oldest first.
@@ -283,6 +288,7 @@ impl Home {
 
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.
     pub(super) fn turn(&mut self, context: &mut HomeContext<'_>) -> Option<Tick> {
+        self.backpressure.follow(context.store, context.out);
         self.look_for_idle(context);
         self.search_on(context);
         self.release_answers(context);

@@ -11,9 +11,6 @@ use crate::streaming::protocol::errors;
 use crate::streaming::protocol::wire;
 use crate::streaming::protocol::wire::{Ack, PubMsg};
 
-/// How long a publisher is not read when the log has as much to write as it takes, milliseconds.
-const STALL_MS: u8 = 5;
-
 /// Answers a publish, if it wants an answer.
 pub(in crate::streaming) fn acknowledge(out: &mut Outbox, reply: &[u8], guid: &[u8], error: &[u8]) {
     if error.is_empty() {
@@ -59,6 +56,16 @@ impl Home {
                 return acknowledge(context.out, reply, guid, text.as_bytes());
             }
         };
+        let has_room = if self.is_memory {
+            context.budget.has_room_for_streams()
+        } else {
+            let bytes = message.data.len();
+            context.store.has_room()
+                || self.backpressure.admits(context.store, context.budget, source, bytes, context.out)
+        };
+        if !has_room {
+            return acknowledge(context.out, reply, guid, errors::NO_MEMORY.as_bytes());
+        }
         let channel = &mut self.channels[index];
         channel.active_at = context.now.tick();
         let inbound =
@@ -80,9 +87,6 @@ impl Home {
                 };
                 acknowledge(context.out, reply, guid, text.as_bytes());
             }
-        }
-        if !context.store.has_room() {
-            context.out.stall(source, STALL_MS);
         }
     }
 

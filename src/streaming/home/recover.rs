@@ -101,6 +101,7 @@ impl Home {
             of_client: HashMap::default(),
             answers: Waiting::default(),
             acks: Default::default(),
+            backpressure: Default::default(),
             searches: Vec::new(),
             newcomers: Vec::new(),
             idle: std::collections::BTreeSet::new(),

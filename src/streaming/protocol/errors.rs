@@ -24,6 +24,8 @@ pub(crate) const UNKNOWN_CHANNEL: &str = "stan: unknown channel";
 pub(crate) const INVALID_SUBSCRIPTION: &str = "stan: invalid subscription";
 /// Not the reference's: its disk being full is an error of its file system.
 pub(crate) const NO_SPACE: &str = "stan: no space left for messages";
+/// Not the reference's either: it takes messages until the kernel ends it.
+pub(crate) const NO_MEMORY: &str = "stan: no memory left for messages";
 
 /// Another channel has this name in other letters. The misspelling is on the wire.
 pub(crate) fn other_case(name: &str, existing: &str) -> String {

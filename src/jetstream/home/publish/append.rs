@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::republish::Stored;
 use crate::base::clock::Time;
-use crate::jetstream::api::errors::ApiError;
+use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::home::operations::{Applied, Denied, Operation, Outcome};
 use crate::jetstream::home::positions::Position;
 use crate::jetstream::home::{Context, Home};
@@ -66,6 +66,9 @@ impl Home {
             Messages::Batch(all) => all,
         };
         let mut entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        if entry.charge.is_memory() && !matches!(origin, Origin::Gap) && !context.server.budget.has_room_for_streams() {
+            return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
+        }
         if let Some(quota) = entry.charge.quota(context.server).filter(|_| !matches!(origin, Origin::Gap)) {
             self.check_quota(context, of, &quota, all).map_err(Rejection::Quota)?;
             entry = self.streams.get_mut(&of).expect("checking deletes nothing");

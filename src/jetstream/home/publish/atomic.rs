@@ -48,6 +48,10 @@ struct Batch {
 }
 
 impl Batches {
+    pub(in crate::jetstream::home) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     fn remove(&mut self, id: &[u8]) -> Option<Batch> {
         let batch = self.open.remove(id)?;
         self.bytes -= batch.bytes;
@@ -126,6 +130,7 @@ impl Home {
             self.refuse_publish(context, of, publish, Pending::NONE, &error);
             return Ok(());
         }
+        self.leader.batching.insert(of);
         let outcome = Part::read(said, publish.headers).and_then(|part| entry.add_part(context, publish, part));
         let (id, messages, is_with_this) = match outcome {
             Ok(None) => {
@@ -235,7 +240,9 @@ impl StreamEntry {
             return Err((ApiError::batch_too_large(limits.max_messages), Some("large")));
         }
         let message = WaitingPublish::new(publish, false);
-        if self.intake.batches.bytes + batch.bytes + message.bytes() > BYTES_MAX {
+        // The last message frees what its batch holds.
+        let has_room = part.commit == Commit::WithThis || context.server.budget.has_room_for_batches();
+        if !has_room || self.intake.batches.bytes + batch.bytes + message.bytes() > BYTES_MAX {
             return Err((errors::TOO_MANY_BATCHES, Some("large")));
         }
         batch.bytes += message.bytes();

@@ -21,6 +21,15 @@ impl Backlog {
         self.waiting.is_empty()
     }
 
+    pub(in crate::jetstream::home) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether its publishers are suspended. What they have on its way by then still finds room.
+    pub(in crate::jetstream::home) fn is_long(&self) -> bool {
+        self.waiting.len() > WAITING_MAX / 16 || self.bytes > WAITING_BYTES_MAX / 16
+    }
+
     /// Adds a publish. Returns whether there was room for it.
     pub(super) fn push(&mut self, publish: WaitingPublish) -> bool {
         let has_room = self.waiting.len() < WAITING_MAX && self.bytes + publish.bytes() <= WAITING_BYTES_MAX;

@@ -24,9 +24,6 @@ use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
 use crate::wire::headers::header_value;
 
-/// How long a publisher is not read when the log has as much to write as it takes, milliseconds.
-const STALL_MS: u8 = 5;
-
 /// A publish that cannot be decided yet.
 #[derive(Debug)]
 pub(super) struct WaitingPublish {
@@ -135,11 +132,15 @@ impl Home {
     ) {
         let publish = Publish::from(mail);
         let Some(entry) = self.streams.get(&of) else { return };
+        if !context.store.has_room() && !entry.charge.is_memory() {
+            let (budget, bytes) =
+                (&context.server.budget, mail.subject.len() + mail.headers.len() + mail.payload.len());
+            if !self.leader.log_pressure.admits(&context.store, budget, mail.source, bytes, context.out) {
+                return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
+            }
+        }
         if !entry.intake.backlog.is_empty() || self.store_message(context, of, &publish).is_err() {
             self.keep_waiting(context, of, &publish, false);
-        }
-        if !context.store.has_room() {
-            context.out.stall(mail.source, STALL_MS);
         }
     }
 
@@ -155,8 +156,13 @@ impl Home {
         if backlog.is_empty() {
             self.leader.undecided.push(of);
         }
+        if backlog.is_long() && !is_copy {
+            self.leader.backlog_pressure.suspend(publish.source, 0, context.out);
+        }
+        let has_room = backlog.is_empty() || !context.server.budget.is_exhausted();
+        let is_kept = has_room && backlog.push(WaitingPublish::new(publish, is_copy));
         // The number of a copy will be missed, and the copy begin again there.
-        if !backlog.push(WaitingPublish::new(publish, is_copy)) && !is_copy {
+        if !is_kept && !is_copy {
             self.refuse_publish(context, of, publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
     }

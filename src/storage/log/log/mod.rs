@@ -358,7 +358,7 @@ impl Log {
         self.unflushed() < self.options.unflushed_max.min((self.room / 4).max(2 * BATCH_BYTES))
     }
 
-    pub(super) fn unflushed(&self) -> usize {
+    pub(crate) fn unflushed(&self) -> usize {
         self.closed_bytes + self.open.bytes()
     }
 

@@ -1,0 +1,285 @@
+//! The memory budget of the process (`--memory_limit`).
+//!
+//! Each shard knows exactly what it uses for each [`Use`], and adds that to the shared [`Budget`] at the end of a turn,
+//! in steps of [`STEP_BYTES`]. No message writes to a shared counter.
+//!
+//! | Use | May take | Then |
+//! |---|---|---|
+//! | [`Use::Connections`] | what the next three leave of 7/8, at least 1/8 | from half of that, stall gates and pacing begin earlier; above it the longest queues are cut off |
+//! | [`Use::Unflushed`] | 1/16 | publishers are suspended (`service/backpressure.rs`); refused only if all of the limit is used |
+//! | [`Use::Batches`] | 1/4 | further messages of atomic batches are refused |
+//! | [`Use::Streams`] | 3/4; down to 1/8 beside much that no figure covers | publishes to memory streams are refused |
+//! | [`Use::Caches`] | what all others leave of 7/8, at least 1/16 | they shrink (`server/persistence/cache_size.rs`) |
+//!
+//! The resident size, which working shards sample, corrects these figures in both directions. A body that many
+//! connections share counts for each of them, so nobody is cut off or refused while the process is in fact smaller. And
+//! what no figure covers (indexes, consumers, subscriptions, the allocator's waste) is taken from caches and memory
+//! streams.
+
+use std::cmp::Reverse;
+use std::ops::{AddAssign, Index, IndexMut};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use super::connection::conn::Input;
+use super::connection::pacing::pace_bytes;
+use super::io::Io;
+use super::service::signals::Signal;
+use super::slots::ConnSlot;
+use super::{Local, Shard};
+use crate::wire::errors::CloseReason;
+
+/// A shard tells the budget of a figure when that has changed by so much, or has become zero.
+const STEP_BYTES: usize = 256 << 10;
+/// Time between samples of the resident size, nanoseconds: with more than half of the limit in use, and with less.
+const SAMPLE_NS: u64 = 20_000_000;
+const RARE_SAMPLE_NS: u64 = 500_000_000;
+/// Least time between two requests that the allocator give back what was freed, which take milliseconds.
+const TRIM_NS: u64 = 1_000_000_000;
+/// Pacing and stall gates begin here while connections are short of memory.
+const TIGHT_PACE_BYTES: usize = 64 << 10;
+const TIGHT_GATE_BYTES: usize = 1 << 20;
+
+/// What memory is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Use {
+    /// Output that sockets have not taken, and commands that have arrived in part.
+    Connections,
+    /// Publishes that wait for the disk.
+    Unflushed,
+    /// Atomic batches that are not complete.
+    Batches,
+    /// Messages of streams and channels in memory.
+    Streams,
+    Caches,
+}
+
+const USES: [Use; 5] = [Use::Connections, Use::Unflushed, Use::Batches, Use::Streams, Use::Caches];
+
+/// Bytes by use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Figures([usize; USES.len()]);
+
+impl Index<Use> for Figures {
+    type Output = usize;
+
+    fn index(&self, used_for: Use) -> &usize {
+        &self.0[used_for as usize]
+    }
+}
+
+impl IndexMut<Use> for Figures {
+    fn index_mut(&mut self, used_for: Use) -> &mut usize {
+        &mut self.0[used_for as usize]
+    }
+}
+
+impl AddAssign for Figures {
+    fn add_assign(&mut self, other: Self) {
+        USES.into_iter().for_each(|used_for| self[used_for] += other[used_for]);
+    }
+}
+
+impl Figures {
+    pub(crate) fn sum(&self) -> usize {
+        self.0.iter().sum()
+    }
+}
+
+/// What all shards use together, and may.
+#[derive(Debug)]
+pub struct Budget {
+    limit: usize,
+    used: [AtomicUsize; USES.len()],
+    /// The last sample of the resident size; `usize::MAX` before the first.
+    resident: AtomicUsize,
+    /// What the resident size has beyond all figures.
+    unaccounted: AtomicUsize,
+    /// Nanoseconds of the shared clock.
+    next_sample: AtomicU64,
+    next_trim: AtomicU64,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(None)
+    }
+}
+
+impl Budget {
+    /// Of so many bytes; `None` for no limit.
+    pub(crate) fn new(limit: Option<usize>) -> Self {
+        Self {
+            limit: limit.unwrap_or(usize::MAX),
+            used: Default::default(),
+            resident: AtomicUsize::new(usize::MAX),
+            unaccounted: AtomicUsize::new(0),
+            next_sample: AtomicU64::new(limit.map_or(u64::MAX, |_| 0)),
+            next_trim: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    pub(crate) fn used(&self, used_for: Use) -> usize {
+        self.used[used_for as usize].load(Relaxed)
+    }
+
+    /// What cannot be given back at will.
+    fn committed(&self) -> usize {
+        [Use::Connections, Use::Unflushed, Use::Batches, Use::Streams].map(|used_for| self.used(used_for)).iter().sum()
+    }
+
+    /// What is shared out. The rest is for what is on its way while limits take effect.
+    fn target(&self) -> usize {
+        self.limit / 8 * 7
+    }
+
+    /// Whether nothing more may be taken in.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.committed().min(self.resident.load(Relaxed)) >= self.limit
+    }
+
+    pub(crate) fn has_room_for_batches(&self) -> bool {
+        self.used(Use::Batches) < self.limit / 4 && !self.is_exhausted()
+    }
+
+    pub(crate) fn has_room_for_streams(&self) -> bool {
+        let streams = self.used(Use::Streams);
+        let left = self.limit.saturating_sub(self.unaccounted.load(Relaxed));
+        streams < left.clamp(self.limit / 8, self.limit / 4 * 3) && !self.is_exhausted()
+    }
+
+    /// Bytes that all caches may have together.
+    pub(crate) fn room_for_caches(&self) -> usize {
+        self.target().saturating_sub(self.committed() + self.unaccounted.load(Relaxed)).max(self.limit / 16)
+    }
+
+    fn room_for_connections(&self) -> usize {
+        let others = self.used(Use::Unflushed) + self.used(Use::Batches) + self.used(Use::Streams);
+        self.target().saturating_sub(others).max(self.limit / 8)
+    }
+
+    /// Samples the resident size if that is due, and no other shard does it. Returns whether caches have less room now.
+    fn sample<I: Io>(&self, io: &mut I, now: u64) -> bool {
+        let due = self.next_sample.load(Relaxed);
+        if now < due || self.next_sample.compare_exchange(due, now + RARE_SAMPLE_NS, Relaxed, Relaxed).is_err() {
+            return false;
+        }
+        let Some(mut resident) = io.resident_bytes() else { return false };
+        let trims = resident > self.limit && now >= self.next_trim.load(Relaxed);
+        if trims {
+            self.next_trim.store(now + TRIM_NS, Relaxed);
+            io.release_freed_memory();
+            resident = io.resident_bytes().unwrap_or(resident);
+        }
+        self.resident.store(resident, Relaxed);
+        self.hurry_sample(now);
+        let unaccounted = resident.saturating_sub(self.committed() + self.used(Use::Caches));
+        // What a cache has freed stays resident until it is trimmed. Counted, it would shrink the cache again and again.
+        if trims {
+            return self.unaccounted.swap(unaccounted, Relaxed) < unaccounted;
+        }
+        self.unaccounted.fetch_min(unaccounted, Relaxed);
+        false
+    }
+
+    fn hurry_sample(&self, now: u64) {
+        if self.committed().max(self.resident.load(Relaxed)) > self.limit / 2 && self.limit < usize::MAX {
+            self.next_sample.fetch_min(now + SAMPLE_NS, Relaxed);
+        }
+    }
+}
+
+/// What one shard uses.
+#[derive(Debug, Default)]
+pub(super) struct Meter {
+    /// The sum of what its connections are charged.
+    connections: usize,
+    pub(super) service: Figures,
+    /// What the budget has of this shard.
+    told: Figures,
+}
+
+impl Meter {
+    pub(super) fn figures(&self) -> Figures {
+        let mut figures = self.service;
+        figures[Use::Connections] += self.connections;
+        figures
+    }
+
+    /// Tells the budget what has changed by a step. Returns whether anything has grown.
+    pub(super) fn tell(&mut self, budget: &Budget) -> bool {
+        let (figures, mut has_grown) = (self.figures(), false);
+        for used_for in USES {
+            let (bytes, told) = (figures[used_for], self.told[used_for]);
+            if bytes.abs_diff(told) >= STEP_BYTES || bytes == 0 && told != 0 {
+                budget.used[used_for as usize].fetch_add(bytes.wrapping_sub(told), Relaxed);
+                self.told[used_for] = bytes;
+                has_grown |= bytes > told;
+            }
+        }
+        has_grown
+    }
+}
+
+impl Local {
+    /// Charges a connection for its buffers, after a read or a write. One that is being closed is let off.
+    #[inline]
+    pub(super) fn charge(&mut self, slot: ConnSlot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let input = match &conn.input {
+            Input::Empty => 0,
+            Input::Partial(bytes) => bytes.len(),
+            Input::Block { block, .. } => block.len(),
+        };
+        let bytes = if conn.closing.is_some() { 0 } else { input + conn.out.pending() };
+        self.meter.connections = self.meter.connections + bytes - std::mem::replace(&mut conn.charged, bytes);
+    }
+}
+
+impl Shard {
+    /// The budget's part of the end of a turn.
+    pub(super) fn keep_to_budget<I: Io>(&mut self, io: &mut I) {
+        let budget = &*self.config.budget;
+        let has_grown = self.local.meter.tell(budget);
+        let has_less_room = budget.sample(io, self.now);
+        if has_grown {
+            budget.hurry_sample(self.now);
+        }
+        // Only growth wakes the others: shards that woke each other for what they cannot give back would never rest.
+        if (has_grown || has_less_room) && budget.used(Use::Caches) > budget.room_for_caches() {
+            self.local.signals.extend((0..self.config.shards).map(|shard| (shard, Signal::Pressure)));
+        }
+        let (used, room) = (budget.used(Use::Connections), budget.room_for_connections());
+        let resident = budget.resident.load(Relaxed);
+        let is_tight = used.min(resident) > room / 2;
+        let (pace, gate) = (pace_bytes(self.config.max_pending), self.config.gate_bytes());
+        self.local.pace_bytes = if is_tight { pace.min(TIGHT_PACE_BYTES) } else { pace };
+        self.local.gate_bytes = if is_tight && !self.local.drops_at_gate { gate.min(TIGHT_GATE_BYTES) } else { gate };
+        if used > room && resident > budget.target() {
+            let beyond_share = self.local.meter.connections.saturating_sub(room / usize::from(self.config.shards));
+            self.cut_off_largest(beyond_share.min(used - room));
+        }
+    }
+
+    /// Cuts off the clients with the largest buffers, so that at least `bytes` are freed.
+    fn cut_off_largest(&mut self, mut bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
+        let large =
+            self.local.conns.iter().filter(|(_, conn)| conn.neighbour.is_none() && conn.charged > TIGHT_PACE_BYTES);
+        let mut large = large.map(|(slot, conn)| (slot, conn.charged)).collect::<Vec<_>>();
+        large.sort_by_key(|(_, charged)| Reverse(*charged));
+        for (slot, charged) in large {
+            self.local.cut_off.push((slot, CloseReason::SlowConsumerPending));
+            bytes = bytes.saturating_sub(charged);
+            if bytes == 0 {
+                return;
+            }
+        }
+    }
+}
