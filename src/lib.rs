@@ -84,6 +84,7 @@
 //! | Topic | Described in |
 //! |---|---|
 //! | the order within a turn; why many shards look like one server | [`shard`] |
+//! | the memory budget, back-pressure | [`shard::memory`] |
 //! | one publish, from byte to byte | [`shard::routing`] |
 //! | one stored publish, from byte to acknowledgement | [`jetstream`] |
 //! | the threads beside the shards | [`server`] |

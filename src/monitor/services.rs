@@ -2,6 +2,7 @@
 
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::snapshot::{Opaque, ShardSnapshot};
+use crate::storage::store::CacheFigures;
 use crate::streaming::snapshot::StreamingSnapshot;
 
 /// What a monitoring request needs of the services inside a shard.
@@ -16,6 +17,8 @@ pub(crate) struct ServiceWant {
 /// What the services inside a shard answer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServiceReport {
+    /// Of each log.
+    pub(crate) caches: Vec<CacheFigures>,
     /// NATS Streaming, if wanted.
     pub(crate) streaming: Option<StreamingSnapshot>,
     /// JetStream, if wanted.

@@ -6,6 +6,7 @@ use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{PATIENCE, Server, wait_until};
 
+const CONFIG: &str = "write_deadline: 60s, jetstream { store_dir: jetstream }, leat { memory_limit: 64MB }";
 const MIB: u64 = 1 << 20;
 const LIMIT: u64 = 64 * MIB;
 const INSUFFICIENT_RESOURCES: u64 = 10023;
@@ -13,7 +14,7 @@ const NO_MEMORY: u64 = 10028;
 const NO_STORAGE: u64 = 10047;
 
 fn start(more: &[&str]) -> (Server, JsApi, Config) {
-    let config = Config::new("write_deadline: 60s, jetstream { store_dir: jetstream }, leat { memory_limit: 64MB }");
+    let config = Config::new(CONFIG);
     let server = config.server().shards(2).monitor().args(more).start();
     let api = JsApi::new(server.requester());
     (server, api, config)
@@ -60,6 +61,34 @@ fn memory_streams_are_refused_at_their_share_and_file_streams_go_on() {
     assert_eq!(api.ask("m", &payload)["error"], Value::Null);
     api.expect("STREAM.DELETE.M", &Value::Null);
     assert_eq!(used(&server, "streams"), 0);
+}
+
+/// The log with the cache may be on a shard that is idle.
+#[test]
+fn caches_make_room_for_memory_streams() {
+    let (server, mut api, _config) = start(&[]);
+    let payload = "x".repeat(MIB as usize / 4);
+    for name in ["A", "B"] {
+        api.expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name}));
+        (0..32).for_each(|_| assert_eq!(api.ask(name, &payload)["error"], Value::Null));
+    }
+    assert!(used(&server, "caches") > 12 * MIB);
+    api.expect("STREAM.CREATE.M", &json!({"name": "M", "storage": "memory"}));
+    while api.ask("M", &payload)["error"] == Value::Null {}
+    wait_until("caches shrink", PATIENCE, || used(&server, "caches") < 9 * MIB);
+    for name in ["A", "B"] {
+        assert_eq!(api.expect(&format!("STREAM.MSG.GET.{name}"), &json!({"seq": 1}))["message"]["seq"], 1);
+    }
+    let store = server.get_json("/varz")["leat"]["store"].take();
+    assert!(store["cache_hits"].as_u64() > Some(0) && store["cache_misses"].as_u64() > Some(0), "{store}");
+}
+
+#[test]
+fn a_reload_says_that_the_limit_needs_a_restart() {
+    let (server, _, config) = start(&[]);
+    let said = config.reload(&server, &CONFIG.replace("64MB", "128MB"));
+    assert!(said.contains(&format!("not supported for memory_limit: old={LIMIT}, new={}", 2 * LIMIT)), "{said}");
+    assert!(config.reload(&server, CONFIG).contains("Reloaded server configuration"));
 }
 
 #[test]

@@ -11,9 +11,9 @@ use super::varz_links::{Cluster, Gateway, Leaf, cluster, gateway, leaf, tls_time
 use crate::base::clock::{Moment, timestamp};
 use crate::base::version::{COMPATIBLE_WITH, VERSION};
 use crate::config::IoMethod;
-use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::elapsed;
+use crate::monitor::{Facts, ServiceReport};
 use crate::shard::memory::{Figures, Use};
 use crate::shard::snapshot::{ConnKind, Counters, Flow, PerKind, ShardSnapshot, Want};
 
@@ -182,7 +182,28 @@ struct Leat<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     io: Option<&'static str>,
     memory: Memory,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store: Option<Store>,
     shards: Vec<Shard>,
+}
+
+/// All logs together, since the start.
+#[derive(Serialize)]
+struct Store {
+    cache_hits: u64,
+    cache_misses: u64,
+}
+
+impl Store {
+    fn new(shards: &[ShardSnapshot]) -> Option<Self> {
+        let reports = || shards.iter().filter_map(ServiceReport::of);
+        let caches = || reports().flat_map(|report| &report.caches);
+        reports().next()?;
+        Some(Self {
+            cache_hits: caches().map(|cache| cache.hits).sum(),
+            cache_misses: caches().map(|cache| cache.misses).sum(),
+        })
+    }
 }
 
 /// The memory budget, and what is used for what; bytes.
@@ -314,6 +335,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
             also_listen: &facts.more_addresses,
             io: options.io.map(IoMethod::name),
             memory: Memory::new(facts, shards, around.memory),
+            store: Store::new(shards),
             shards: shards.iter().map(Shard::from).collect(),
         },
     }

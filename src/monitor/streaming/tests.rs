@@ -49,7 +49,7 @@ fn shards() -> Vec<ShardSnapshot> {
             channels,
             ..Default::default()
         };
-        let details = ServiceReport { streaming: Some(streaming), jetstream: None }.into();
+        let details = ServiceReport { streaming: Some(streaming), ..ServiceReport::default() }.into();
         Some(ServiceSnapshot { faults: Vec::new(), details })
     };
     let mut shards = vec![shard(0, 0, Vec::new()), shard(1, 0, Vec::new())];

@@ -16,6 +16,7 @@
 //! streams by what it has stored with them, and leaves the others alone. So one flush acknowledges what clients of all
 //! protocols have published.
 
+mod cache_size;
 mod outlet;
 mod service;
 pub(crate) mod start;

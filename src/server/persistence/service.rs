@@ -1,12 +1,15 @@
 //! The service in one shard: gives what has arrived to the protocol that it is for, and lets the stores work.
 
+use std::sync::Arc;
+
+use super::cache_size::CacheSize;
 use super::outlet;
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::jetstream::{self, JetStream};
 use crate::monitor::{ServiceReport, ServiceWant};
 use crate::shard::Config;
-use crate::shard::memory::{Figures, Use};
+use crate::shard::memory::{Budget, Figures, Use};
 use crate::shard::service::{Due, Joined, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
@@ -17,10 +20,14 @@ use crate::streaming::Streaming;
 #[derive(Debug)]
 pub(super) struct Persistence {
     /// The logs of this shard.
-    pub(super) logs: Vec<SharedLog>,
-    pub(super) streaming: Option<Streaming>,
-    pub(super) jetstream: Option<JetStream>,
-    pub(super) stops: bool,
+    logs: Vec<SharedLog>,
+    /// Of their caches, in the same order.
+    cache_sizes: Vec<CacheSize>,
+    caches_grow: bool,
+    budget: Arc<Budget>,
+    streaming: Option<Streaming>,
+    jetstream: Option<JetStream>,
+    stops: bool,
 }
 
 impl Service for Persistence {
@@ -33,6 +40,7 @@ impl Service for Persistence {
     }
 
     fn configured(&mut self, now: &Clock, config: &Config, out: &mut Outbox) {
+        (self.budget, self.caches_grow) = (config.budget.clone(), config.caches_grow);
         if let Some(streaming) = &mut self.streaming {
             streaming.configured(config, out);
         }
@@ -109,12 +117,15 @@ impl Service for Persistence {
         }
         let jetstream = self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(now, logs, around, out));
         let mut due = Due { again: false, deadline: [streaming, paused_until, jetstream].into_iter().flatten().min() };
-        for (index, log) in self.logs.iter_mut().enumerate() {
+        for (index, (log, size)) in self.logs.iter_mut().zip(&mut self.cache_sizes).enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
             let next = outlet::turn(log, now, around, streaming, jetstream, out);
-            due.again |= next.again;
-            due.deadline = [due.deadline, next.deadline].into_iter().flatten().min();
+            let cache = log.store.cache_figures();
+            let limit = size.review(now.tick(), cache, &self.budget, self.caches_grow);
+            log.store.set_cache_limit(limit);
+            due.again |= next.again || limit < cache.limit.min(cache.bytes);
+            due.deadline = [due.deadline, next.deadline, size.kept_until()].into_iter().flatten().min();
         }
         self.jetstream.as_ref().map_or(due, |jetstream| jetstream.goes_on(&mut self.logs, due))
     }
@@ -133,6 +144,7 @@ impl Service for Persistence {
         let mut figures = Figures::default();
         for SharedLog { store, .. } in &self.logs {
             figures[Use::Unflushed] += store.log().unflushed();
+            figures[Use::Caches] += store.cache_figures().bytes;
             figures[Use::Streams] += store.memory_stream_bytes();
         }
         if let Some(jetstream) = &self.jetstream {
@@ -142,7 +154,12 @@ impl Service for Persistence {
     }
 
     fn rest(&mut self) {
-        self.logs.iter_mut().for_each(|log| log.store.rest());
+        for (log, size) in self.logs.iter_mut().zip(&self.cache_sizes) {
+            log.store.rest();
+            if size.kept_until().is_none() {
+                log.store.clear_cache();
+            }
+        }
         if let Some(streaming) = &mut self.streaming {
             streaming.rest();
         }
@@ -176,10 +193,16 @@ impl Service for Persistence {
 }
 
 impl Persistence {
+    pub(super) fn new(logs: Vec<SharedLog>, streaming: Option<Streaming>, jetstream: Option<JetStream>) -> Self {
+        let cache_sizes = logs.iter().map(|log| CacheSize::new(log.store.cache_figures())).collect();
+        Self { logs, cache_sizes, caches_grow: false, budget: Arc::default(), streaming, jetstream, stops: false }
+    }
+
     fn report(&mut self, now: &Clock, want: &ServiceWant) -> ServiceReport {
         let streaming = self.streaming.as_ref().filter(|_| want.streaming);
         let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());
         let jetstream = jetstream.map(|(jetstream, want)| jetstream.snapshot(now, &mut self.logs, want));
-        ServiceReport { streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)), jetstream }
+        let caches = self.logs.iter().map(|log| log.store.cache_figures()).collect();
+        ServiceReport { caches, streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)), jetstream }
     }
 }

@@ -5,7 +5,8 @@
 //! Output to a connection waits in its outbound buffer: chunks from the shard's pool, and references to large bodies
 //! that all receivers share. A connection with nothing to write owns no buffer. What bounds it:
 //!
-//! - What it has asked of a service, as with pull requests and gets, is sent at the pace at which it reads ([`pacing`]).
+//! - What it has asked of a service, as with pull requests and gets, is sent at the pace at which it reads
+//!   (`pacing.rs`).
 //! - Above three quarters of `max_pending` the *stall gate* rises: publishers that feed this connection, on whichever
 //!   shard, are paused for some milliseconds and then read little by little until the gate is down. (With
 //!   `--no_fast_producer_stall` the message is dropped for this subscriber instead.)

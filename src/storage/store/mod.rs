@@ -376,10 +376,14 @@ impl Store {
         self.cache.figures()
     }
 
-    /// Nothing has happened for a while: gives back the memory of buffers, and what was read or written lately.
+    /// Gives back the memory of what was read or written lately.
+    pub(crate) fn clear_cache(&mut self) {
+        self.cache.clear();
+    }
+
+    /// Nothing has happened for a while: gives back the memory of buffers.
     pub(crate) fn rest(&mut self) {
         self.log.rest();
-        self.cache.clear();
         self.dirty.shrink_to_fit();
         self.unproven.shrink_to_fit();
         self.scratch = Vec::new();
