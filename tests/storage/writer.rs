@@ -200,6 +200,7 @@ impl Writer {
                 self.file(slot, false).read_exact_at(&mut buffer, offset.into()).expect("a read should succeed");
                 (id, Outcome::Read(buffer.into()))
             }
+            Request::RaiseFormat { .. } => unreachable!("no stream is compressed"),
             Request::Note { id, content } => {
                 fs::write(self.path.join("newest"), content).expect("the note should be writable");
                 (id, Outcome::Done)

@@ -16,6 +16,7 @@ use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender};
 
+use super::identity;
 use super::log_directory::{Access, LogDirectory};
 use crate::io::poller::Poller;
 use crate::io::poller::operations::{Ended, Finished};
@@ -47,6 +48,7 @@ enum Task {
     Remove(Slot),
     /// With this content.
     Note(Vec<u8>),
+    RaiseFormat,
 }
 
 /// How a chore ended; a prepared file comes back open.
@@ -138,6 +140,7 @@ impl Files {
                 files.open.remove(&slot);
                 self.chore(log, id, Task::Remove(slot), answers);
             }
+            Request::RaiseFormat { id } => self.chore(log, id, Task::RaiseFormat, answers),
             Request::Note { id, content } => self.chore(log, id, Task::Note(content), answers),
             Request::Commit { id, slot, offset, data } => match files.file(slot) {
                 Ok(file) => {
@@ -290,6 +293,10 @@ impl Chore {
         let outcome = match task {
             Task::Prepare { slot, bytes, fill } => directory.prepare(slot, bytes, fill).map(|file| Some((slot, file))),
             Task::Remove(slot) => directory.remove(slot).map(|()| None),
+            Task::RaiseFormat => identity::allow_compression(directory.path()).map(|()| None).map_err(|error| {
+                tracing::warn!("Streams are not compressed, as the format of the store cannot be raised: {error}");
+                io::Error::other(error.to_string())
+            }),
             Task::Note(content) => directory.note(&content).map(|()| None),
         };
         let outcome = outcome.map_err(|error| DiskFault::of(&error));

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,10 @@ const IDENTITY_BYTES_MAX: usize = 4096;
 /// The format of a store, which tells whether it is encrypted.
 const PLAIN: u32 = 3;
 const ENCRYPTED: u32 = 4;
+/// The same for a store that may have compressed runs. It gets this format just before the first is written, so that
+/// earlier versions open all others.
+const COMPRESSED: u32 = 5;
+const COMPRESSED_ENCRYPTED: u32 = 6;
 /// The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
 /// of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
 const EARLIER_PLAIN: u32 = 1;
@@ -43,6 +48,8 @@ pub(crate) struct Named {
     pub(crate) logs: u16,
     /// Its segments are encrypted, see [`super::encryption`].
     pub(crate) is_encrypted: bool,
+    /// It may have compressed runs.
+    pub(crate) is_compressed: bool,
 }
 
 /// What a file says of the identity.
@@ -70,15 +77,21 @@ impl fmt::Display for IdentityError {
         match self {
             Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
             Self::Later(path, format) => {
-                write!(f, "{}: format {format} is later than {ENCRYPTED}, which this version knows", path.display())
+                let path = path.display();
+                write!(f, "{path}: format {format} is later than {COMPRESSED_ENCRYPTED}, which this version knows")
             }
         }
     }
 }
 
 impl Identity {
-    pub(crate) fn new(Named { store, logs, is_encrypted }: Named) -> Self {
-        let format = if is_encrypted { ENCRYPTED } else { PLAIN };
+    pub(crate) fn new(Named { store, logs, is_encrypted, is_compressed }: Named) -> Self {
+        let format = match (is_compressed, is_encrypted) {
+            (false, false) => PLAIN,
+            (false, true) => ENCRYPTED,
+            (true, false) => COMPRESSED,
+            (true, true) => COMPRESSED_ENCRYPTED,
+        };
         let mut identity = Self { format, store: data_encoding::HEXLOWER.encode(&store.0), logs, checksum: 0 };
         identity.checksum = identity.sum();
         identity
@@ -114,13 +127,16 @@ pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
     if identity.checksum != identity.sum() {
         return Ok(IdentityFile::Damaged);
     }
-    let is_encrypted = match identity.format {
-        PLAIN | EARLIER_PLAIN => false,
-        ENCRYPTED | EARLIER_ENCRYPTED => true,
+    let (is_compressed, is_encrypted) = match identity.format {
+        PLAIN | EARLIER_PLAIN => (false, false),
+        ENCRYPTED | EARLIER_ENCRYPTED => (false, true),
+        COMPRESSED => (true, false),
+        COMPRESSED_ENCRYPTED => (true, true),
         later => return Err(IdentityError::Later(path, later)),
     };
     let id = data_encoding::HEXLOWER.decode(identity.store.as_bytes()).ok().and_then(|id| id.try_into().ok());
-    let named = |id| IdentityFile::Sound(Named { store: StoreId(id), logs: identity.logs, is_encrypted });
+    let named =
+        |id| IdentityFile::Sound(Named { store: StoreId(id), logs: identity.logs, is_encrypted, is_compressed });
     Ok(id.map_or(IdentityFile::Damaged, named))
 }
 
@@ -144,6 +160,25 @@ pub(crate) fn raise_format(directory: &Path) -> Result<(), IdentityError> {
         }
         written => written,
     }
+}
+
+/// Gives the store of the log in `directory` the format with compressed runs. Every version refuses a store of which any
+/// identity has a later format; the log's copy has it too, in case the store's own is lost.
+///
+/// # Errors
+/// When a file cannot be read or written, or neither is sound.
+pub(crate) fn allow_compression(directory: &Path) -> Result<(), IdentityError> {
+    /// The logs of a store share its identity, and the name under which a new one is on its way.
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let directories = [directory.parent().unwrap_or(directory), directory];
+    let found = [read(directories[0])?, read(directories[1])?];
+    let named = found.iter().find_map(|found| if let IdentityFile::Sound(named) = found { Some(*named) } else { None });
+    let named = named.ok_or_else(|| IdentityError::Io(directory.join(IDENTITY), io::ErrorKind::InvalidData.into()))?;
+    // Also one that says so already: whoever wrote it may not have got as far as the flush.
+    directories
+        .into_iter()
+        .try_for_each(|directory| Identity::new(Named { is_compressed: true, ..named }).write(directory))
 }
 
 /// How a store is used.
@@ -223,7 +258,7 @@ mod tests {
     fn a_flipped_bit_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).unwrap(), IdentityFile::Missing);
-        let named = |is_encrypted| Named { store: StoreId([0xA5; 16]), logs: 4, is_encrypted };
+        let named = |is_encrypted| Named { store: StoreId([0xA5; 16]), logs: 4, is_encrypted, is_compressed: false };
         for is_encrypted in [true, false] {
             Identity::new(named(is_encrypted)).write(dir.path()).unwrap();
             assert_eq!(read(dir.path()).unwrap(), IdentityFile::Sound(named(is_encrypted)));
@@ -246,7 +281,7 @@ mod tests {
     fn earlier_formats_are_read_and_raised() {
         let dir = tempfile::tempdir().unwrap();
         for (format, is_encrypted, raised) in [(1, false, 3), (2, true, 4)] {
-            let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted };
+            let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted, is_compressed: false };
             let mut earlier = Identity { format, ..Identity::new(named) };
             earlier.checksum = earlier.sum();
             earlier.write(dir.path()).unwrap();
@@ -258,13 +293,31 @@ mod tests {
     }
 
     #[test]
+    fn the_format_with_compression_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log-000");
+        fs::create_dir(&log).unwrap();
+        for (is_encrypted, format) in [(false, 5), (true, 6)] {
+            let named = Named { store: StoreId([1; 16]), logs: 1, is_encrypted, is_compressed: false };
+            Identity::new(named).write(dir.path()).unwrap();
+            allow_compression(&log).unwrap();
+            for directory in [dir.path(), &log] {
+                raise_format(directory).unwrap();
+                assert_eq!(read(directory).unwrap(), IdentityFile::Sound(Named { is_compressed: true, ..named }));
+                let text = fs::read_to_string(directory.join(IDENTITY)).unwrap();
+                assert!(text.starts_with(&format!("{{\"format\":{format},")), "{text}");
+            }
+        }
+    }
+
+    #[test]
     fn a_later_format_is_told_from_damage() {
         let dir = tempfile::tempdir().unwrap();
-        let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false };
-        let mut later = Identity { format: 5, ..Identity::new(named) };
+        let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, is_compressed: false };
+        let mut later = Identity { format: 7, ..Identity::new(named) };
         later.checksum = later.sum();
         later.write(dir.path()).unwrap();
         let untold = read(dir.path()).unwrap_err().to_string();
-        assert!(untold.ends_with("store.json: format 5 is later than 4, which this version knows"), "{untold}");
+        assert!(untold.ends_with("store.json: format 7 is later than 6, which this version knows"), "{untold}");
     }
 }

@@ -93,6 +93,8 @@ pub(in crate::sim) struct Disk {
     files: BTreeMap<Slot, File>,
     /// The note of the newest segment.
     note: Option<Vec<u8>>,
+    /// The format of the store has been raised for compressed runs.
+    pub(in crate::sim) allows_compression: bool,
     pending: Vec<Request>,
     pub(in crate::sim) faults: Faults,
     /// Every read of this file fails in this way.
@@ -111,6 +113,7 @@ impl Disk {
             rng: fastrand::Rng::with_seed(seed ^ 0xD15C),
             files: BTreeMap::new(),
             note: None,
+            allows_compression: false,
             pending: Vec::new(),
             faults: Faults::default(),
             broken: None,
@@ -231,6 +234,11 @@ impl Disk {
                 self.files.remove(&slot);
                 (id, Outcome::Done)
             }
+            Request::RaiseFormat { id } => {
+                let fails = self.fails(self.faults.prepares);
+                self.allows_compression |= !fails;
+                (id, if fails { Outcome::Failed(DiskFault::Io(libc::EIO)) } else { Outcome::Done })
+            }
             Request::Note { id, content } => {
                 if self.fails(self.faults.prepares) {
                     // Under its name perhaps, but that may not be flushed.
@@ -338,7 +346,7 @@ impl Disk {
                         self.note = Some(content);
                     }
                 }
-                Request::Read { .. } | Request::Remove { .. } => {}
+                Request::RaiseFormat { .. } | Request::Read { .. } | Request::Remove { .. } => {}
             }
         }
         let rng = &mut self.rng;

@@ -70,6 +70,12 @@ pub enum Request {
         /// The file's new content.
         content: Vec<u8>,
     },
+    /// Give the store the format that has compressed runs, unless it has that. [`Outcome::Done`] only if it is on disk.
+    /// Done in the background.
+    RaiseFormat {
+        /// Comes back with the outcome.
+        id: RequestId,
+    },
 }
 
 impl Request {
@@ -81,6 +87,7 @@ impl Request {
             | Self::Commit { id, .. }
             | Self::Read { id, .. }
             | Self::Remove { id, .. }
+            | Self::RaiseFormat { id }
             | Self::Note { id, .. } => *id,
         }
     }

@@ -153,10 +153,13 @@ impl StoreDirectory {
             IdentityFile::Sound(named) => Some(*named),
             IdentityFile::Damaged | IdentityFile::Missing => None,
         });
+        // Only the copies of logs that have compressed runs say so.
+        let in_copy = copies.iter().any(|(_, told)| matches!(told, IdentityFile::Sound(named) if named.is_compressed));
         let mut oddities = Vec::new();
         let named = match (main, from_copies) {
-            (IdentityFile::Sound(named), _) => named,
+            (IdentityFile::Sound(named), _) => Named { is_compressed: named.is_compressed || in_copy, ..named },
             (IdentityFile::Damaged | IdentityFile::Missing, Some(named)) => {
+                let named = Named { is_compressed: in_copy, ..named };
                 whole(path, &copies, named)?;
                 Identity::new(named).write(path)?;
                 oddities.push(Oddity::Rewritten(path.join(IDENTITY)));
@@ -261,7 +264,7 @@ impl StoreDirectory {
 fn create(path: &Path, logs: u16) -> Result<Named, Unusable> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Unusable::Io(path.to_owned(), io::Error::other(error)))?;
-    let named = Named { store: StoreId(bytes), logs, is_encrypted: false };
+    let named = Named { store: StoreId(bytes), logs, is_encrypted: false, is_compressed: false };
     let identity = Identity::new(named);
     for log in 0..logs {
         let directory = log_path(path, log);

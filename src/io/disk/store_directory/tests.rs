@@ -107,15 +107,15 @@ fn a_store_that_is_not_whole_is_not_opened() {
     assert_eq!(refusal(path), "store has logs, but store.json and all copies of it are damaged or missing");
     identities.iter().for_each(|name| fs::write(path.join(name), &sound).unwrap());
 
-    let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false };
+    let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, is_compressed: false };
     Identity::new(named).write(&path.join("log-002")).unwrap();
     assert_eq!(refusal(path), "store/log-002 belongs to another store");
     fs::write(path.join("log-002/store.json"), &sound).unwrap();
 
-    let (name, checksum) = ("01".repeat(16), crc32fast::hash(format!("5 {} 3", "01".repeat(16)).as_bytes()));
-    let later = format!(r#"{{"format":5,"store":"{name}","logs":3,"checksum":{checksum}}}"#);
+    let (name, checksum) = ("01".repeat(16), crc32fast::hash(format!("7 {} 3", "01".repeat(16)).as_bytes()));
+    let later = format!(r#"{{"format":7,"store":"{name}","logs":3,"checksum":{checksum}}}"#);
     fs::write(path.join("store.json"), later).unwrap();
-    assert_eq!(refusal(path), "store/store.json: format 5 is later than 4, which this version knows");
+    assert_eq!(refusal(path), "store/store.json: format 7 is later than 6, which this version knows");
     fs::write(path.join("store.json"), &sound).unwrap();
     open(path);
 }
