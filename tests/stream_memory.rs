@@ -73,6 +73,7 @@ fn fill(config: Config, messages: u64, per_batch: u64, subject: impl Fn(u64, &mu
                 last_time: nth as i64,
                 count: (nth + 1 - placed) as u32,
                 content_bytes: (nth + 1 - placed) as u32 * 168,
+                saved_bytes: 0,
                 moved_from: None,
                 piece: 0,
             };
@@ -151,6 +152,7 @@ fn fill_last(config: Config, messages: u64, subject: impl Fn(u64, &mut Vec<u8>))
                 last_time: nth as i64,
                 count: (nth + 1 - first) as u32,
                 content_bytes: (nth + 1 - first) as u32 * 168,
+                saved_bytes: 0,
                 moved_from: None,
                 piece: 0,
             };

@@ -234,6 +234,11 @@ forward! {
     fn wake_stream(of: Incarnation);
 }
 
+// How this copy of a stream lies on its disk.
+forward! {
+    fn set_compression(of: Incarnation, compresses: bool);
+}
+
 // Consumers at work.
 forward! {
     fn join(now: &Clock, key: ConsumerKey, credit: u32) -> Result<Option<MemberId>, Occupied>;

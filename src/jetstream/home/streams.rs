@@ -140,6 +140,7 @@ impl Home {
             .store
             .force(context.now, Operation::CreateStream { config: config.engine(None), meta: &record.encode() });
         let (of, pending) = (applied.created(), applied.after);
+        context.store.set_compression(of, config.is_compressed());
         let domain = context.server.options.domain.as_deref();
         let entry = StreamEntry::new(Some(asker.account), name, config, created, domain);
         self.names.entry(asker.account).or_default().insert(entry.config.name.as_bytes().into(), of);
@@ -214,6 +215,7 @@ impl Home {
             StreamRecord { salt: entry.salt, ..StreamRecord::new(&entry.account_name, entry.created, &config) };
         let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
         let pending = context.store.force(context.now, operation).after;
+        context.store.set_compression(of, config.is_compressed());
         let old = std::mem::replace(&mut entry.config, Arc::new(config));
         entry.learn_config();
         if !entry.config.allow_atomic {

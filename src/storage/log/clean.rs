@@ -1,7 +1,7 @@
 //! Checkpoints, reads, and getting back the space of what has been removed.
 //!
 //! Cleaning goes segment by segment. The counters of a segment only choose; whether a message is live is asked of its
-//! stream, exactly, when the segment is read. Live messages are appended again ([`Log::moved`]); when they are flushed,
+//! stream, exactly, when it is moved. Live messages are appended again ([`Log::moved`]); when they are flushed,
 //! the streams point to the new places, nothing points into the segment any more, and it is recycled. Segments with
 //! what the two latest checkpoints need are left alone.
 
@@ -18,8 +18,6 @@ use crate::base::clock::Clock;
 pub(crate) struct Candidate {
     /// The segment.
     pub(crate) segment: SegmentNo,
-    /// Where its batches end.
-    pub(crate) end: u32,
     /// Bytes of records of messages that are probably live.
     pub(crate) live: u64,
 }
@@ -30,7 +28,7 @@ pub(super) fn is_retired(retired: &[Retired], no: SegmentNo) -> bool {
 
 impl Candidate {
     fn of(no: SegmentNo, segment: &Segment) -> Self {
-        Self { segment: no, end: segment.end, live: segment.records.saturating_sub(segment.dead) }
+        Self { segment: no, live: segment.records.saturating_sub(segment.dead) }
     }
 }
 
@@ -120,10 +118,11 @@ impl Log {
         self.segments.in_use.range(SegmentNo(no.0 + 1)..).next().map(|(no, _)| *no)
     }
 
-    /// The next message of that stream that is moved opens another run: a moved run holds every message between its
-    /// first and its last that is needed.
-    pub(crate) fn end_run(&mut self, stream: Incarnation) {
-        self.open.end_run(stream);
+    /// Asks for the format that has compressed runs. The answer is for whoever asks, not for [`Log::completed`].
+    pub(crate) fn raise_format(&mut self, requests: &mut Vec<Request>) -> RequestId {
+        let id = self.request_id();
+        requests.push(Request::RaiseFormat { id });
+        id
     }
 
     /// So many bytes of records of messages in that segment are needed no longer.
@@ -171,20 +170,47 @@ impl Log {
         reserve.max(room).saturating_sub(self.unflushed() as u64)
     }
 
-    /// The segment whose cleaning gains most, if any is worth it and can be done.
-    #[must_use]
-    pub(crate) fn cleaning_candidate(&self, is_held: impl Fn(SegmentNo) -> bool) -> Option<Candidate> {
+    fn may_be_cleaned(&self) -> impl Fn(SegmentNo, &Segment) -> bool + Copy {
         // Transactions that are flushed in part keep their segments: streams learn of the messages in them only when
         // the last part is flushed, and would call them dead until then.
         let unfinished = self.unfinished_from();
-        let may_be_cleaned = |(no, segment): &(&SegmentNo, &Segment)| {
+        move |no, segment| {
             segment.sealed
                 && segment.spared_at != Some(segment.dead)
-                && unfinished.is_none_or(|unfinished| **no < unfinished)
-                && !is_retired(&self.retired, **no)
-                && !is_held(**no)
-        };
-        let sealed = self.segments.in_use.iter().filter(may_be_cleaned);
+                && unfinished.is_none_or(|unfinished| no < unfinished)
+                && !is_retired(&self.retired, no)
+        }
+    }
+
+    /// The newest segment to which nothing more is written.
+    pub(crate) fn newest_sealed(&self) -> Option<SegmentNo> {
+        self.segments.in_use.iter().rev().find(|(_, segment)| segment.sealed).map(|(no, _)| *no)
+    }
+
+    /// Whether a segment is there and not retired.
+    pub(crate) fn is_in_service(&self, no: SegmentNo) -> bool {
+        self.segments.in_use.contains_key(&no) && !is_retired(&self.retired, no)
+    }
+
+    /// Seals a segment if it is the open one, so that it can be cleaned.
+    pub(crate) fn seal_to_clean(&mut self, now: &Clock, no: SegmentNo) {
+        if self.tail_position().segment() == no && self.segments.in_use.get(&no).is_some_and(|it| !it.sealed) {
+            self.seal(now);
+        }
+    }
+
+    /// A segment that need not be cleaned, if it can be and its copy leaves ample room for messages.
+    pub(crate) fn optional_candidate(&self, no: SegmentNo) -> Option<Candidate> {
+        let segment = self.segments.in_use.get(&no).filter(|segment| self.may_be_cleaned()(no, segment))?;
+        Some(Candidate::of(no, segment)).filter(|candidate| candidate.live <= self.room() as u64 / 2)
+    }
+
+    /// The segment whose cleaning gains most, if any is worth it and can be done.
+    #[must_use]
+    pub(crate) fn cleaning_candidate(&self, is_held: impl Fn(SegmentNo) -> bool) -> Option<Candidate> {
+        let may_be_cleaned = self.may_be_cleaned();
+        let sealed =
+            self.segments.in_use.iter().filter(|(no, segment)| may_be_cleaned(**no, segment) && !is_held(**no));
         let movable = self.movable();
         // Moving comes before recycling: a segment with more live bytes than there is room for could be moved in part
         // only, and would give nothing back.

@@ -101,7 +101,9 @@
 //!   kind in a transaction are the shares of one control record.
 //! * **First live.** A run tells the first sequence number of its stream, so that what limits have removed stays
 //!   removed without records of its own. No flag announces it: zero says that it was not told.
-//! * **Birth.** A moved run holds messages that were born in one segment; its birth is the newest of theirs.
+//! * **Birth.** A moved run holds messages that come from one segment; its birth is the newest batch among theirs.
+//! * **Compression.** Only cleaning compresses, and only runs that shrink by it. The store has the format for that
+//!   ([`Request::RaiseFormat`]) before the first one is written. Space is counted in bytes on disk.
 //! * **Epochs** rise with each opening of the log and never decrease along it. So what a recovery has cut off is
 //!   known for it even where later batches lie before it in the same segment.
 //! * **Chain.** Each head repeats the checksum of the one before, across segments too, so that none can be missing or
@@ -148,6 +150,6 @@ pub use durable::{Durable, Pending, Waiting};
 pub use free_space::FreeSpace;
 pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot, Time};
 pub(crate) use log::{Control, Entry};
-pub use log::{Event, Log, Options, RecordBytes, Refused};
+pub use log::{Event, Log, Options, RecordBytes, Refused, Written};
 pub use message::Message;
 pub use request::{Answer, DiskFault, Outcome, Request, RequestId};

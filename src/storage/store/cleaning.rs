@@ -1,20 +1,35 @@
-//! Cleaning: what is still needed of old segments is written again, so that their files can be used again.
+//! Cleaning: what is still needed of old segments is written again, sorted by stream, and compressed where a stream asks
+//! for that.
+//!
+//! A segment *has* to be cleaned when enough of it is garbage, or something in it is to be erased: the log chooses those.
+//! Cleaning is *optional* where order or compression is the only gain: `survey.rs` finds those segments, and `pace.rs`
+//! says when there is time for them. Messages are moved in one way for both: `source.rs` reads the segment, `window.rs`
+//! gathers its runs, and `moving.rs` appends them.
+
+mod moving;
+mod pace;
+mod source;
+mod survey;
+mod window;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::reads::Fetched;
-use super::reads::cache::{DecodedRun, Looked, NotMessages};
-use super::{Stopping, Store, Wake, reads};
+use self::moving::Format;
+use self::pace::{Load, Meter};
+use self::source::Source;
+use self::survey::{Gain, Survey};
+use self::window::Window;
+use super::{Stopping, Store};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
-use crate::storage::log::{Durable, Incarnation, Pending, Position, SegmentNo};
+use crate::storage::log::format::codec::Compressor;
+use crate::storage::log::{Durable, Incarnation, Outcome, Pending, RequestId, SegmentNo};
 
 /// Segments without messages that one turn retires while the disk is full.
 const RETIRED_AT_ONCE: usize = 16;
+/// Bytes that a step finds room for before it begins.
+const STEP_ROOM_BYTES: u64 = 512 << 10;
 
 /// Cleans one segment after the other, at a bounded rate.
 #[derive(Debug)]
@@ -23,39 +38,85 @@ pub(super) struct Cleaner {
     /// There may be something to do.
     pub(super) awake: bool,
     not_before: Tick,
+    /// Optional work is put off until then.
+    resume_at: Option<Tick>,
     work: Option<Work>,
-    /// The last message that was moved.
-    last: Option<(Incarnation, u64)>,
     /// Runs whose copies are not flushed yet.
     copies: Vec<(Pending, Incarnation, RangeInclusive<u64>)>,
+    survey: Survey,
+    meter: Meter,
+    format: Format,
 }
 
 #[derive(Debug)]
 struct Work {
     segment: SegmentNo,
-    end: u32,
     /// Bytes of messages that were to be moved when it began.
     live: u64,
-    /// The next batch to be looked at, and the first of its runs; `None` when all are.
-    at: Option<(Position, u32)>,
-    /// That batch, while something that lies elsewhere is read for it.
-    batch: Option<Bytes>,
+    is_optional: bool,
+    phase: Phase,
+    source: Source,
+    window: Window,
+    compressor: Compressor,
     /// The last message that was moved.
     moved: Pending,
     /// Messages in parts that were moved: each of their parts is met.
     in_parts: BTreeSet<(Incarnation, u64)>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// A sample is gathered, which tells whether compressing is worth a copy.
+    Sample,
+    Gather,
+    Append,
+    Retire,
+    Done,
+}
+
+impl Work {
+    fn new(Candidate { segment, live }: Candidate, phase: Phase, is_optional: bool) -> Self {
+        Self {
+            segment,
+            live,
+            is_optional,
+            phase,
+            source: Source::new(segment),
+            window: Window::default(),
+            compressor: Compressor::default(),
+            moved: Pending::NONE,
+            in_parts: BTreeSet::new(),
+        }
+    }
+}
+
 impl Cleaner {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        let bytes_per_second = bytes_per_second.max(1);
-        Self { bytes_per_second, awake: true, not_before: Tick::MIN, work: None, last: None, copies: Vec::new() }
+        Self {
+            bytes_per_second,
+            awake: true,
+            not_before: Tick::MIN,
+            resume_at: None,
+            work: None,
+            copies: Vec::new(),
+            survey: Survey::default(),
+            meter: Meter::default(),
+            format: Format::Unknown,
+        }
     }
 
     /// What was moved may be flushed now.
     pub(super) fn flushed(&mut self, proof: &Durable) {
         self.awake = true;
         self.copies.retain(|(pending, ..)| !proof.covers(*pending));
+    }
+
+    /// Takes the outcome of a request. Returns whether that was one of its own.
+    pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
+        let is_read = self.work.as_mut().is_some_and(|work| work.source.completed(id, outcome));
+        let is_own = is_read || self.format.completed(now, id, outcome);
+        self.awake |= is_own;
+        is_own
     }
 
     /// The flush that gives a message its new place, if it is being moved.
@@ -66,19 +127,37 @@ impl Cleaner {
 
     /// When it goes on, if it has anything to do.
     pub(super) fn deadline(&self) -> Option<Tick> {
-        self.awake.then_some(self.not_before)
+        if self.awake { Some(self.not_before) } else { self.resume_at }
     }
 
-    /// Whether it has work, or has yet to look for some.
+    /// Whether it has work that it has not put off, or has yet to look for some.
     pub(super) fn is_cleaning(&self) -> bool {
-        self.awake || self.work.is_some()
+        self.awake || self.work.is_some() && self.resume_at.is_none()
+    }
+
+    fn put_off(&mut self, until: Tick) {
+        (self.awake, self.resume_at) = (false, Some(until));
     }
 }
 
 impl Store {
-    /// Cleans on, for one chunk, if it is time to.
+    /// Says whether cleaning compresses the messages of a stream. What is compressed already stays so: it could need
+    /// many times its space.
     ///
-    /// A segment is cleaned in four steps, and each waits for the one before:
+    /// This is not recorded, as earlier versions would take a configuration with it for damaged. The face has it in its
+    /// own, and says it again after each opening.
+    pub(crate) fn set_compression(&mut self, of: Incarnation, compresses: bool) {
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let is_new = !std::mem::replace(&mut slot.compresses, compresses) && compresses;
+        if is_new && slot.stream.occupied().next().is_some() {
+            self.cleaner.survey.begin_again();
+            self.cleaner.awake = true;
+        }
+    }
+
+    /// Cleans on, for one step, if it is time to.
+    ///
+    /// A segment is cleaned in four stages, and each waits for the one before:
     ///
     /// 1. Every message in it that is needed is appended again at the end of the log.
     /// 2. Those copies are flushed. If the file were given away before, a power cut would leave a message in neither
@@ -98,51 +177,84 @@ impl Store {
     }
 
     fn clean_step(&mut self, now: &Clock) {
-        self.cleaner.awake |= self.leases.take_ended();
+        self.cleaner.awake |= self.leases.take_ended() || self.cleaner.resume_at.is_some_and(|at| at <= now.tick());
         if !self.cleaner.awake || now.tick() < self.cleaner.not_before || self.stopping != Stopping::No {
             return;
         }
-        let is_held = |segment| !self.log.is_full() && self.leases.keep(segment);
-        let mut work = match self.cleaner.work.take().filter(|work| work.at.is_some() || !is_held(work.segment)) {
-            Some(work) => work,
-            None => {
-                let Some(Candidate { segment, end, live }) = self.log.cleaning_candidate(is_held) else {
-                    self.cleaner.awake = false;
-                    return;
-                };
-                let at = self.is_occupied(segment).then(|| (reads::first_batch(segment), 0));
-                Work { segment, end, live, at, batch: None, moved: Pending::NONE, in_parts: BTreeSet::new() }
-            }
-        };
+        self.cleaner.resume_at = None;
+        let load = self.cleaner.meter.load(now, &self.log);
+        let Some(mut work) = self.next_work(now, load) else { return };
         // Copies take space before they give any back.
-        if work.at.is_some() && self.log.movable() < work.live.min(super::reads::cache::READ_BYTES.into()) {
+        if work.phase != Phase::Retire && self.log.movable() < work.live.min(STEP_ROOM_BYTES) {
             // Another segment may need less, or nothing at all.
             return;
         }
-        let goes_on = match work.at {
-            Some((position, run)) => {
-                self.move_on(now, &mut work, position, run);
-                true
-            }
-            None if !self.is_committed(work.moved) => {
-                // Goes on when what was moved is flushed.
-                self.cleaner.awake = false;
-                true
-            }
-            // Something is left that could not be moved, such as a message that is damaged.
-            None if self.is_occupied(work.segment) => {
-                self.log.not_worth_cleaning(work.segment);
-                false
-            }
-            None => {
-                self.leases.revoke(work.segment);
-                self.log.retire(work.segment);
-                // Nobody is going to look there.
-                self.cache.forget(work.segment);
-                false
+        let bytes = match work.phase {
+            Phase::Sample | Phase::Gather => self.gather_runs(&mut work),
+            Phase::Append => self.append_runs(now, &mut work),
+            Phase::Retire | Phase::Done => {
+                self.retire(&mut work, load);
+                0
             }
         };
-        self.cleaner.work = goes_on.then_some(work);
+        if work.is_optional || !self.log.is_short_of_space() {
+            self.cleaner.not_before =
+                now.tick() + load.pause_ns(bytes, self.cleaner.bytes_per_second, work.is_optional);
+        }
+        self.cleaner.work = (work.phase != Phase::Done).then_some(work);
+    }
+
+    fn is_held(&self, segment: SegmentNo) -> bool {
+        !self.log.is_full() && self.leases.keep(segment)
+    }
+
+    /// What to take a step of now.
+    fn next_work(&mut self, now: &Clock, load: Load) -> Option<Work> {
+        let work = self.cleaner.work.take().filter(|work| work.phase != Phase::Retire || !self.is_held(work.segment));
+        let work = work.filter(|work| !work.is_optional || !self.log.is_full());
+        if work.as_ref().is_some_and(|work| !work.is_optional) {
+            return work;
+        }
+        // The garbage that optional work leaves in its segment is no reason to hurry it.
+        let begun = work.as_ref().map(|work| work.segment).filter(|segment| !self.log.is_to_be_erased(*segment));
+        let candidate = self.log.cleaning_candidate(|segment| Some(segment) == begun || self.is_held(segment));
+        match (work, candidate) {
+            // A segment is not left half moved.
+            (Some(work), Some(_)) => Some(Work { is_optional: false, ..work }),
+            (None, Some(candidate)) => {
+                let phase = if self.is_occupied(candidate.segment) { Phase::Gather } else { Phase::Retire };
+                Some(Work::new(candidate, phase, false))
+            }
+            (Some(work), None) if load == Load::Heavy => {
+                self.cleaner.work = Some(work);
+                self.cleaner.put_off(now.tick() + pace::PERIOD_NS);
+                None
+            }
+            (Some(work), None) => Some(work),
+            (None, None) => self.next_optional(now, load).map(|(candidate, gain)| {
+                Work::new(candidate, if gain == Gain::Order { Phase::Gather } else { Phase::Sample }, true)
+            }),
+        }
+    }
+
+    fn retire(&mut self, work: &mut Work, load: Load) {
+        if !self.is_committed(work.moved) {
+            if load == Load::Idle {
+                // There is no commit to ride along with.
+                self.log.expedite(work.moved);
+            }
+            self.cleaner.awake = false;
+            return;
+        }
+        work.phase = Phase::Done;
+        if self.is_occupied(work.segment) {
+            // Something is left that could not be moved, such as a message that is damaged.
+            return self.log.not_worth_cleaning(work.segment);
+        }
+        self.leases.revoke(work.segment);
+        self.log.retire(work.segment);
+        // Nobody is going to look there.
+        self.cache.forget(work.segment);
     }
 
     /// Has every segment cleaned, whatever that gains. Returns the newest of them.
@@ -154,130 +266,13 @@ impl Store {
         segments.last().copied()
     }
 
+    /// Whether it is moving messages for order or compression alone.
+    #[cfg(test)]
+    pub(crate) fn is_sorting(&self) -> bool {
+        self.cleaner.work.as_ref().is_some_and(|work| work.is_optional && !work.moved.is_none())
+    }
+
     fn is_occupied(&self, segment: SegmentNo) -> bool {
-        self.streams.values().any(|slot| slot.stream.occupied().any(|(occupied, _)| occupied == segment))
+        self.streams.values().any(|slot| slot.stream.occupies(segment))
     }
-
-    /// Moves what is needed of the batches in one chunk, from a run of a batch on.
-    fn move_on(&mut self, now: &Clock, work: &mut Work, mut position: Position, mut first_run: u32) {
-        let mut bytes = 0;
-        while bytes < super::reads::cache::READ_BYTES as usize && position.offset() < work.end {
-            let batch = match work.batch.take().map_or_else(|| self.cache.batch(position, work.end), Ok) {
-                Ok(batch) => batch,
-                Err(Looked::Missing(at, wanted)) => {
-                    if bytes == 0 {
-                        self.cleaner.awake = false;
-                        self.read(at, wanted, Wake::Cleaner);
-                        return;
-                    }
-                    break;
-                }
-                Err(_) => {
-                    // Damage, or the blank rest of a file whose end is not known. The segment stays if anything in it is
-                    // still needed.
-                    work.at = None;
-                    break;
-                }
-            };
-            for index in first_run.. {
-                let Some(outcome) = self.cache.run_of(&batch, position, index) else { break };
-                let (of, run) = match outcome {
-                    Ok(found) => found,
-                    Err(NotMessages { fragment: Some(of), seq }) => {
-                        if work.in_parts.contains(&(of, seq)) {
-                            continue;
-                        }
-                        match self.whole(of, seq, work.segment) {
-                            Whole::Run(run) => {
-                                work.in_parts.insert((of, seq));
-                                (of, run)
-                            }
-                            Whole::Nothing => continue,
-                            Whole::Wait => {
-                                self.cleaner.awake = false;
-                                (work.at, work.batch) = (Some((position, index)), Some(batch));
-                                return;
-                            }
-                        }
-                    }
-                    Err(_) => continue,
-                };
-                if self.may_hold_erased(work.segment, of, &run) {
-                    // Goes on with the next flush.
-                    work.in_parts.retain(|(stream, seq)| *stream != of || run.find(*seq).is_none());
-                    self.cleaner.awake = false;
-                    (work.at, work.batch) = (Some((position, index)), Some(batch));
-                    return;
-                }
-                if let Some(pending) = self.move_run(now, of, &run) {
-                    work.moved = pending;
-                }
-            }
-            first_run = 0;
-            bytes += batch.len();
-            position = Position::new(work.segment, position.offset() + batch.len() as u32);
-            work.at = (position.offset() < work.end).then_some((position, 0));
-        }
-        if !self.log.is_short_of_space() {
-            let rate = self.cleaner.bytes_per_second as i64;
-            self.cleaner.not_before = now.tick() + (bytes as i64).saturating_mul(1_000_000_000) / rate;
-        }
-    }
-
-    /// A message one part of which has been met in a segment.
-    fn whole(&mut self, of: Incarnation, seq: u64, segment: SegmentNo) -> Whole {
-        let stream = self.streams.get(&of).map(|slot| &slot.stream);
-        let here = stream.filter(|stream| stream.segments_of(seq).any(|at| at == segment));
-        let place = here.and_then(|stream| stream.place_of(seq));
-        let Some(place) = place else { return Whole::Nothing };
-        match self.fetch(of, seq, Some(place), None, Wake::Cleaner) {
-            Fetched::Run(run) if run.find(seq).is_some() => Whole::Run(run),
-            Fetched::Run(_) | Fetched::Lost(_) => Whole::Nothing,
-            Fetched::Wait(_) => Whole::Wait,
-        }
-    }
-
-    /// Whether a run has a message that is being erased, and is needed until its removal is committed and accounted for.
-    /// A copy of that would not be overwritten. A disk without room for accounts cannot wait: cleaning has to free that.
-    fn may_hold_erased(&mut self, segment: SegmentNo, of: Incarnation, run: &DecodedRun) -> bool {
-        let is_erased = self.log.is_to_be_erased(segment) && self.log.removal_room() > 0;
-        let Some(slot) = self.streams.get_mut(&of).filter(|_| is_erased) else { return false };
-        let (stream, decider) = (&slot.stream, slot.draft.on(&slot.stream));
-        let mut seqs = (0..).map_while(|index| run.get(index)).map(|(message, _)| message.seq);
-        seqs.any(|seq| !decider.is_live(seq) && stream.is_valid_at(seq, run.position))
-    }
-
-    /// Appends again what is needed of a run, if the stream's index points to it.
-    fn move_run(&mut self, now: &Clock, of: Incarnation, run: &DecodedRun) -> Option<Pending> {
-        let slot = self.streams.get(&of)?;
-        let (mut first, mut last) = (None, None);
-        for index in 0.. {
-            let Some((message, _)) = run.get(index) else { break };
-            if !slot.stream.is_valid_at(message.seq, run.position) {
-                continue;
-            }
-            let first_live = slot.stream.first_seq().min(message.seq);
-            // Between the messages of a moved run there must be none that is needed and lies elsewhere.
-            let before = self.cleaner.last.filter(|(stream, _)| *stream == of);
-            if before.is_none_or(|(_, seq)| slot.stream.next_needed(seq + 1) != Some(message.seq)) {
-                self.log.end_run(of);
-            }
-            self.cleaner.last = Some((of, message.seq));
-            let births = run.births().unwrap_or(std::slice::from_ref(&run.position));
-            first.get_or_insert(message.seq);
-            last = Some((message.seq, self.log.moved(now, of, births, first_live, &message).0));
-        }
-        let (first, (last, pending)) = first.zip(last)?;
-        self.cleaner.copies.push((pending, of, first..=last));
-        Some(pending)
-    }
-}
-
-/// A message in parts that is to be moved.
-enum Whole {
-    Run(Arc<DecodedRun>),
-    /// It is not needed, or damaged.
-    Nothing,
-    /// It is being read.
-    Wait,
 }

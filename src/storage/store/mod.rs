@@ -88,7 +88,7 @@ pub struct Options {
     pub log: crate::storage::log::Options,
     /// Most bytes of what was read or written lately that are kept in memory.
     pub cache_bytes: usize,
-    /// Bytes per second that cleaning may read and write, while there is space.
+    /// Bytes per second that cleaning may read and write, while there is space and the log is busy.
     pub cleaning_bytes_per_second: u64,
 }
 
@@ -199,6 +199,8 @@ struct StreamSlot {
     gathering: Option<Box<reads::Gathering>>,
     /// Messages that may be needed no longer: see `interest.rs`.
     doubtful: Candidates,
+    /// See [`Store::set_compression`].
+    compresses: bool,
 }
 
 #[derive(Debug)]
@@ -507,6 +509,7 @@ impl StreamSlot {
             passed_below: 0,
             gathering: None,
             doubtful: Candidates::default(),
+            compresses: false,
         })
     }
 }

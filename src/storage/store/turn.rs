@@ -124,6 +124,9 @@ impl Store {
 
     /// Takes note of how a request ended.
     pub fn completed(&mut self, now: &Clock, id: RequestId, outcome: Outcome, outlet: &mut impl Outlet) {
+        if self.cleaner.completed(now, id, &outcome) {
+            return;
+        }
         let mut events = Vec::new();
         self.log.completed(now, id, outcome, &mut events);
         for event in events {

@@ -313,7 +313,7 @@ impl Stream {
     }
 
     /// Messages of a range that must stay in the log.
-    fn needed_in(&self, range: RangeInclusive<u64>) -> u64 {
+    pub(crate) fn needed_in(&self, range: RangeInclusive<u64>) -> u64 {
         self.live_in(range.clone()) + self.owed.count(range)
     }
 

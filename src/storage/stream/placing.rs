@@ -1,6 +1,7 @@
 //! What the log tells: runs that lie on disk now, and runs that cleaning has moved.
 
 use super::index::places;
+use super::index::space::Share;
 use super::index::subjects::Subjects;
 use super::*;
 use crate::storage::log::PlacedRun;
@@ -11,6 +12,7 @@ pub(super) struct Piece {
     /// Its number among the pieces.
     pub(super) number: u32,
     pub(super) segment: SegmentNo,
+    /// Bytes of its record, were that plain.
     pub(super) bytes: u32,
 }
 
@@ -52,12 +54,11 @@ impl Stream {
             observer.dead(segment, u64::from(run.content_bytes));
             return false;
         }
-        self.space.add(segment, needed, u64::from(run.content_bytes));
         let count = u64::from(run.count);
+        self.space.add(run, needed.max(count));
         if needed < count {
             // Some have gone since they were written: their sizes are guessed, all the same.
-            let dead = u64::from(run.content_bytes) * (count - needed) / count;
-            self.space.add(segment, count - needed, 0);
+            let dead = u64::from(run.record_bytes()) * (count - needed) / count;
             observer.dead(segment, self.space.take(segment, count - needed, dead));
         }
         true
@@ -65,11 +66,11 @@ impl Stream {
 
     /// A further piece of a message whose first piece is placed: at its first place, or moved there.
     fn place_piece(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
-        let (segment, bytes) = (run.position.segment(), run.content_bytes);
+        let (segment, bytes) = (run.position.segment(), run.record_bytes());
         if !self.is_needed(run.first_seq) {
-            return observer.dead(segment, u64::from(bytes));
+            return observer.dead(segment, u64::from(run.content_bytes));
         }
-        self.space.add(segment, 1, u64::from(bytes));
+        self.space.add(run, 1);
         let pieces = self.pieces.entry(run.first_seq).or_default();
         let piece = Piece { number: run.piece, segment, bytes };
         match pieces.iter_mut().find(|known| known.number == run.piece) {
@@ -96,7 +97,7 @@ impl Stream {
             }
         }
         for (old, count) in left.into_iter().filter(|(_, count)| *count > 0) {
-            let bytes = (u64::from(run.content_bytes) * count).checked_div(needed).unwrap_or(0);
+            let bytes = (u64::from(run.record_bytes()) * count).checked_div(needed).unwrap_or(0);
             observer.dead(old, self.space.take(old, count, bytes));
         }
         if self.occupy(run, observer) {
@@ -104,6 +105,28 @@ impl Stream {
             index.moved(run, self.grain.entry_log_bytes, |range| self.has_placed(range));
             self.index = index;
         }
+    }
+
+    /// Whether it needs anything in a segment.
+    pub(crate) fn occupies(&self, segment: SegmentNo) -> bool {
+        self.shares_from(segment).first().is_some_and(|share| share.segment == segment)
+    }
+
+    /// What it needs of each segment from this one on.
+    pub(crate) fn shares_from(&self, segment: SegmentNo) -> &[Share] {
+        self.space.shares_from(segment)
+    }
+
+    /// The entries of its index from the one that covers `seq` backwards: the first number and the segment of each.
+    pub(crate) fn entries_back(&self, seq: u64) -> impl Iterator<Item = (u64, SegmentNo)> + '_ {
+        self.index.stretches_back(seq).map(|stretch| (stretch.entry.first_seq, stretch.entry.position.segment()))
+    }
+
+    /// Whether all `count` messages of a run with these numbers are needed, and the index points to it in `batch`.
+    pub(crate) fn needs_all(&self, seqs: RangeInclusive<u64>, count: u32, batch: Position) -> bool {
+        self.is_valid_at(*seqs.start(), batch)
+            && self.last_of_entry(*seqs.start()) >= *seqs.end()
+            && self.needed_in(seqs) == u64::from(count)
     }
 
     /// Whether any message of a range is needed and has a place.

@@ -382,6 +382,7 @@ fn all_pieces_of_a_message_are_dead_when_it_goes() {
         last_time: 1,
         count: (last_seq - first_seq + 1) as u32,
         content_bytes: 1_000_000,
+        saved_bytes: 0,
         moved_from,
         piece: 0,
     };

@@ -38,7 +38,7 @@ pub(crate) enum StorageType {
     Memory,
 }
 
-/// How files are compressed: it is accepted and shown, as it changes nothing that clients see.
+/// How messages are compressed on disk. Cleaning does that, some time after they were acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Compression {
@@ -249,6 +249,10 @@ impl StreamConfig {
             accounting: Accounting { fixed, headers_extra, counted: Counted::Parts },
             ..stream::Config::default()
         }
+    }
+
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.compression == Compression::S2
     }
 
     /// Whether two say the same, but for what the server notes in the metadata.

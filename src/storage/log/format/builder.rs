@@ -11,6 +11,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use super::batch::{BATCH_BYTES_MAX, BATCH_HEAD_BYTES, Head, encode_head};
+use super::codec::{self, Compressor};
 use super::fragment::Fragment;
 use super::record::{Before, FragmentNo, RECORD_HEAD_BYTES_MAX, encode};
 use super::run::{ENTRY_BYTES, Kind, PlacedRun, RunEntry, Transaction, TransactionPart};
@@ -63,6 +64,8 @@ struct OpenRun {
     piece: u32,
     count: u32,
     bytes: usize,
+    /// What compression has taken off its records.
+    saved: u32,
     first_seq: u64,
     last_seq: u64,
     first_live: u64,
@@ -126,6 +129,43 @@ impl BatchBuilder {
     pub(crate) fn moved(&mut self, stream: Incarnation, birth: Position, first_live: u64, m: &Message<'_>) -> u32 {
         let class = Class { birth: Some(birth.segment()), ..Class::messages(stream) };
         self.append(class, Some(birth), first_live, m, None)
+    }
+
+    /// Appends a run that cleaning moves as it is: `stored` is its content on disk.
+    pub(crate) fn moved_whole(&mut self, birth: Position, first_live: u64, entry: &RunEntry, stored: &[u8]) {
+        let stream = entry.stream.expect("a run of messages has a stream");
+        self.end_run(stream);
+        let class = Class { birth: Some(birth.segment()), ..Class::messages(stream) };
+        let index = self.run_for(class, entry.first_seq, entry.first_time);
+        let start = self.arena.len();
+        self.arena.extend_from_slice(stored);
+        self.grown(index, start);
+        let run = &mut self.runs[index];
+        (run.birth, run.first_live, run.saved) = (Some(birth), first_live, entry.plain_bytes - entry.bytes);
+        (run.count, run.last_seq, run.last_time) = (entry.count, entry.last_seq, entry.last_time);
+        self.end_run(stream);
+    }
+
+    /// Whether the run that grew last takes no more records because of its size.
+    pub(crate) fn is_run_full(&self) -> bool {
+        self.current.is_some_and(|index| self.runs[index].bytes >= RUN_BYTES)
+    }
+
+    /// Compresses the run that grew last, if that is a gain.
+    ///
+    /// # Panics
+    /// If anything else was appended since it was opened.
+    pub(crate) fn compress_run(&mut self, compressor: &mut Compressor) {
+        let run = &mut self.runs[self.current.expect("a run has grown")];
+        let stretch = &mut self.stretches[run.first_stretch];
+        let start = stretch.start as usize;
+        assert!(run.saved == 0 && start + run.bytes == self.arena.len(), "a run to compress is plain, and the last");
+        let Some(compressed) = compressor.compress(&self.arena[start..]) else { return };
+        self.arena.truncate(start);
+        self.arena.extend_from_slice(&compressed);
+        stretch.end = self.arena.len() as u32;
+        self.contents -= run.bytes.next_multiple_of(ALIGN) - compressed.len().next_multiple_of(ALIGN);
+        (run.saved, run.bytes) = ((run.bytes - compressed.len()) as u32, compressed.len());
     }
 
     /// What comes next of that stream opens another run.
@@ -382,6 +422,7 @@ impl OpenRun {
             piece: 0,
             count: 0,
             bytes: 0,
+            saved: 0,
             first_seq: seq,
             last_seq: seq,
             first_live: 0,
@@ -400,7 +441,7 @@ impl OpenRun {
             (Kind::Messages, true) => seq == self.last_seq,
             _ => true,
         };
-        self.class == *class && follows && !self.commits && self.bytes < RUN_BYTES
+        self.class == *class && follows && !self.commits && self.bytes < RUN_BYTES && self.saved == 0
     }
 
     fn entry(&self, head: &Head, start: u32, content_crc: u32) -> RunEntry {
@@ -411,7 +452,7 @@ impl OpenRun {
             count: self.count,
             offset: head.position.offset() + start,
             bytes: self.bytes as u32,
-            plain_bytes: self.bytes as u32,
+            plain_bytes: self.bytes as u32 + self.saved,
             first_seq: self.first_seq,
             last_seq: self.last_seq,
             first_live: self.first_live,
@@ -421,7 +462,7 @@ impl OpenRun {
             fragment: self.class.fragment,
             piece: self.piece,
             part: self.class.transaction.map(|transaction| TransactionPart { transaction, commits: self.commits }),
-            codec: 0,
+            codec: if self.saved == 0 { codec::PLAIN } else { codec::S2 },
             cipher: 0,
             content_crc,
         }

@@ -91,12 +91,21 @@ pub struct PlacedRun {
     pub last_time: Time,
     /// Records.
     pub count: u32,
-    /// Bytes of its content.
+    /// Bytes of its content on disk.
     pub content_bytes: u32,
+    /// Bytes that compression has taken off its records; zero if it is plain.
+    pub saved_bytes: u32,
     /// For a run that cleaning has moved: where its messages were first.
     pub moved_from: Option<Position>,
     /// Which part of a message it holds, counted from zero; zero for whole ones too.
     pub piece: u32,
+}
+
+impl PlacedRun {
+    /// Bytes of its records, were they plain.
+    pub(crate) fn record_bytes(&self) -> u32 {
+        self.content_bytes + self.saved_bytes
+    }
 }
 
 /// What removing a message needs to know about it, and is not kept in memory for each.
@@ -197,6 +206,7 @@ impl RunEntry {
             last_time: self.last_time,
             count: self.count,
             content_bytes: self.bytes,
+            saved_bytes: self.plain_bytes - self.bytes,
             moved_from: self.birth,
             piece: self.piece,
         })

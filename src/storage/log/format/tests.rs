@@ -8,6 +8,7 @@ use proptest::prelude::*;
 
 use super::batch::{Batch, Expect, Head, Next, Run, parse, parse_index};
 use super::builder::{BatchBuilder, RECORD_BYTES_MAX, RUN_BYTES};
+use super::codec::{Compressor, decompress};
 use super::flaw::{Defect, Flaw};
 use super::fragment::{Assembler, fragments, needs_fragments};
 use super::record::{control_records, messages, records};
@@ -283,6 +284,32 @@ fn the_number_of_records_is_that_of_the_entry() {
     let run = batch.runs().next().expect("three runs");
     let read: Vec<_> = messages_of(&run).map(|m| m.map(|m| m.seq).map_err(|flaw| flaw.defect)).collect();
     assert_eq!(read, [Ok(1), Err(Defect::Order)]);
+}
+
+/// Whatever the bytes behind a sound checksum, they give the announced size or a flaw.
+#[test]
+fn compressed_runs_come_back_and_are_never_believed() {
+    let (mut builder, mut buffer, mut compressor) = (BatchBuilder::default(), AlignedBuf::new(), Compressor::default());
+    let noise: Vec<_> = std::iter::repeat_with(|| fastrand::u8(..)).take(1000).collect();
+    for (of, payload, count) in [(1, &[7; 100][..], 50), (2, &noise, 1)] {
+        for seq in 1..=count {
+            builder.moved(stream(of), Position::new(SegmentNo(1), 4096), 1, &message(seq, payload));
+        }
+        builder.compress_run(&mut compressor);
+    }
+    let sealed = builder.seal(&head(), &mut buffer);
+    assert!(sealed.runs[0].saved_bytes > 4000 && sealed.runs[1].saved_bytes == 0, "{:?}", sealed.runs);
+    let run = parse(&buffer, &expect(&head())).expect("sound").runs().next().expect("two runs");
+    let (content, stored) = (run.content().expect("sound"), run.stored().expect("sound"));
+    assert!(messages(&content, &run.entry).eq((1..=50).map(|seq| Ok(message(seq, &[7; 100])))));
+    for bit in 0..stored.len() * 8 {
+        let mut flipped = stored.to_vec();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(decompress(&run.entry, &flipped).ok().is_none_or(|plain| plain.len() == content.len()));
+        assert!(decompress(&run.entry, &stored[..bit / 8]).is_err());
+    }
+    let huge = RunEntry { plain_bytes: u32::MAX, ..run.entry };
+    assert!(decompress(&huge, &[0xff, 0xff, 0xff, 0xff, 0x0f, 0, 0]).is_err());
 }
 
 #[test]

@@ -11,8 +11,9 @@ use crate::base::clock::Clock;
 use crate::storage::log::checkpoint::CHUNK_BYTES;
 use crate::storage::log::durable::Pending;
 use crate::storage::log::format::builder::{RECORD_BYTES_MAX, RUN_BYTES};
+use crate::storage::log::format::codec::Compressor;
 use crate::storage::log::format::fragment::{fragments, needs_fragments};
-use crate::storage::log::format::run::{Kind, Transaction, TransactionPart, Urgency};
+use crate::storage::log::format::run::{Kind, RunEntry, Transaction, TransactionPart, Urgency};
 use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position};
 use crate::storage::log::message::Message;
 
@@ -41,6 +42,16 @@ pub(crate) struct Control<'a> {
     pub(crate) of: Incarnation,
     pub(crate) kind: Kind,
     pub(crate) content: &'a [u8],
+}
+
+/// Whose messages cleaning moves, and from where.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moved<'a> {
+    pub(crate) stream: Incarnation,
+    /// The batch they come from, or for a message in parts that of each.
+    pub(crate) births: &'a [Position],
+    /// The stream's first sequence number.
+    pub(crate) first_live: u64,
 }
 
 impl Log {
@@ -111,7 +122,8 @@ impl Log {
             let bytes = if needs_fragments(message) {
                 // A run holds parts of one message only.
                 self.open.end_run(stream);
-                let (after, bytes) = self.fragments(now, stream, first_live, &[], next_part(), message);
+                let unmoved = Moved { stream, births: &[], first_live };
+                let (after, bytes) = self.fragments(now, unmoved, next_part(), message, None);
                 self.open.end_run(stream);
                 pending = after;
                 bytes
@@ -125,40 +137,58 @@ impl Log {
         pending
     }
 
-    /// Appends a live message of a segment that is being cleaned. `births` is where it was first: the batch, or for a
-    /// message in parts the batch of each. Goes on when the disk is full.
+    /// Appends live messages of a segment that is being cleaned, as a run of their own: as many as that takes, which is
+    /// returned. Between them there is no other that is needed. One that needs parts comes alone. Goes on when the disk is
+    /// full.
     pub(crate) fn moved(
         &mut self,
         now: &Clock,
-        stream: Incarnation,
-        births: &[Position],
-        first_live: u64,
-        message: &Message<'_>,
-    ) -> (Pending, u32) {
-        let birth = *births.first().expect("a message that is moved lies somewhere");
-        if needs_fragments(message) {
+        moved: Moved<'_>,
+        messages: &[Message<'_>],
+        compressor: Option<&mut Compressor>,
+    ) -> (Pending, usize) {
+        let Moved { stream, births, first_live } = moved;
+        if let [message] = messages
+            && needs_fragments(message)
+        {
             let part = TransactionPart { transaction: self.new_transaction(), commits: true };
-            return self.fragments(now, stream, first_live, births, part, message);
+            return (self.fragments(now, moved, part, message, compressor).0, 1);
         }
-        let bytes = self.open.moved(stream, birth, first_live, message);
-        (self.appended(now, Urgency::RideAlong), bytes)
+        self.open.end_run(stream);
+        let mut taken = 0;
+        while taken < messages.len() && !self.open.is_run_full() {
+            self.open.moved(stream, births[0], first_live, &messages[taken]);
+            taken += 1;
+        }
+        if let Some(compressor) = compressor {
+            self.open.compress_run(compressor);
+        }
+        (self.appended(now, Urgency::RideAlong), taken)
+    }
+
+    /// As [`Log::moved`], for a run of which all is needed: `stored` is its content on disk.
+    pub(crate) fn moved_whole(&mut self, now: &Clock, moved: Moved<'_>, entry: &RunEntry, stored: &[u8]) -> Pending {
+        self.open.moved_whole(moved.births[0], moved.first_live, entry, stored);
+        self.appended(now, Urgency::RideAlong)
     }
 
     /// Appends a message in parts. Those of one that is moved have births, and ride along.
     fn fragments(
         &mut self,
         now: &Clock,
-        stream: Incarnation,
-        first_live: u64,
-        births: &[Position],
+        Moved { stream, births, first_live }: Moved<'_>,
         part: TransactionPart,
         message: &Message<'_>,
+        mut compressor: Option<&mut Compressor>,
     ) -> (Pending, u32) {
         let urgency = if births.is_empty() { Urgency::Now } else { Urgency::RideAlong };
         let (mut pending, mut bytes) = (self.pending(), 0);
         for (index, fragment) in fragments(message).enumerate() {
             let birth = births.get(index).copied();
             bytes += self.open.fragment(stream, first_live, birth, part, &fragment);
+            if let Some(compressor) = &mut compressor {
+                self.open.compress_run(compressor);
+            }
             pending = self.appended(now, urgency);
         }
         (pending, bytes)

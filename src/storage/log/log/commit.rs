@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{BATCH_BYTES, Event, Log, RETRY_NS};
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Tick};
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::checkpoint::chunks;
 use crate::storage::log::clean::is_retired;
@@ -80,6 +80,7 @@ impl ClosedBatch {
 #[derive(Debug)]
 pub(super) struct Commit {
     pub(super) id: RequestId,
+    began: Tick,
     pub(super) batches: Vec<(EncodedBatch, Option<Pending>)>,
     /// It begins a segment.
     pub(super) fresh: bool,
@@ -186,7 +187,7 @@ impl Log {
         let id = self.request_id();
         // Segments with erased messages end early, so that cleaning can move the rest and overwrite the file.
         let seals = !fresh && (erase || self.to_seal == Some(after.segment));
-        let mut commit = Commit { id, batches: Vec::new(), fresh, seals, after };
+        let mut commit = Commit { id, began: now.tick(), batches: Vec::new(), fresh, seals, after };
         let mut bytes = 0;
         while let Some(closed) = self.closed.pop_front() {
             let need = closed.bytes();
@@ -353,7 +354,9 @@ impl Log {
         segment.end = self.tail.end;
         segment.sealed = commit.seals;
         self.commit_bytes = (7 * self.commit_bytes + written) / 8;
-        self.checkpoints.flushed(written, &runs);
+        let saved = self.count_written(written, &runs, now.tick() - commit.began);
+        // What a start has to replay takes its time by the plain size.
+        self.checkpoints.flushed(written + saved, &runs);
         self.note_activity(now, written, &runs);
         self.recycle_retired(events);
         let segments = || {

@@ -86,6 +86,16 @@ impl Log {
         self.idleness.removed = u64::MAX;
     }
 
+    /// Whether users write much, or have done so lately.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.idleness.is_busy()
+    }
+
+    /// Whether it is idle and tidies up.
+    pub(crate) fn is_tidying_up(&self) -> bool {
+        self.idleness.tidying.is_some()
+    }
+
     /// Takes note of a commit of so many bytes, with these runs.
     pub(super) fn note_activity(&mut self, now: &Clock, written: u64, runs: &[PlacedRun]) {
         let idleness = &mut self.idleness;

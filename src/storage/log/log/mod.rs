@@ -35,6 +35,7 @@ mod idle;
 mod space;
 #[cfg(test)]
 mod tests;
+mod written;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -43,15 +44,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::append::RecordBytes;
-pub(crate) use self::append::{Control, Entry};
+pub(crate) use self::append::{Control, Entry, Moved};
 use self::commit::{Body, ClosedBatch, Commit, Tail};
 use self::erase::Erasures;
 use self::garbage::Usage;
 use self::idle::Idleness;
+pub use self::written::Written;
 use super::aligned::AlignedBuf;
 use super::checkpoint::Checkpoints;
 use super::durable::{Durable, Pending};
-use super::format::batch::Next;
+use super::format::batch::{Expect, Next};
 use super::format::builder::BatchBuilder;
 use super::format::run::{PlacedRun, RIDE_ALONG_NS, Transaction, TransactionPart, Urgency};
 use super::format::segment::{Footer, StoreId};
@@ -158,6 +160,8 @@ pub struct Log {
     last_commit: Tick,
     /// A moving average of commits.
     commit_bytes: u64,
+    written: Written,
+    publishing_ns: i64,
     pub(super) segments: Segments,
     /// No segment is open for writing: at the beginning, after a seal and after a fault. The next commit begins one.
     between_segments: bool,
@@ -290,6 +294,8 @@ impl Log {
             marked: from.next.batch == BatchNo(1),
             last_commit: Tick::MIN,
             commit_bytes: 0,
+            written: Written::default(),
+            publishing_ns: 0,
             segments: from.segments,
             between_segments: from.between_segments,
             to_seal: None,
@@ -324,6 +330,11 @@ impl Log {
     #[must_use]
     pub(crate) fn id(&self) -> LogId {
         self.id
+    }
+
+    /// What a batch that is read at that place has to be.
+    pub(crate) fn expect(&self, position: Position) -> Expect {
+        Expect { log: self.id, store_tag: self.store.tag(), position, next: None }
     }
 
     /// A number that no stream of this log has had.

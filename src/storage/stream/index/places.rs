@@ -2,7 +2,7 @@
 //!
 //! An entry says: from this number and time on, up to the next entry, messages lie in this segment, in runs from this
 //! batch onwards. There is an entry per stream and 64 KiB of log, whatever the size of messages and commits, and one at
-//! least per segment. An entry costs 24 bytes, in chunks of 256; a stream with several subjects pays 8 more for a mask
+//! least per segment and per compressed run. An entry costs 24 bytes, in chunks of 256; a stream with several subjects pays 8 more for a mask
 //! that tells which subjects cannot be there.
 //!
 //! Messages are first written in order, so entries are added at the end. When cleaning moves a run, the stretch it
@@ -141,7 +141,9 @@ impl Index {
         let before = self.place_of(first);
         mask |= before.map_or(0, |place| self.mask(place));
         let joins = self.moving.is_some_and(|(position, upto)| {
-            is_near(position, run.position, grain)
+            // Whoever reads all messages of an entry at once would get many times as much.
+            run.saved_bytes == 0
+                && is_near(position, run.position, grain)
                 && before.is_some_and(|place| self.entry(place).position == position)
                 && (upto + 1 >= first || !is_needed(upto + 1..=first - 1))
         });
@@ -327,6 +329,10 @@ impl Index {
         }
         if part.entries.is_empty() {
             self.chunks.remove(chunk);
+        } else if part.entries.len() * 4 <= part.entries.capacity() {
+            // Sorting leaves few entries of many.
+            part.entries.shrink_to(part.entries.len() * 2);
+            part.masks.shrink_to(part.masks.len() * 2);
         }
     }
 

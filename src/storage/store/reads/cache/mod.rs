@@ -135,8 +135,6 @@ pub(in crate::storage::store) struct Cache {
     log: LogId,
     store_tag: u64,
     entries: Entries,
-    /// The batch that cleaning goes through, which need not be in the cache.
-    cleaned: Option<(Position, Arc<BatchIndex>)>,
     /// Ends of extents that readers have come to and that lead on.
     leads: Vec<Position>,
     /// Streams whose subjects may not be stored as they would be now.
@@ -157,7 +155,6 @@ impl Cache {
             log,
             store_tag,
             entries: Entries::new(bytes_max),
-            cleaned: None,
             leads: Vec::new(),
             accounting: HashMap::new(),
             hits: 0,
@@ -424,32 +421,6 @@ impl Cache {
         Ok(joined.freeze())
     }
 
-    /// Decodes the run of messages at a place of a batch's index, for cleaning. `None` if there are no more; an error
-    /// for one that holds no messages, cannot be read, or is not the first part of its message.
-    pub(in crate::storage::store) fn run_of(
-        &mut self,
-        batch: &Bytes,
-        position: Position,
-        place: u32,
-    ) -> Option<Result<(Incarnation, Arc<DecodedRun>), NotMessages>> {
-        if place == 0 || self.cleaned.as_ref().is_none_or(|(at, _)| *at != position) {
-            self.cleaned = Some((position, self.index_of(position, batch).ok()?));
-        }
-        let (_, index) = self.cleaned.as_ref()?;
-        let batch_of = Batch::of(index.summary, batch);
-        let Some(run) = batch_of.run(place) else {
-            return (place < batch_of.places()).then_some(Err(NotMessages { fragment: None, seq: 0 }));
-        };
-        let (Kind::Messages, Some(stream), false) = (run.entry.kind, run.entry.stream, run.entry.fragment) else {
-            return Some(Err(NotMessages {
-                fragment: run.entry.stream.filter(|_| run.entry.fragment),
-                seq: run.entry.first_seq,
-            }));
-        };
-        let decoded = self.decode(&run, position, batch);
-        Some(decoded.map(|run| (stream, Arc::new(run))).map_err(|_| NotMessages { fragment: None, seq: 0 }))
-    }
-
     fn expect(&self, position: Position) -> Expect {
         Expect { log: self.log, store_tag: self.store_tag, position, next: None }
     }
@@ -469,15 +440,6 @@ impl Cache {
     pub(in crate::storage::store) fn clear(&mut self) {
         self.entries = Entries::new(self.entries.limit);
     }
-}
-
-/// A run that cleaning does not move as such.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::storage::store) struct NotMessages {
-    /// The stream, if it is a part of a message.
-    pub(in crate::storage::store) fragment: Option<Incarnation>,
-    /// The number of that message.
-    pub(in crate::storage::store) seq: u64,
 }
 
 const _: () = assert!(RECORD_BYTES_MAX <= READ_BYTES as usize);

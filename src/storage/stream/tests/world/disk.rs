@@ -270,6 +270,7 @@ fn runs(written: &Written) -> Vec<PlacedRun> {
             last_time: run.records[run.records.len() - 1].stored.time,
             count: run.records.len() as u32,
             content_bytes: run.records.iter().map(Record::bytes).sum(),
+            saved_bytes: 0,
             moved_from: run.moved_from,
             piece: 0,
         })

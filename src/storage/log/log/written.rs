@@ -1,0 +1,50 @@
+//! What a log has written since it was opened.
+
+use super::Log;
+use crate::storage::log::format::run::{Kind, PlacedRun};
+
+/// What the core spends on a commit of new messages beside the wait for it, roughly: for each, and for each byte.
+const COMMIT_NS: i64 = 100_000;
+const BYTE_NS: i64 = 2;
+
+/// Bytes of the commits of a log. Write amplification is `all` divided by `fresh`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Written {
+    /// Records of new messages.
+    pub fresh: u64,
+    /// Records that cleaning has moved, as they lie on disk.
+    pub moved: u64,
+    /// What compression has taken off those.
+    pub saved: u64,
+    /// All batches, with their heads, control records, checkpoints and padding. Zeros that prepare a file do not count.
+    pub all: u64,
+}
+
+impl Log {
+    /// What it has written since it was opened.
+    #[must_use]
+    pub fn written(&self) -> Written {
+        self.written
+    }
+
+    /// The time that commits of new messages have taken since it was opened.
+    pub(crate) fn publishing_ns(&self) -> i64 {
+        self.publishing_ns
+    }
+
+    /// Counts a commit of so many bytes that has taken so long. Returns the bytes that compression has saved in it.
+    pub(super) fn count_written(&mut self, bytes: u64, runs: &[PlacedRun], took_ns: i64) -> u64 {
+        let before = self.written;
+        self.written.all += bytes;
+        for run in runs.iter().filter(|run| run.kind == Kind::Messages) {
+            let count = if run.moved_from.is_some() { &mut self.written.moved } else { &mut self.written.fresh };
+            *count += u64::from(run.content_bytes);
+            self.written.saved += u64::from(run.saved_bytes);
+        }
+        let fresh = (self.written.fresh - before.fresh) as i64;
+        if fresh > 0 {
+            self.publishing_ns += took_ns + COMMIT_NS + fresh * BYTE_NS;
+        }
+        self.written.saved - before.saved
+    }
+}

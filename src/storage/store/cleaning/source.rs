@@ -1,0 +1,103 @@
+//! Reading the segment that is cleaned, batch by batch. The reads pass the cache by: nobody else wants those bytes.
+
+use std::task::Poll;
+
+use bytes::Bytes;
+
+use crate::storage::log::{
+    BLOCK_BYTES, Defect, Flaw, Outcome, Position, RequestId, SegmentNo, Summary, parse, parse_index,
+};
+use crate::storage::store::reads::cache::Looked;
+use crate::storage::store::{Store, Wake, reads};
+
+/// Bytes of a read.
+const READ_BYTES: u32 = 1 << 20;
+
+/// How far a segment has been read.
+#[derive(Debug)]
+pub(super) struct Source {
+    /// The next batch to be looked at; `None` when all are.
+    at: Option<Position>,
+    /// The place in its index of the next run.
+    pub(super) run: u32,
+    /// What has been read from there on.
+    read: Bytes,
+    reading: Option<RequestId>,
+    /// A read has failed. The rest is read as readers do it, who tell of that and get around bad sectors.
+    has_failed: bool,
+}
+
+impl Source {
+    pub(super) fn new(segment: SegmentNo) -> Self {
+        Self { at: Some(reads::first_batch(segment)), run: 0, read: Bytes::new(), reading: None, has_failed: false }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.at.is_none()
+    }
+
+    /// Goes on behind the next batch, which has so many bytes.
+    pub(super) fn advance(&mut self, bytes: u32) {
+        self.at = self.at.map(|at| Position::new(at.segment(), at.offset() + bytes));
+        self.read = self.read.slice(self.read.len().min(bytes as usize)..);
+        self.run = 0;
+    }
+
+    /// Takes the outcome of a request. Returns whether that was its read.
+    pub(super) fn completed(&mut self, id: RequestId, outcome: &Outcome) -> bool {
+        if self.reading.take_if(|reading| *reading == id).is_none() {
+            return false;
+        }
+        match outcome {
+            Outcome::Read(more) if !more.is_empty() && more.len().is_multiple_of(BLOCK_BYTES) => {
+                self.read = if self.read.is_empty() { more.clone() } else { [&self.read[..], more].concat().into() };
+            }
+            _ => self.has_failed = true,
+        }
+        true
+    }
+}
+
+impl Store {
+    /// The next batch of a source. There is none behind damage, or in the blank rest of a file whose end is not known.
+    /// While it is being read the cleaner may sleep.
+    pub(super) fn next_batch(&mut self, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
+        let batch = source.at.map_or(Poll::Ready(None), |at| self.batch_at(at, source));
+        if matches!(batch, Poll::Ready(None)) {
+            (source.at, source.read) = (None, Bytes::new());
+        }
+        batch
+    }
+
+    fn batch_at(&mut self, at: Position, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
+        if source.reading.is_some() {
+            return Poll::Pending;
+        }
+        let Some(end) = self.log.segment_end(at.segment()).filter(|end| at.offset() < *end) else {
+            return Poll::Ready(None);
+        };
+        let expect = self.log.expect(at);
+        if source.has_failed {
+            return match self.cache.batch(at, end) {
+                Ok(bytes) => Poll::Ready(parse(&bytes, &expect).ok().map(|batch| (batch.summary(), bytes.clone()))),
+                Err(Looked::Missing(at, bytes)) => {
+                    self.read(at, bytes, Wake::Cleaner);
+                    Poll::Pending
+                }
+                Err(_) => Poll::Ready(None),
+            };
+        }
+        let there = source.read.len() as u32;
+        let needed = match parse_index(&source.read, &expect) {
+            Ok(batch) if batch.bytes() <= there => return Poll::Ready(Some((batch.summary(), source.read.clone()))),
+            Ok(batch) => batch.bytes(),
+            Err(Flaw { defect: Defect::Short { needed, .. }, .. }) => needed.next_multiple_of(BLOCK_BYTES as u32),
+            Err(_) => return Poll::Ready(None),
+        };
+        if needed <= end - at.offset() {
+            let from = Position::new(at.segment(), at.offset() + there);
+            source.reading = self.log.read(from, READ_BYTES.max(needed - there), &mut self.requests);
+        }
+        if source.reading.is_some() { Poll::Pending } else { Poll::Ready(None) }
+    }
+}
