@@ -36,6 +36,7 @@ impl World {
         self.store = store;
         assert_eq!(report, again, "{}: opening twice", self.context);
         assert_eq!(found, self.describe(), "{}: opening twice", self.context);
+        self.compress_again();
         report
     }
 
@@ -46,7 +47,13 @@ impl World {
         let Opened { store, report } =
             store.drop_uncommitted(&mut self.disk, &Clock::at(self.now), STORE, self.options);
         self.store = store;
+        self.compress_again();
         report
+    }
+
+    /// As a face does after an opening.
+    fn compress_again(&mut self) {
+        self.streams.iter().for_each(|stream| self.store.set_compression(stream.of, self.compresses));
     }
 
     /// Cleans all segments. Returns whether they have all gone: one with damaged messages stays.

@@ -7,7 +7,7 @@
 //! told. Every opening is done twice, and must find the same. After a crash all segments are cleaned, and another crash
 //! follows. Some lives end with an election instead, which drops what is not committed from the running streams and holds
 //! the rest against a second copy. `losses` has single cases of torn batches, shortened files and lost configurations,
-//! `space` of full disks.
+//! `sorting` of cleaning for order and compression, `space` of full disks.
 //!
 //! What they check after each crash:
 //!
@@ -28,6 +28,7 @@ pub(super) mod disk;
 mod log;
 mod losses;
 mod retention;
+mod sorting;
 mod space;
 mod store;
 mod stream;

@@ -40,6 +40,8 @@ pub(super) struct World {
     pub(super) face: Face,
     pub(super) now: Time,
     pub(super) streams: Vec<StreamUnderTest>,
+    /// Cleaning compresses them: with each second seed.
+    pub(super) compresses: bool,
     /// A write has broken off: only a crash can follow.
     pub(super) is_torn: bool,
     /// Streams that have lost messages.
@@ -74,6 +76,7 @@ impl World {
             face: Face::default(),
             now: 1_000,
             streams: Vec::new(),
+            compresses: seed % 2 == 1,
             is_torn: false,
             has_lost: BTreeSet::new(),
             refused: 0,
@@ -94,6 +97,7 @@ impl World {
         };
         config.validate().expect("a sound configuration");
         let (of, created) = self.store.create_stream(&Clock::at(self.now), config.clone(), b"meta");
+        self.store.set_compression(of, self.compresses);
         let model = Model::new(config);
         self.streams.push(StreamUnderTest {
             of,
@@ -329,6 +333,8 @@ impl World {
         let mut requests = Vec::new();
         let next = self.store.turn(&Clock::at(self.now), &mut self.face, &mut requests);
         self.disk.submit(&mut requests);
+        let is_allowed = self.disk.allows_compression || self.store.log().written().saved == 0;
+        assert!(is_allowed, "{}: a compressed run in the earlier format", self.context);
         self.note_deliveries();
         self.note_acknowledged();
         next
