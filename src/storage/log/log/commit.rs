@@ -26,8 +26,8 @@ const COMMIT_BATCHES: usize = 512;
 const SEAL_ROOM: usize = BLOCK_BYTES;
 /// A batch that is to fill its segment is closed so far before the end: its last record goes beyond that.
 const LAST_RECORD_ROOM: usize = 80 << 10;
-/// And is at least so large.
-const FILLING_BYTES_MIN: usize = 32 << 10;
+/// And is at least so large: an entry of a stream's index must not reach across a batch that ends within a transaction.
+pub(crate) const FILLING_BYTES_MIN: usize = 64 << 10;
 /// Builders and buffers kept for the next commits.
 const KEPT_BUFFERS: usize = 16;
 

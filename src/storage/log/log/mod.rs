@@ -45,6 +45,7 @@ use bytes::Bytes;
 
 pub use self::append::RecordBytes;
 pub(crate) use self::append::{Control, Entry, Moved};
+pub(crate) use self::commit::FILLING_BYTES_MIN;
 use self::commit::{Body, ClosedBatch, Commit, Tail};
 use self::erase::Erasures;
 use self::garbage::Usage;

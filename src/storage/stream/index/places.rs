@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use crate::storage::log::format::varint::{Reader, put, put_signed};
-use crate::storage::log::log::BATCH_BYTES;
+use crate::storage::log::log::FILLING_BYTES_MIN;
 use crate::storage::log::{PlacedRun, Position, Time};
 use crate::storage::stream::Flaw;
 
@@ -35,7 +35,7 @@ pub(crate) const ENTRY_LOG_BYTES: u32 = 64 << 10;
 /// index, and no entry reaches across a torn one: a transaction is split only where a batch is full, so the next batch
 /// begins too far away to join an earlier entry.
 pub(crate) fn entry_covers(entry: Position, batch: Position) -> bool {
-    const { assert!(ENTRY_LOG_BYTES as usize <= BATCH_BYTES) };
+    const { assert!(ENTRY_LOG_BYTES as usize <= FILLING_BYTES_MIN) };
     is_near(entry, batch, ENTRY_LOG_BYTES)
 }
 
