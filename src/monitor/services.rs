@@ -2,6 +2,7 @@
 
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::snapshot::{Opaque, ShardSnapshot};
+use crate::storage::log::Written;
 use crate::storage::store::CacheFigures;
 use crate::streaming::snapshot::StreamingSnapshot;
 
@@ -19,6 +20,7 @@ pub(crate) struct ServiceWant {
 pub(crate) struct ServiceReport {
     /// Of each log.
     pub(crate) caches: Vec<CacheFigures>,
+    pub(crate) written: Vec<Written>,
     /// NATS Streaming, if wanted.
     pub(crate) streaming: Option<StreamingSnapshot>,
     /// JetStream, if wanted.

@@ -52,7 +52,8 @@ fn shrinks(key: Option<&str>, by_update: bool, formats: [u64; 2]) {
     if key.is_some() {
         server.restart_same_port();
     }
-    wait_until("most of the stream is compressed", PATIENCE, || format() == formats[1]);
+    let saved = || server.get_json("/varz")["leat"]["store"]["compression_saved_bytes"].as_u64();
+    wait_until("half of the stream is compressed", PATIENCE, || saved() > Some(2 << 20));
     assert_eq!(format(), formats[1]);
     server.restart_same_port();
     with_client(&server, async |js| {

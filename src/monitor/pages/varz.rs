@@ -16,6 +16,7 @@ use crate::monitor::text::elapsed;
 use crate::monitor::{Facts, ServiceReport};
 use crate::shard::memory::{Figures, Use};
 use crate::shard::snapshot::{ConnKind, Counters, Flow, PerKind, ShardSnapshot, Want};
+use crate::storage::log::Written;
 
 /// What `/varz` needs to know about this process and its HTTP requests.
 pub(crate) struct Surroundings {
@@ -192,6 +193,12 @@ struct Leat<'a> {
 struct Store {
     cache_hits: u64,
     cache_misses: u64,
+    /// See [`Written`].
+    published_bytes: u64,
+    moved_bytes: u64,
+    compression_saved_bytes: u64,
+    written_bytes: u64,
+    write_amplification: f64,
 }
 
 impl Store {
@@ -199,9 +206,16 @@ impl Store {
         let reports = || shards.iter().filter_map(ServiceReport::of);
         let caches = || reports().flat_map(|report| &report.caches);
         reports().next()?;
+        let sum = |count: fn(&Written) -> u64| reports().flat_map(|report| &report.written).map(count).sum::<u64>();
+        let (published_bytes, written_bytes) = (sum(|written| written.fresh), sum(|written| written.all));
         Some(Self {
             cache_hits: caches().map(|cache| cache.hits).sum(),
             cache_misses: caches().map(|cache| cache.misses).sum(),
+            published_bytes,
+            moved_bytes: sum(|written| written.moved),
+            compression_saved_bytes: sum(|written| written.saved),
+            written_bytes,
+            write_amplification: if published_bytes == 0 { 0.0 } else { written_bytes as f64 / published_bytes as f64 },
         })
     }
 }

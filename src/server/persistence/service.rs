@@ -203,6 +203,12 @@ impl Persistence {
         let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());
         let jetstream = jetstream.map(|(jetstream, want)| jetstream.snapshot(now, &mut self.logs, want));
         let caches = self.logs.iter().map(|log| log.store.cache_figures()).collect();
-        ServiceReport { caches, streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)), jetstream }
+        let written = self.logs.iter().map(|log| log.store.log().written()).collect();
+        ServiceReport {
+            caches,
+            written,
+            streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)),
+            jetstream,
+        }
     }
 }
