@@ -23,7 +23,7 @@ fn with_client(server: &Server, body: impl AsyncFnOnce(Context)) {
     runtime.block_on(async { tokio::time::timeout(PATIENCE, body).await.expect("the test should end in time") });
 }
 
-/// Compression is there from the beginning, or comes by an update. An encrypted store is killed before it has had time.
+/// Compression is there from the beginning, or comes by an update. The server is killed before the first message.
 fn shrinks(key: Option<&str>, by_update: bool, formats: [u64; 2]) {
     let config = Config::new("");
     let store = config.dir.path().join("store");
@@ -32,10 +32,13 @@ fn shrinks(key: Option<&str>, by_update: bool, formats: [u64; 2]) {
     let format =
         || serde_json::from_slice::<Value>(&fs::read(store.join("store.json")).unwrap()).unwrap()["format"].clone();
     let mut server = config.server().shards(1).monitor().start();
+    let plain = stream::Config { name: "LOG".into(), ..Default::default() };
+    let compressed = stream::Config { compression: Some(stream::Compression::S2), ..plain.clone() };
     with_client(&server, async |js| {
-        let plain = stream::Config { name: "LOG".into(), ..Default::default() };
-        let compressed = stream::Config { compression: Some(stream::Compression::S2), ..plain.clone() };
         js.create_stream(if by_update { plain } else { compressed.clone() }).await.unwrap();
+    });
+    server.restart_same_port();
+    with_client(&server, async |js| {
         assert_eq!(format(), formats[0]);
         let mut acks = Vec::new();
         for seq in 1..=MESSAGES {
@@ -49,9 +52,6 @@ fn shrinks(key: Option<&str>, by_update: bool, formats: [u64; 2]) {
             js.update_stream(compressed).await.unwrap();
         }
     });
-    if key.is_some() {
-        server.restart_same_port();
-    }
     let saved = || server.get_json("/varz")["leat"]["store"]["compression_saved_bytes"].as_u64();
     wait_until("half of the stream is compressed", PATIENCE, || saved() > Some(2 << 20));
     assert_eq!(format(), formats[1]);
