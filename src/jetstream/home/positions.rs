@@ -113,21 +113,14 @@ impl Positions {
 
     /// Removes the notes of an origin that is retired.
     pub(super) fn forget(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
-        for kind in [ORIGIN, CONSUMERS] {
+        for kind in [ORIGIN, CONSUMERS, POSITION] {
             self.0.write(context, of, &name(kind, key), None);
         }
     }
 
-    /// Removes the notes of a stream, but for those of the origins that it copies and the consumers of retired ones.
-    pub(super) fn retain(
-        &self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        is_copied: impl Fn(u64) -> bool,
-        is_retired: impl Fn(u64) -> bool,
-    ) {
-        let is_kept = |(kind, key)| is_copied(key) || kind != POSITION && is_retired(key);
-        self.0.retain(context, of, |name| parse_name(name).is_some_and(is_kept));
+    /// Removes the notes of a stream, but for those of the origins whose keys `keeps` accepts.
+    pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keeps: impl Fn(u64) -> bool) {
+        self.0.retain(context, of, |name| parse_name(name).is_some_and(|(_, key)| keeps(key)));
     }
 }
 

@@ -278,7 +278,7 @@ impl Home {
         entry.schedules.set_timer(&mut self.leader.timers, of, None);
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
-        self.positions.retain(context, of, |_| false, |_| false);
+        self.positions.retain(context, of, |_| false);
         if let Some(account) = entry.account {
             self.ignore(context, account, of, &entry.config.subjects, &[]);
             if let Some(names) = self.names.get_mut(&account) {

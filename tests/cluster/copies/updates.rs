@@ -51,10 +51,12 @@ fn sources_that_are_merged_or_come_back_lose_nothing() {
 fn removed_sources_hold_messages_until_all_others_have_joined() {
     let source = |name: &&str| match *name {
         "C" => external("O", &json!({"consumer": {"name": "C", "deliver_subject": "to.copy"}})),
+        "mistyped" => json!({"name": "O", "external": {"api": "$JS.orign.API"}}),
         filter => external("O", &json!({"filter_subject": filter})),
     };
     let config = |names: &[&str]| json!({"name": "C", "sources": names.iter().map(source).collect::<Vec<_>>()});
-    let rounds: [&[&[&str]]; 3] = [&[&["O.a.1", "O.b.1", "O.*.*"], &["O.*.*"]], &[&["O.>"], &["O.*.1"]], &[&["C"]]];
+    let rounds: [&[&[&str]]; 4] =
+        [&[&["mistyped"]], &[&["O.a.1", "O.b.1", "O.*.*"], &["O.*.*"]], &[&["O.>"], &["O.*.1"]], &[&["C"]]];
     side_by_side(rounds, |updates| {
         let mut pair = Pair::start(LEAT_FROM_LEAT);
         pair.origin.create("O", "interest");
@@ -68,10 +70,12 @@ fn removed_sources_hold_messages_until_all_others_have_joined() {
         }
         pair.copier.restart(libc::SIGKILL);
         pair.reconnect();
-        if updates[0] == ["C"] {
-            pair.copier.await_that("C", "misses its consumer", |copier| {
-                copier.origins("C")[0]["error"].to_string().contains("does not answer")
-            });
+        if let [["C" | "mistyped"]] = updates {
+            pair.copier.await_that("C", "cannot join", |copier| !copier.origins("C")[0]["error"].is_null());
+        }
+        if updates[0] == ["mistyped"] {
+            pair.copier.api.expect("STREAM.UPDATE.C", &config(&["O.>"]));
+        } else if updates[0] == ["C"] {
             let config = json!({
                 "durable_name": "C", "deliver_subject": "to.copy", "ack_policy": "flow_control", "flow_control": true,
                 "idle_heartbeat": 1_000_000_000,

@@ -2,7 +2,8 @@
 //!
 //! A source that an update removes or changes is *retired*: its sourcer stays under its key, also across restarts, until it
 //! has deleted its consumers. It begins with that when all sources of the same origin have joined, since any of them may
-//! want what those consumers hold. A source that comes back before takes its consumers again.
+//! want what those consumers hold. So may a source of that name under another prefix, until it has once reached its origin.
+//! A source that comes back before takes its consumers and its position again.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -39,6 +40,8 @@ pub(in crate::jetstream::home) struct Sourcers {
     pub(in crate::jetstream::home) shared_subjects: HashSet<String>,
     /// By the full name of the stream that they copy.
     groups: HashMap<String, Group>,
+    /// By the plain name of the stream that they copy: the sourcers that are not retired and have never reached it.
+    unreached: HashMap<String, HashSet<u64>>,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
 }
@@ -155,17 +158,19 @@ impl Sourcers {
             let (is_new, has_twin) = (predecessor.is_none(), twins.contains(&(origin.full_name(), origin.way())));
             let predecessor = predecessor.filter(|old| consumer_of(&old.origin) == consumer_of(origin));
             let mut saved = recall(context, home, owner, origin, key, counts.as_ref());
-            if let Some(retired) = self.remove(context, home, key) {
-                saved.consumers = retired.consumers;
-            }
+            let retired = self.remove(context, home, key);
+            let has_come_back = retired.is_some();
+            saved = retired.unwrap_or(saved);
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
             // Nor can a new source tell its copies from those that an earlier Leat has made for its twin.
-            if !is_found && (origin.consumer.is_some() && predecessor.is_none() || is_new && has_twin) {
-                saved.position = Position::default();
-            } else if !is_new {
-                let same = predecessor.filter(|old| old.origin.filters() == origin.filters());
-                saved.position = same.map_or_else(unknown, |old| old.position);
-            }
+            let begins_anew = !is_found && (origin.consumer.is_some() && predecessor.is_none() || is_new && has_twin);
+            saved.position = match predecessor.filter(|old| old.origin.filters() == origin.filters()) {
+                Some(old) => old.position,
+                None if has_come_back => saved.position,
+                None if begins_anew => Position::default(),
+                None if is_new => saved.position,
+                None => unknown(),
+            };
             saved.position = self.restored.remove(&key).unwrap_or(saved.position);
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
@@ -186,8 +191,7 @@ impl Sourcers {
             self.carry_out(context, home, key);
         }
         self.regroup(context, home);
-        let is_retired = |key| self.retired.contains(&key);
-        home.positions.retain(context, home.of, |key| origins.contains_key(&key), is_retired);
+        home.positions.retain(context, home.of, |key| self.by_key.contains_key(&key));
     }
 
     /// Carries out what a copier has asked for. Returns the number up to which a mirror is to skip.
@@ -204,12 +208,17 @@ impl Sourcers {
             self.remove(context, home, key);
             home.positions.forget(context, home.of, key);
         } else if outcome.has_joined || outcome.needs_room {
-            let group = self.groups.get_mut(&*sourcer.copier.origin().full_name()).expect("each sourcer has its group");
+            let origin = sourcer.copier.origin();
+            let group = self.groups.get_mut(&*origin.full_name()).expect("each sourcer has its group");
             group.unjoined -= usize::from(outcome.has_joined);
-            if group.unjoined == 0 || outcome.needs_room {
-                for key in group.keys.clone() {
-                    self.allow_deletions(context, home, key, true);
-                }
+            let mut concerned = if group.unjoined == 0 || outcome.needs_room { group.keys.clone() } else { Vec::new() };
+            let (name, unreached) = (origin.name.clone(), self.unreached.get_mut(&origin.name));
+            if outcome.has_joined && unreached.is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
+                concerned.extend(self.retired.iter().filter(|key| self.by_key[*key].copier.origin().name == name));
+            }
+            for key in concerned {
+                let are_allowed = outcome.needs_room || self.may_delete(key);
+                self.allow_deletions(context, home, key, are_allowed);
             }
         }
         outcome.skip_to
@@ -274,30 +283,42 @@ impl Sourcers {
         }
     }
 
-    /// Gives up the latest of too many retired sourcers. Those from before an outage are the likeliest to have consumers.
+    /// Gives up those of too many retired sourcers that are the least likely to have consumers: those that have never reached
+    /// their origins, and the latest.
     fn limit_retired(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, owner: &Owner<'_>) {
         if self.retired.len() > RETIRED_MAX {
             let (count, name) = (self.retired.len() - RETIRED_MAX, &owner.config.name);
             tracing::warn!("JetStream stream {name:?} gives up deleting the consumers of {count} removed sources");
+            self.retired.sort_by_key(|key| !self.by_key[key].copier.has_reached_origin());
             for key in self.retired.split_off(RETIRED_MAX) {
                 self.remove(context, home, key);
             }
         }
     }
 
-    /// Sorts the sourcers into groups, and tells each whether all sources of its group have joined.
+    /// Sorts the sourcers into groups, and tells each whether it may delete what others might need.
     fn regroup(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>) {
-        let mut groups = HashMap::<String, Group>::new();
-        for key in self.keys.iter().chain(&self.retired) {
-            let copier = &self.by_key[key].copier;
-            let group = groups.entry(copier.origin().full_name().into_owned()).or_default();
+        (self.groups, self.unreached) = Default::default();
+        let all: Vec<u64> = self.keys.iter().chain(&self.retired).copied().collect();
+        for key in &all {
+            let (copier, copies) = (&self.by_key[key].copier, !self.retired.contains(key));
+            let group = self.groups.entry(copier.origin().full_name().into_owned()).or_default();
             group.keys.push(*key);
-            group.unjoined += usize::from(!copier.has_joined() && !self.retired.contains(key));
+            group.unjoined += usize::from(copies && !copier.has_joined());
+            if copies && !copier.has_reached_origin() {
+                self.unreached.entry(copier.origin().name.clone()).or_default().insert(*key);
+            }
         }
-        for group in groups.values() {
-            group.keys.iter().for_each(|key| self.allow_deletions(context, home, *key, group.unjoined == 0));
+        for key in all {
+            self.allow_deletions(context, home, key, self.may_delete(key));
         }
-        self.groups = groups;
+    }
+
+    fn may_delete(&self, key: u64) -> bool {
+        self.by_key.get(&key).map(|sourcer| sourcer.copier.origin()).is_some_and(|origin| {
+            let is_unreached = self.unreached.get(&origin.name).is_some_and(|keys| !keys.is_empty());
+            self.groups[&*origin.full_name()].unjoined == 0 && !(is_unreached && self.retired.contains(&key))
+        })
     }
 
     /// See [`Copier::allow_deletions`]. The sourcer may have finished since its group was made.
@@ -309,7 +330,7 @@ impl Sourcers {
     }
 
     fn take_keys(&mut self) -> Vec<u64> {
-        self.groups.clear();
+        (self.groups, self.unreached) = Default::default();
         self.keys.drain(..).chain(self.retired.drain(..)).collect()
     }
 

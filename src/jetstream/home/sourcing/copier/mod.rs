@@ -224,6 +224,11 @@ impl Copier {
         self.has_joined
     }
 
+    /// Whether it has joined, also before a restart, or a source whose position it has taken over has.
+    pub(crate) fn has_reached_origin(&self) -> bool {
+        self.has_joined || self.position.last > 0 || !self.position.identity.is_empty()
+    }
+
     pub(crate) fn consumers(&self) -> &[String] {
         &self.consumers
     }

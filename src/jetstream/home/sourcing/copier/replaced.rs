@@ -40,6 +40,10 @@ impl Deletion {
 impl Copier {
     /// Says whether all sources of its origin have joined, so that it may delete what holds messages for any of them.
     pub(crate) fn allow_deletions(&mut self, now: Tick, are_allowed: bool) {
+        if are_allowed && !self.may_delete {
+            // The origin has just been heard, whatever became of earlier tries.
+            (self.deletion.due, self.deletion.tries) = (now, 0);
+        }
         self.may_delete = are_allowed;
         if are_allowed && self.replaced().is_some() {
             self.due = self.due.min(now);
