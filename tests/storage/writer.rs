@@ -201,6 +201,7 @@ impl Writer {
                 (id, Outcome::Read(buffer.into()))
             }
             Request::RaiseFormat { .. } => unreachable!("no stream is compressed"),
+            Request::Index { id, .. } => (id, Outcome::Failed(leat::storage::log::DiskFault::Missing)),
             Request::Note { id, content } => {
                 fs::write(self.path.join("newest"), content).expect("the note should be writable");
                 (id, Outcome::Done)

@@ -108,6 +108,18 @@ pub(crate) fn selects(filter: &[u8], subject: &[u8]) -> bool {
     filter == subject || has_wildcard(filter) && matches(filter, subject)
 }
 
+/// The part of a pattern before its first wildcard token.
+pub(crate) fn literal_prefix(filter: &[u8]) -> &[u8] {
+    let mut length = 0;
+    for token in tokens(filter) {
+        if token == b"*" || token == b">" {
+            break;
+        }
+        length += token.len() + 1;
+    }
+    &filter[..length.min(filter.len())]
+}
+
 /// Whether every subject that `pattern` matches is also matched by `of_pattern`. Both are expected to be valid.
 pub(crate) fn is_subset(pattern: &[u8], of_pattern: &[u8]) -> bool {
     let mut narrow = tokens(pattern);

@@ -6,7 +6,7 @@
 //! commit is a write and an `fdatasync` behind it, without a wake-up between the two.
 //!
 //! Making files ready, which takes many milliseconds, removing them and writing notes is the work of a thread beside
-//! the shard.
+//! the shard. Each index is built on a thread of its own, with the lowest priority.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -14,17 +14,22 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 
 use super::identity;
-use super::log_directory::{Access, LogDirectory};
+use super::log_directory::{Access, INDEX_PLACES, LogDirectory, LogReader};
+use crate::host;
 use crate::io::poller::Poller;
 use crate::io::poller::operations::{Ended, Finished};
 use crate::storage::log::aligned::AlignedBuf;
-use crate::storage::log::{Answer, DiskFault, LogId, Outcome, Request, RequestId, Slot};
+use crate::storage::log::index::{self, Source};
+use crate::storage::log::{Answer, DiskFault, IndexTask, LogId, Outcome, Request, RequestId, Slot};
 
 /// Files of one log that are kept open.
 const OPEN_FILES_MAX: usize = 256;
+/// That of a thread that builds an index.
+const NICENESS: i32 = 19;
 /// Bits of a tag that hold the number of a request; the log's is above.
 const REQUEST_BITS: u32 = 48;
 
@@ -49,14 +54,35 @@ enum Task {
     /// With this content.
     Note(Vec<u8>),
     RaiseFormat,
+    BuildIndex(Slot, Source),
+    WriteIndex(Slot, Bytes),
+    RemoveIndex(Slot),
 }
 
-/// How a chore ended; a prepared file comes back open.
+/// One of the two files of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Name {
+    Segment(Slot),
+    Index(Slot),
+}
+
+/// What a chore has brought about.
+#[derive(Debug)]
+enum Product {
+    Nothing,
+    /// It comes back open.
+    Prepared(Slot, File),
+    /// The file that has this name now, if any, is not the one that was open.
+    Replaced(Name),
+    Content(Bytes),
+}
+
+/// How a chore ended.
 #[derive(Debug)]
 struct Done {
     log: LogId,
     id: RequestId,
-    outcome: Result<Option<(Slot, File)>, DiskFault>,
+    outcome: Result<Product, DiskFault>,
     free: Option<u64>,
 }
 
@@ -64,7 +90,7 @@ struct Done {
 #[derive(Debug)]
 struct LogFiles {
     directory: LogDirectory,
-    open: HashMap<Slot, OpenFile>,
+    open: HashMap<Name, OpenFile>,
     uses: u64,
     /// Where what is being read lies, if it has to be decrypted.
     reads: HashMap<RequestId, (Slot, u64)>,
@@ -94,16 +120,21 @@ impl Files {
     ///
     /// # Errors
     /// When the thread cannot be started.
-    pub(crate) fn new(wake: impl Fn() + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> io::Result<Self> {
         // A log has one chore of each kind at a time.
         let (chores, todo) = crossbeam_channel::unbounded::<Chore>();
         let (finished, done) = crossbeam_channel::unbounded();
+        let finish = Arc::new(move |done| {
+            if finished.send(done).is_ok() {
+                wake();
+            }
+        });
         let thread = std::thread::Builder::new().name("leat-files".into()).spawn(move || {
             for chore in todo {
-                if finished.send(chore.carry_out()).is_err() {
-                    return;
+                match chore.task {
+                    Task::BuildIndex(..) => chore.carry_out_aside(&finish),
+                    _ => finish(chore.carry_out()),
                 }
-                wake();
             }
         })?;
         Ok(Self { logs: HashMap::new(), chores: Some(chores), done, thread: Some(thread) })
@@ -134,29 +165,32 @@ impl Files {
         };
         match request {
             Request::Prepare { id, slot, bytes, fill } => {
+                files.open.remove(&Name::Index(slot));
                 self.chore(log, id, Task::Prepare { slot, bytes, fill }, answers);
             }
             Request::Remove { id, slot } => {
-                files.open.remove(&slot);
+                files.open.retain(|name, _| ![Name::Segment(slot), Name::Index(slot)].contains(name));
                 self.chore(log, id, Task::Remove(slot), answers);
             }
             Request::RaiseFormat { id } => self.chore(log, id, Task::RaiseFormat, answers),
             Request::Note { id, content } => self.chore(log, id, Task::Note(content), answers),
-            Request::Commit { id, slot, offset, data } => match files.file(slot) {
+            Request::Commit { id, slot, offset, data } => match files.file(Name::Segment(slot)) {
                 Ok(file) => {
                     let (file, offset) = (Arc::clone(file), u64::from(offset));
                     poller.commit(&file, offset, files.encrypt(slot, offset, data), tag(log, id))?;
                 }
                 Err(error) => answers.push(failed(log, id, DiskFault::of(&error))),
             },
-            Request::Read { id, slot, offset, bytes } => match files.file(slot) {
-                Ok(file) => {
-                    poller.read(file, u64::from(offset), bytes as usize, tag(log, id))?;
-                    if files.directory.cipher().is_some() {
-                        files.reads.insert(id, (slot, u64::from(offset)));
-                    }
+            Request::Read { id, slot, offset, bytes } => {
+                answers.extend(files.read(poller, log, id, Name::Segment(slot), offset, bytes)?);
+            }
+            Request::Index { id, slot, task } => match task {
+                IndexTask::Read { offset, bytes } => {
+                    answers.extend(files.read(poller, log, id, Name::Index(slot), offset, bytes)?);
                 }
-                Err(error) => answers.push(failed(log, id, DiskFault::of(&error))),
+                IndexTask::Build(source) => self.chore(log, id, Task::BuildIndex(slot, source), answers),
+                IndexTask::Write(content) => self.chore(log, id, Task::WriteIndex(slot, content), answers),
+                IndexTask::Remove => self.chore(log, id, Task::RemoveIndex(slot), answers),
             },
         }
         Ok(())
@@ -195,9 +229,12 @@ impl Files {
         }
         while let Ok(Done { log, id, outcome, free }) = self.done.try_recv() {
             let outcome = match outcome {
-                Ok(file) => {
-                    if let (Some((slot, file)), Some(files)) = (file, self.logs.get_mut(&log)) {
-                        files.insert(slot, file);
+                Ok(Product::Content(content)) => Outcome::Read(content),
+                Ok(product) => {
+                    match (product, self.logs.get_mut(&log)) {
+                        (Product::Prepared(slot, file), Some(files)) => files.insert(Name::Segment(slot), file),
+                        (Product::Replaced(name), Some(files)) => drop(files.open.remove(&name)),
+                        _ => {}
                     }
                     Outcome::Done
                 }
@@ -251,18 +288,44 @@ impl LogFiles {
         encrypted
     }
 
-    fn file(&mut self, slot: Slot) -> io::Result<&Arc<File>> {
+    /// Begins a read. Returns the answer if it fails at once.
+    fn read(
+        &mut self,
+        poller: &mut Poller,
+        log: LogId,
+        id: RequestId,
+        name: Name,
+        offset: u32,
+        bytes: u32,
+    ) -> io::Result<Option<Answer>> {
+        match self.file(name) {
+            Ok(file) => poller.read(file, offset.into(), bytes as usize, tag(log, id))?,
+            Err(error) => return Ok(Some(failed(log, id, DiskFault::of(&error)))),
+        }
+        if self.directory.cipher().is_some() {
+            let place = match name {
+                Name::Segment(slot) => (slot, offset.into()),
+                Name::Index(slot) => (slot, INDEX_PLACES + u64::from(offset)),
+            };
+            self.reads.insert(id, place);
+        }
+        Ok(None)
+    }
+
+    fn file(&mut self, name: Name) -> io::Result<&Arc<File>> {
         self.uses += 1;
-        if !self.open.contains_key(&slot) {
-            let file = match self.directory.open_file(slot) {
-                Err(error) if DiskFault::of(&error).is_lack_of_files() && self.close_some() => {
-                    self.directory.open_file(slot)?
-                }
+        if !self.open.contains_key(&name) {
+            let open = |directory: &LogDirectory| match name {
+                Name::Segment(slot) => directory.open_file(slot),
+                Name::Index(slot) => directory.open_index(slot),
+            };
+            let file = match open(&self.directory) {
+                Err(error) if DiskFault::of(&error).is_lack_of_files() && self.close_some() => open(&self.directory)?,
                 opened => opened?,
             };
-            self.insert(slot, file);
+            self.insert(name, file);
         }
-        let open = self.open.get_mut(&slot).ok_or(io::ErrorKind::NotFound)?;
+        let open = self.open.get_mut(&name).ok_or(io::ErrorKind::NotFound)?;
         open.used = self.uses;
         Ok(&open.file)
     }
@@ -277,30 +340,55 @@ impl LogFiles {
 
     /// Keeps a file open. One that is closed for it may be in use by operations: the kernel has a hold of its own on
     /// it.
-    fn insert(&mut self, slot: Slot, file: File) {
+    fn insert(&mut self, name: Name, file: File) {
         if self.open.len() >= OPEN_FILES_MAX
-            && let Some(oldest) = self.open.iter().min_by_key(|(_, open)| open.used).map(|(slot, _)| *slot)
+            && let Some(oldest) = self.open.iter().min_by_key(|(_, open)| open.used).map(|(name, _)| *name)
         {
             self.open.remove(&oldest);
         }
-        self.open.insert(slot, OpenFile { file: Arc::new(file), used: self.uses });
+        self.open.insert(name, OpenFile { file: Arc::new(file), used: self.uses });
     }
 }
 
 impl Chore {
     fn carry_out(self) -> Done {
         let Self { log, directory, id, task } = self;
+        let fault = |error: io::Error| DiskFault::of(&error);
         let outcome = match task {
-            Task::Prepare { slot, bytes, fill } => directory.prepare(slot, bytes, fill).map(|file| Some((slot, file))),
-            Task::Remove(slot) => directory.remove(slot).map(|()| None),
-            Task::RaiseFormat => identity::allow_compression(directory.path()).map(|()| None).map_err(|error| {
-                tracing::warn!("Streams are not compressed, as the format of the store cannot be raised: {error}");
-                io::Error::other(error.to_string())
-            }),
-            Task::Note(content) => directory.note(&content).map(|()| None),
+            Task::Prepare { slot, bytes, fill } => {
+                directory.prepare(slot, bytes, fill).map(|file| Product::Prepared(slot, file)).map_err(fault)
+            }
+            Task::Remove(slot) => directory.remove(slot).map(|()| Product::Nothing).map_err(fault),
+            Task::Note(content) => directory.note(&content).map(|()| Product::Nothing).map_err(fault),
+            Task::BuildIndex(slot, source) => index::build(&mut LogReader::new(&directory), slot, &source)
+                .map(|content| Product::Content(Bytes::from_owner(content))),
+            Task::WriteIndex(slot, content) => {
+                directory.write_index(slot, &content).map(|()| Product::Replaced(Name::Index(slot))).map_err(fault)
+            }
+            Task::RemoveIndex(slot) => {
+                directory.remove_index(slot).map(|()| Product::Replaced(Name::Index(slot))).map_err(fault)
+            }
+            Task::RaiseFormat => {
+                identity::allow_compression(directory.path()).map(|()| Product::Nothing).map_err(|error| {
+                    tracing::warn!("Streams are not compressed, as the format of the store cannot be raised: {error}");
+                    DiskFault::Io(libc::EIO)
+                })
+            }
         };
-        let outcome = outcome.map_err(|error| DiskFault::of(&error));
         Done { log, id, outcome, free: directory.free_bytes() }
+    }
+
+    /// For a chore that changes no file, so that nobody need wait for its end.
+    fn carry_out_aside(self, finish: &Arc<impl Fn(Done) + Send + Sync + 'static>) {
+        let (log, id, finish_there) = (self.log, self.id, Arc::clone(finish));
+        let spawned = std::thread::Builder::new().name("leat-index".into()).spawn(move || {
+            host::lower_priority(NICENESS);
+            // Other chores may have told of free space since this one has looked.
+            finish_there(Done { free: None, ..self.carry_out() });
+        });
+        if let Err(error) = spawned {
+            finish(Done { log, id, outcome: Err(DiskFault::of(&error)), free: None });
+        }
     }
 }
 

@@ -79,7 +79,7 @@ impl Rig {
 
     /// Exchanges the file of a slot behind the back of everybody.
     fn exchange(&mut self, slot: Slot, file: File) {
-        self.files.logs.get_mut(&LOG).unwrap().insert(slot, file);
+        self.files.logs.get_mut(&LOG).unwrap().insert(Name::Segment(slot), file);
     }
 }
 
@@ -271,7 +271,10 @@ fn few_files_stay_open(io: IoMethod) {
         rig.answer(read(u64::from(count + slot) + 1, 0, 0, 4096));
     }
     let open = &rig.files.logs[&LOG].open;
-    assert!(open.len() <= OPEN_FILES_MAX && open.contains_key(&Slot(0)) && open.contains_key(&Slot(count - 1)));
+    assert!(
+        open.len() <= OPEN_FILES_MAX
+            && [0, count - 1].iter().all(|slot| open.contains_key(&Name::Segment(Slot(*slot))))
+    );
 }
 
 /// The kernel is done with the memory of operations before it is given back.

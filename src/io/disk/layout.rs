@@ -8,6 +8,7 @@
 //! log-000/store.json          a copy of store.json
 //! log-000/store.key           likewise
 //! log-000/00000000.segment    a segment of the first log
+//! log-000/00000000.index      its index, which is built again if it is missing
 //! log-000/newest              the note of its newest segment
 //! log-000/newest.new          the note before that, to be written over by the next one
 //! log-001/…                   the next log
@@ -23,6 +24,8 @@ pub(crate) const KEY: &str = "store.key";
 pub(crate) const IMPORTED: &str = "store.import";
 /// The note of the newest segment of a log.
 pub(crate) const NOTE: &str = "newest";
+/// How the name of an index ends.
+const INDEX: &str = ".index";
 /// A file by which direct I/O is tried.
 pub(crate) const PROBE: &str = "probe";
 /// Behind the name of a file that is on its way to its name.
@@ -36,7 +39,8 @@ pub(crate) fn is_in_store(name: &str) -> bool {
 /// Whether a file of this name may be beside the segments of a log.
 pub(crate) fn is_in_log(name: &str) -> bool {
     let exchanged = [IDENTITY, KEY, NOTE];
-    name == PROBE || exchanged.contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+    let is_index = name.strip_suffix(INDEX).is_some_and(|number| slot_named(&format!("{number}.segment")).is_some());
+    is_index || name == PROBE || exchanged.contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
 }
 
 /// The name of a log's directory.
@@ -53,6 +57,11 @@ pub(crate) fn log_named(name: &str) -> Option<LogId> {
 /// The name of a slot's file.
 pub(crate) fn file_of(slot: Slot) -> String {
     format!("{:08}.segment", slot.0)
+}
+
+/// The name of the index file beside that.
+pub(crate) fn index_of(slot: Slot) -> String {
+    format!("{:08}{INDEX}", slot.0)
 }
 
 /// The slot whose file has that name. There is one name for each, without signs.
@@ -87,6 +96,8 @@ mod tests {
             ("store.import", true, false),
             ("newest", false, true),
             ("newest.new", false, true),
+            ("00000012.index", false, true),
+            ("12.index", false, false),
             ("probe", false, true),
             ("probe.new", false, false),
             (".new", false, false),

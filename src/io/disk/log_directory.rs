@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::encryption::cipher::LogCipher;
 use super::in_place::{Overwrites, stay_in_place};
-use super::layout::{NOTE, PROBE, file_of, slot_named};
+use super::layout::{NOTE, PROBE, file_of, index_of, slot_named};
 use super::regular_file;
 use super::regular_file::{NoFile, flush_directory};
 use crate::host::patience;
@@ -23,6 +23,9 @@ use crate::storage::log::{BLOCK_BYTES, NOTE_BYTES_MAX, Slot};
 
 /// Written at once when a file is made ready: short, so that commits get their turn between.
 const FILL_BYTES: usize = 256 << 10;
+
+/// For the cipher, the blocks of an index lie this far into the file of its slot: behind those of any segment.
+pub(super) const INDEX_PLACES: u64 = 1 << 32;
 
 /// Whether the page cache is passed by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,17 +128,19 @@ impl LogDirectory {
 
     /// Opens the file of a slot.
     pub(crate) fn open_file(&self, slot: Slot) -> io::Result<File> {
-        self.open_with(OpenOptions::new().read(true).write(true), slot)
+        self.open_with(OpenOptions::new().read(true).write(true), &self.file_of(slot))
     }
 
-    fn open_with(&self, options: &mut OpenOptions, slot: Slot) -> io::Result<File> {
+    fn open_with(&self, options: &mut OpenOptions, path: &Path) -> io::Result<File> {
         let flags = if self.access == Access::Direct { libc::O_DIRECT } else { 0 };
-        regular_file::open(options, flags, &self.file_of(slot))
+        regular_file::open(options, flags, path)
     }
 
     /// Creates or overwrites a file with zeros, or only allocates a new one, and flushes it and its name.
     pub(crate) fn prepare(&self, slot: Slot, bytes: u32, fill: bool) -> io::Result<File> {
-        let file = self.open_with(OpenOptions::new().read(true).write(true).create(true).truncate(false), slot)?;
+        self.remove_index(slot)?;
+        let mut options = OpenOptions::new();
+        let file = self.open_with(options.read(true).write(true).create(true).truncate(false), &self.file_of(slot))?;
         let stays = self.overwrites != Overwrites::InPlaceIfAsked || stay_in_place(&file)?;
         if !fill || !stays {
             // Whatever it held must not show through.
@@ -148,12 +153,8 @@ impl LogDirectory {
         file.set_len(u64::from(bytes))?;
         allocate(&file, bytes)?;
         // What is merely allocated costs a change of the file system's own records with each first write.
-        let zeros = AlignedBuf::zeroed(if fill { FILL_BYTES } else { 0 });
-        let mut offset = if fill { 0 } else { bytes as usize };
-        while offset < bytes as usize {
-            let count = FILL_BYTES.min(bytes as usize - offset);
-            file.write_all_at(&zeros[..count], offset as u64)?;
-            offset += count;
+        if fill {
+            write_zeros(&file, bytes.into())?;
         }
         file.sync_all()?;
         flush_directory(&self.path)?;
@@ -167,11 +168,59 @@ impl LogDirectory {
 
     /// Removes a file for good.
     pub(crate) fn remove(&self, slot: Slot) -> io::Result<()> {
+        self.remove_index(slot)?;
         match std::fs::remove_file(self.file_of(slot)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => flush_directory(&self.path),
         }
     }
+
+    pub(crate) fn open_index(&self, slot: Slot) -> io::Result<File> {
+        self.open_with(OpenOptions::new().read(true), &self.path.join(index_of(slot)))
+    }
+
+    /// Replaces the index of a slot by these whole blocks.
+    pub(crate) fn write_index(&self, slot: Slot, content: &[u8]) -> io::Result<()> {
+        self.remove_index(slot)?;
+        let file = self.open_with(OpenOptions::new().write(true).create_new(true), &self.path.join(index_of(slot)))?;
+        if self.overwrites == Overwrites::InPlaceIfAsked {
+            stay_in_place(&file)?;
+        }
+        let mut piece = AlignedBuf::new();
+        for (plain, offset) in content.chunks(FILL_BYTES).zip((0..).step_by(FILL_BYTES)) {
+            piece.clear();
+            match &self.cipher {
+                Some(cipher) => cipher.append(slot, INDEX_PLACES + offset, plain, &mut piece),
+                None => piece.extend_from_slice(plain),
+            }
+            file.write_all_at(&piece, offset)?;
+        }
+        Ok(())
+    }
+
+    /// Overwrites and removes the index of a slot, if there is one.
+    pub(crate) fn remove_index(&self, slot: Slot) -> io::Result<()> {
+        let path = self.path.join(index_of(slot));
+        let file = match self.open_with(OpenOptions::new().write(true), &path) {
+            Ok(file) => file,
+            // What else has that name holds no subjects, and is no reason not to use the slot.
+            Err(error) if matches!(DiskFault::of(&error), DiskFault::Missing | DiskFault::NoFile(_)) => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return std::fs::remove_file(path),
+            Err(error) => return Err(error),
+        };
+        // A file that cannot be overwritten, as on a full disk that copies on write, gives its space back all the same.
+        let bytes = file.metadata()?.len().min(u32::MAX.into()).next_multiple_of(BLOCK_BYTES as u64);
+        if let Err(error) = write_zeros(&file, bytes).and_then(|()| file.sync_data()) {
+            tracing::warn!("{} is removed without being overwritten: {error}", path.display());
+        }
+        std::fs::remove_file(path)
+    }
+}
+
+fn write_zeros(file: &File, bytes: u64) -> io::Result<()> {
+    let zeros = AlignedBuf::zeroed(FILL_BYTES);
+    let write = |offset: u64| file.write_all_at(&zeros[..FILL_BYTES.min((bytes - offset) as usize)], offset);
+    (0..bytes).step_by(FILL_BYTES).try_for_each(write)
 }
 
 /// Bytes free for unprivileged users on the file system of a path.

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::storage::log::aligned::AlignedBuf;
+use crate::storage::log::index;
 use crate::storage::log::recovery::Files;
-use crate::storage::log::{BLOCK_BYTES, DiskFault, Note, Outcome, Request, RequestId, SegmentNo, Slot};
+use crate::storage::log::{BLOCK_BYTES, DiskFault, IndexTask, Note, Outcome, Request, RequestId, SegmentNo, Slot};
 
 const SECTOR: usize = 512;
 
@@ -91,6 +92,11 @@ pub(in crate::sim) struct Faults {
 pub(in crate::sim) struct Disk {
     rng: fastrand::Rng,
     files: BTreeMap<Slot, File>,
+    indexes: BTreeMap<Slot, Vec<u8>>,
+    /// Reads of indexes that have succeeded, other than those of their headers.
+    pub(in crate::sim) index_reads: u64,
+    /// What reads have asked for, of segments and of indexes.
+    pub(in crate::sim) bytes_read: u64,
     /// The note of the newest segment.
     note: Option<Vec<u8>>,
     /// The format of the store has been raised for compressed runs.
@@ -112,6 +118,9 @@ impl Disk {
         Self {
             rng: fastrand::Rng::with_seed(seed ^ 0xD15C),
             files: BTreeMap::new(),
+            indexes: BTreeMap::new(),
+            index_reads: 0,
+            bytes_read: 0,
             note: None,
             allows_compression: false,
             pending: Vec::new(),
@@ -152,6 +161,18 @@ impl Disk {
         self.files.values().any(|file| has(&file.read(0, file.len())))
     }
 
+    pub(in crate::sim) fn an_index_contains(&self, wanted: &[u8]) -> bool {
+        self.indexes.values().any(|file| memchr::memmem::find(file, wanted).is_some())
+    }
+
+    /// Flips a bit in each sector of each index, but for the headers.
+    pub(in crate::sim) fn spoil_each_index(&mut self) {
+        self.indexes
+            .values_mut()
+            .flat_map(|file| file.iter_mut().skip(BLOCK_BYTES).step_by(SECTOR))
+            .for_each(|byte| *byte ^= 1);
+    }
+
     pub(in crate::sim) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
@@ -182,6 +203,7 @@ impl Disk {
                 }
                 let file = File { flushed: vec![0; bytes as usize], written: BTreeMap::new() };
                 self.files.insert(slot, file);
+                self.indexes.remove(&slot);
                 (id, Outcome::Done)
             }
             Request::Commit { id, slot, offset, data } => {
@@ -216,6 +238,7 @@ impl Disk {
                 (id, Outcome::Done)
             }
             Request::Read { id, slot, offset, bytes } => {
+                self.bytes_read += u64::from(bytes);
                 // A block that fails by itself is a bad sector, whose content is lost: only longer reads, and the head
                 // that is asked for to tell the one from the other, fail for nothing.
                 let may_fail = bytes as usize > BLOCK_BYTES || offset == 0;
@@ -232,6 +255,7 @@ impl Disk {
             }
             Request::Remove { id, slot } => {
                 self.files.remove(&slot);
+                self.indexes.remove(&slot);
                 (id, Outcome::Done)
             }
             Request::RaiseFormat { id } => {
@@ -239,6 +263,7 @@ impl Disk {
                 self.allows_compression |= !fails;
                 (id, if fails { Outcome::Failed(DiskFault::Io(libc::EIO)) } else { Outcome::Done })
             }
+            Request::Index { id, slot, task } => (id, self.index_task(slot, task).unwrap_or_else(Outcome::Failed)),
             Request::Note { id, content } => {
                 if self.fails(self.faults.prepares) {
                     // Under its name perhaps, but that may not be flushed.
@@ -251,6 +276,42 @@ impl Disk {
                 (id, Outcome::Done)
             }
         }
+    }
+
+    fn index_task(&mut self, slot: Slot, task: IndexTask) -> Result<Outcome, DiskFault> {
+        let rate = if matches!(task, IndexTask::Write(_)) { self.faults.prepares } else { self.faults.reads };
+        if !matches!(task, IndexTask::Remove) && self.fails(rate) {
+            return Err(DiskFault::Io(libc::EIO));
+        }
+        match task {
+            IndexTask::Build(source) => {
+                return Ok(Outcome::Read(Bytes::from_owner(index::build(self, slot, &source)?)));
+            }
+            IndexTask::Read { offset, bytes } => {
+                let rest =
+                    self.indexes.get(&slot).ok_or(DiskFault::Missing)?.get(offset as usize..).unwrap_or_default();
+                self.bytes_read += u64::from(bytes);
+                self.index_reads += u64::from(offset > 0);
+                return Ok(Outcome::Read(Bytes::copy_from_slice(&rest[..rest.len().min(bytes as usize)])));
+            }
+            IndexTask::Write(content) => drop(self.indexes.insert(slot, content.into())),
+            IndexTask::Remove => drop(self.indexes.remove(&slot)),
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Indexes are not flushed: one in four is damaged, cut off or gone.
+    fn spoil_indexes(&mut self) {
+        let rng = &mut self.rng;
+        self.indexes.retain(|_, file| {
+            let at = rng.usize(..file.len().max(1));
+            match rng.u8(..12) {
+                0 => file.iter_mut().skip(at).take(SECTOR).for_each(|byte| *byte = rng.u8(..)),
+                1 => file.truncate(at / BLOCK_BYTES * BLOCK_BYTES),
+                fate => return fate > 2,
+            }
+            true
+        });
     }
 
     /// Writes to some place of some file, or nowhere. Its own place keeps what it has.
@@ -346,9 +407,11 @@ impl Disk {
                         self.note = Some(content);
                     }
                 }
-                Request::RaiseFormat { .. } | Request::Read { .. } | Request::Remove { .. } => {}
+                Request::RaiseFormat { .. } | Request::Read { .. } | Request::Remove { .. } | Request::Index { .. } => {
+                }
             }
         }
+        self.spoil_indexes();
         let rng = &mut self.rng;
         // How likely each outcome is differs from crash to crash.
         let (survives, rots) = (rng.u32(..=100), rng.u32(..=30));

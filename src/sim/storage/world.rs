@@ -10,7 +10,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::storage::log::segments::Sizes;
 use crate::storage::log::{Incarnation, LogId, StoreId, Time};
 use crate::storage::store::Messages;
-use crate::storage::store::{Got, Next, Options, ReadError, Store};
+use crate::storage::store::{Got, Indexing, Next, Options, ReadError, Store};
 use crate::storage::stream::tests::model::Model;
 use crate::storage::stream::{self, Discard, Purge, Purged, RefusalReason, Retention};
 
@@ -63,8 +63,9 @@ impl World {
     pub(super) fn new(seed: u64, faults: Faults, shape: Shape) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let log = crate::storage::log::Options { sizes: Sizes { min: 1 << 20, max: 2 << 20 }, ..Default::default() };
-        let options =
-            Options { log, cache_bytes: [100_000, 64 << 20][rng.usize(..2)], cleaning_bytes_per_second: 1 << 30 };
+        let cache_bytes = [100_000, 64 << 20][rng.usize(..2)];
+        let indexing = if seed % 4 == 3 { Indexing::default() } else { Indexing { interval_ns: 5 * MS, bytes_min: 1 } };
+        let options = Options { log, cache_bytes, cleaning_bytes_per_second: 1 << 30, indexing };
         let mut disk = Disk::new(seed);
         disk.faults = faults;
         let mut world = Self {
@@ -95,6 +96,10 @@ impl World {
             Shape::Rich => self.rich_config(),
             Shape::Plain | Shape::Bare => self.plain_config(),
         };
+        self.create_with(config);
+    }
+
+    pub(super) fn create_with(&mut self, config: stream::Config) {
         config.validate().expect("a sound configuration");
         let (of, created) = self.store.create_stream(&Clock::at(self.now), config.clone(), b"meta");
         self.store.set_compression(of, self.compresses);

@@ -223,6 +223,11 @@ impl Consumer {
         self.each.len()
     }
 
+    /// Those messages, ascending.
+    pub(crate) fn each(&self) -> impl Iterator<Item = u64> {
+        self.each.iter().copied()
+    }
+
     /// Whether it needs a message no longer, or never did: delivered or passed over, and neither unacknowledged nor
     /// given up. For streams that keep messages only as long as somebody wants them.
     #[must_use]

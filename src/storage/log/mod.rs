@@ -3,7 +3,8 @@
 //! # Layout
 //! A log is a sequence of *batches*, numbered from one without gaps, in *segments*, numbered from one. A segment is a
 //! file `log-NNN/NNNNNNNN.segment`, named after its slot; when nothing in it is wanted any more, the slot serves
-//! another segment. Beside the segments the file `log-NNN/newest` names the newest one ([`format::note`]). All integers
+//! another segment. Beside the segments the file `log-NNN/newest` names the newest one ([`format::note`]), and
+//! each may have an [`index`]. All integers
 //! are little endian, all checksums CRC-32 (IEEE), all reserved bytes zero when written and ignored when read. A block
 //! is 4096 bytes; segment heads and batches begin on blocks and end on them.
 //!
@@ -123,6 +124,7 @@ pub(crate) mod durable;
 pub(crate) mod format;
 mod free_space;
 pub(crate) mod ids;
+pub mod index;
 #[expect(clippy::module_inception, reason = "the log of the module's name")]
 pub(crate) mod log;
 pub(crate) mod message;
@@ -131,10 +133,10 @@ pub(crate) mod request;
 pub mod segments;
 
 pub(crate) use self::checkpoint::chunks as snapshot_chunks;
-pub(crate) use self::format::batch::bears_tag;
 pub use self::format::batch::{
     BATCH_BYTES_MAX, BATCH_HEAD_BYTES, Batch, Expect, Head, Next, Run, Summary, parse, parse_index,
 };
+pub(crate) use self::format::batch::{bears_tag, head_crc_of};
 pub use self::format::builder::{BatchBuilder, RECORD_BYTES_MAX, RUN_BYTES, Sealed};
 pub use self::format::flaw::{Defect, Flaw};
 pub use self::format::fragment::{Assembler, Fragment, fragments, needs_fragments};
@@ -150,6 +152,6 @@ pub use durable::{Durable, Pending, Waiting};
 pub use free_space::FreeSpace;
 pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot, Time};
 pub(crate) use log::{Control, Entry};
-pub use log::{Event, Log, Options, RecordBytes, Refused, Written};
+pub use log::{Event, Log, OpenSegment, Options, RecordBytes, Refused, Written};
 pub use message::Message;
-pub use request::{Answer, DiskFault, Outcome, Request, RequestId};
+pub use request::{Answer, DiskFault, IndexTask, Outcome, Request, RequestId};

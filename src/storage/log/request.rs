@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::aligned::AlignedBuf;
 use super::ids::{LogId, Slot};
+use super::index::Source;
 
 /// Names a request in its answer; never used twice while a log is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -76,6 +77,34 @@ pub enum Request {
         /// Comes back with the outcome.
         id: RequestId,
     },
+    /// Do something about the [index](super::index) of the segment in a slot.
+    Index {
+        /// Comes back with the outcome.
+        id: RequestId,
+        /// The segment's file.
+        slot: Slot,
+        /// What.
+        task: IndexTask,
+    },
+}
+
+/// Work on an index. The subjects in it may have to be erased, so a file is overwritten before it is replaced or removed.
+/// That is done too when its slot is prepared or removed.
+#[derive(Clone, Debug)]
+pub enum IndexTask {
+    /// [Build](super::index::build) one in the background; the outcome is as if it had been read. No file is changed.
+    Build(Source),
+    /// Make these whole blocks the content of the file. They need not be flushed.
+    Write(Bytes),
+    /// As [`Request::Read`].
+    Read {
+        /// A multiple of [`BLOCK_BYTES`](super::BLOCK_BYTES).
+        offset: u32,
+        /// Likewise.
+        bytes: u32,
+    },
+    /// Remove the file, if there is one.
+    Remove,
 }
 
 impl Request {
@@ -88,6 +117,7 @@ impl Request {
             | Self::Read { id, .. }
             | Self::Remove { id, .. }
             | Self::RaiseFormat { id }
+            | Self::Index { id, .. }
             | Self::Note { id, .. } => *id,
         }
     }

@@ -129,6 +129,8 @@ pub(super) struct Segments {
     pub(super) for_checkpoints: u64,
     /// The size of new files while the log is idle. Larger spare ones are exchanged.
     pub(super) small_bytes: Option<u32>,
+    /// Bytes of the index files beside the segments.
+    pub(super) index_bytes: u64,
 }
 
 impl Segments {
@@ -155,6 +157,7 @@ impl Segments {
             wanted: false,
             for_checkpoints: 0,
             small_bytes: None,
+            index_bytes: 0,
         }
     }
 
@@ -292,7 +295,7 @@ impl Segments {
             .chain(&self.erasing)
             .chain(self.failed.iter().map(|(spare, _)| spare))
             .chain(self.preparing.as_ref().map(|(_, spare)| spare));
-        self.used + spare.map(|spare| u64::from(spare.bytes)).sum::<u64>()
+        self.used + self.index_bytes + spare.map(|spare| u64::from(spare.bytes)).sum::<u64>()
     }
 
     /// Whether another file is to be made ready: one for what follows the segment that is being written, and the

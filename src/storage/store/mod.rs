@@ -58,6 +58,7 @@ pub use key_values::Values;
 pub use notice::{FileOf, Notice};
 pub use opening::{Opened, Report};
 pub use reads::cache::CacheFigures;
+pub use reads::indexed::Indexing;
 pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
 pub use reads::views::Barrier;
@@ -79,6 +80,7 @@ use delivery::candidates::Candidates;
 use key_values::KeyValues;
 use memory::MemoryMessages;
 use reads::cache::{Cache, DecodedRun, MessageSearch};
+use reads::indexed::{Indexes, Selected};
 use turn::Wake;
 
 /// How a store is to work.
@@ -90,6 +92,8 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Bytes per second that cleaning may read and write, while there is space and the log is busy.
     pub cleaning_bytes_per_second: u64,
+    /// When segments get their indexes.
+    pub indexing: Indexing,
 }
 
 impl Default for Options {
@@ -98,6 +102,7 @@ impl Default for Options {
             log: crate::storage::log::Options::default(),
             cache_bytes: 64 << 20,
             cleaning_bytes_per_second: 64 << 20,
+            indexing: Indexing::default(),
         }
     }
 }
@@ -201,6 +206,8 @@ struct StreamSlot {
     doubtful: Candidates,
     /// See [`Store::set_compression`].
     compresses: bool,
+    /// The last message that was got by its number: who asks for one near it reads in order.
+    got: u64,
 }
 
 #[derive(Debug)]
@@ -209,6 +216,8 @@ struct ConsumerSlot {
     meta: Box<[u8]>,
     /// The run that the last message came from.
     current: Option<Arc<DecodedRun>>,
+    /// What an index says that its filters select next.
+    selected: Option<Box<Selected>>,
     /// What its newest configuration waits for.
     made: Pending,
     /// It counts and delivers nothing before this is committed: see [`Draft::consumed`].
@@ -230,6 +239,7 @@ struct ConsumerSlot {
 pub struct Store {
     log: Log,
     cache: Cache,
+    indexes: Indexes,
     /// In boxes, as nodes of the map are half empty.
     streams: BTreeMap<Incarnation, Box<StreamSlot>>,
     key_values: KeyValues,
@@ -298,6 +308,7 @@ impl Store {
     fn with_log(log: Log, store: StoreId, options: Options) -> Self {
         Self {
             cache: Cache::new(log.id(), store.tag(), options.cache_bytes),
+            indexes: Indexes::new(options.indexing, log.segments()),
             log,
             streams: BTreeMap::new(),
             key_values: KeyValues::default(),
@@ -510,6 +521,7 @@ impl StreamSlot {
             gathering: None,
             doubtful: Candidates::default(),
             compresses: false,
+            got: u64::MAX,
         })
     }
 }
@@ -520,6 +532,7 @@ impl ConsumerSlot {
             consumer,
             meta: meta.into(),
             current: None,
+            selected: None,
             made: Pending::NONE,
             begins_after: Pending::NONE,
             marks: VecDeque::new(),

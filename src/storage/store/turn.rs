@@ -81,6 +81,7 @@ impl Store {
             }
             self.log.end_turn(now, &mut self.requests);
         }
+        let indexing = self.tend_indexes(now);
         requests.append(&mut self.requests);
         if let Some(full) = self.log.space_changed() {
             self.notices.push(Notice::Space { full });
@@ -98,7 +99,7 @@ impl Store {
         // Nothing is cleaned during a stop: the cleaner's deadline would stay in the past, and the shard would spin.
         let cleaning = self.cleaner.deadline().map(|due| due.max(now.tick()));
         let cleaning = [cleaning, self.log.idle_at(), self.log.erasing_due()].into_iter().flatten().min();
-        let deadlines = [timer, self.log.deadline(), cleaning.filter(|_| tidies), self.next_retry()];
+        let deadlines = [timer, self.log.deadline(), cleaning.filter(|_| tidies), indexing, self.next_retry()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
         let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
         let again = self.cache.end_turn() || again;
@@ -127,6 +128,9 @@ impl Store {
         if self.cleaner.completed(now, id, &outcome) {
             return;
         }
+        if self.indexes.awaits(id) {
+            return self.index_job_ended(id, outcome);
+        }
         let mut events = Vec::new();
         self.log.completed(now, id, outcome, &mut events);
         for event in events {
@@ -135,6 +139,7 @@ impl Store {
                     let fresh = runs.iter().filter(|run| run.kind == Kind::Messages && run.moved_from.is_none());
                     let mut fresh = fresh.map(|run| run.position).peekable();
                     for (position, bytes) in batches {
+                        self.note_written(bytes.len());
                         while fresh.next_if(|at| *at < position).is_some() {}
                         // Nobody waits for what was moved.
                         if fresh.peek() == Some(&position) {
@@ -148,7 +153,10 @@ impl Store {
                 LogEvent::Read { id, outcome } => self.read_ended(now, id, outcome),
                 LogEvent::Faulted(fault) => outlet.notice(&Notice::Faulted(fault)),
                 LogEvent::Healed => outlet.notice(&Notice::Healed),
-                LogEvent::Recycled(segment) => self.cache.forget(segment),
+                LogEvent::Recycled(segment) => {
+                    self.cache.forget(segment);
+                    self.remove_index(segment);
+                }
             }
         }
     }

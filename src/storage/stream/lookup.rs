@@ -1,5 +1,6 @@
 //! Which message: by number, by time, by subject.
 
+use super::index::subjects::SubjectView;
 use super::*;
 
 /// Subjects that a look-up with a pattern looks at before it says "read".
@@ -139,15 +140,22 @@ impl Stream {
         self.found_or_none(sure)
     }
 
-    /// Messages whose subject `filter` matches; `None` while accounts are owed.
+    /// Messages from a number on whose subject `filter` matches, if the subjects say that.
     #[must_use]
-    pub(crate) fn count_matching(&self, filter: &[u8]) -> Option<u64> {
-        let mut count = 0;
-        self.subjects.visit(filter, |_, subject| {
-            count += subject.count;
-            true
+    pub(crate) fn count_matching(&self, filter: &[u8], from: u64) -> Option<u64> {
+        let mut count = self.owed.is_empty().then_some(0);
+        self.subjects.visit(filter, |id, subject| {
+            let later = match () {
+                () if from <= subject.first.max(self.first) => Some(subject.count),
+                () if from > subject.last => Some(0),
+                () => Some(self.subjects.view(id))
+                    .filter(SubjectView::is_listed)
+                    .map(|view| view.known().filter(|kept| kept.seq >= from).count() as u64),
+            };
+            count = count.zip(later).map(|(count, later)| count + later);
+            count.is_some()
         });
-        self.owed.is_empty().then_some(count)
+        count
     }
 
     /// Visits the subjects that `filter` matches, in order, with their number of messages and the number of their last
@@ -254,6 +262,19 @@ impl Stream {
     #[must_use]
     pub(crate) fn is_valid_at(&self, seq: u64, batch: Position) -> bool {
         self.place_of(seq).is_some_and(|entry| entry_covers(entry, batch))
+    }
+
+    /// The numbers around `seq`, within a range, whose index entries all point to places that `accepts` says of.
+    pub(crate) fn placed_around(
+        &self,
+        seq: u64,
+        within: RangeInclusive<u64>,
+        accepts: impl Fn(Position) -> bool,
+    ) -> RangeInclusive<u64> {
+        let (low, high) = (*within.start(), self.placed.min(*within.end()));
+        let back = self.index.stretches_back(seq).take_while(|at| at.upto >= low && accepts(at.entry.position));
+        let forth = self.index.stretches(seq).take_while(|at| at.entry.first_seq <= high && accepts(at.entry.position));
+        back.last().map_or(seq, |at| at.entry.first_seq.max(low))..=forth.last().map_or(seq, |at| at.upto.min(high))
     }
 
     /// The last message that shares an index entry with `seq`.

@@ -53,7 +53,7 @@ pub use config::{
     Accounting, Config, ConfigError, Counted, DUPLICATE_IDS_MAX, Discard, Durability, Marker, Parts, Retention,
 };
 pub use draft::{Changes, Decider, Draft};
-pub(crate) use index::places::entry_covers;
+pub(crate) use index::places::{ENTRY_LOG_BYTES, entry_covers};
 pub(crate) use lookup::Extent;
 pub(crate) use replay::Sizes;
 pub use types::{
@@ -306,8 +306,13 @@ impl Stream {
         self.space.iter()
     }
 
+    /// The same in one segment.
+    pub(crate) fn bytes_in(&self, segment: SegmentNo) -> u64 {
+        self.space.bytes_in(segment)
+    }
+
     /// Living messages of a range.
-    fn live_in(&self, range: RangeInclusive<u64>) -> u64 {
+    pub(crate) fn live_in(&self, range: RangeInclusive<u64>) -> u64 {
         let (from, upto) = ((*range.start()).max(self.first), (*range.end()).min(self.last));
         if from > upto { 0 } else { upto - from + 1 - self.deleted.count(from..=upto) }
     }

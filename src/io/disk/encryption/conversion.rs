@@ -33,6 +33,7 @@ pub(crate) fn encrypt_segments(directory: &LogDirectory, cipher: &LogCipher, sto
         if !is_plain(&file, bytes, store)? {
             continue;
         }
+        directory.remove_index(slot)?;
         let mut name = path.clone().into_os_string();
         name.push(ON_ITS_WAY);
         let copy = regular_file::open(OpenOptions::new().write(true).create(true).truncate(true), 0, name.as_ref())?;

@@ -192,6 +192,11 @@ pub(crate) fn bears_tag(block: &[u8], store_tag: u64) -> bool {
     block.len() >= BATCH_HEAD_BYTES && block.starts_with(&MAGIC) && u64_at(block, 72) == store_tag
 }
 
+/// The checksum that the head of a batch claims to have.
+pub(crate) fn head_crc_of(block: &[u8]) -> Option<u32> {
+    (block.len() >= BATCH_HEAD_BYTES && block.starts_with(&MAGIC)).then(|| u32_at(block, CHECKSUM.start))
+}
+
 fn check_place(bytes: &[u8], expect: &Expect) -> Result<(), Flaw> {
     let flaw = |defect| Err(Flaw::new(expect.position.offset(), defect));
     if u64_at(bytes, 72) != expect.store_tag {

@@ -48,13 +48,16 @@ impl fmt::Debug for Compressor {
 pub(crate) fn decompress<'a>(entry: &RunEntry, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, Flaw> {
     match (entry.codec, entry.kind) {
         (PLAIN, _) => Ok(Cow::Borrowed(stored)),
-        (S2, Kind::Messages) => {
-            let bytes = entry.plain_bytes as usize;
-            let is_announced = bytes <= PLAIN_BYTES_MAX && s2::decode_len(stored).is_ok_and(|(len, _)| len == bytes);
-            let mut plain = is_announced.then(|| vec![0; bytes]);
-            let plain = plain.take_if(|plain| s2::decode_into(plain, stored).is_ok());
-            plain.map(Cow::Owned).ok_or(Flaw::new(entry.offset, Defect::Field("compressed content")))
-        }
+        (S2, Kind::Messages) => decompress_s2(stored, entry.plain_bytes, entry.offset).map(Cow::Owned),
         (codec, _) => Err(Flaw::new(entry.offset, Defect::Codec(codec))),
     }
+}
+
+/// The same for a run at `offset` that is known to be compressed.
+pub(crate) fn decompress_s2(stored: &[u8], plain_bytes: u32, offset: u32) -> Result<Vec<u8>, Flaw> {
+    let bytes = plain_bytes as usize;
+    let is_announced = bytes <= PLAIN_BYTES_MAX && s2::decode_len(stored).is_ok_and(|(len, _)| len == bytes);
+    let mut plain = is_announced.then(|| vec![0; bytes]);
+    let plain = plain.take_if(|plain| s2::decode_into(plain, stored).is_ok());
+    plain.ok_or(Flaw::new(offset, Defect::Field("compressed content")))
 }

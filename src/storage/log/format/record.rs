@@ -7,6 +7,7 @@ use super::run::RunEntry;
 use super::varint::{self, Reader, VARINT_BYTES_MAX};
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::ids::Time;
+use crate::storage::log::index::{Part, Slice};
 use crate::storage::log::message::Message;
 
 const REPLY: u8 = 1;
@@ -111,11 +112,20 @@ fn copy(out: &mut [u8], at: usize, bytes: &[u8]) -> usize {
 pub struct Records<'a> {
     rest: &'a [u8],
     content: &'a [u8],
-    entry: RunEntry,
+    entry: Bounds,
     seq: u64,
     time: Time,
     subject: Option<&'a [u8]>,
     seen: u32,
+}
+
+/// What records are held against: as in [`RunEntry`].
+#[derive(Clone, Copy, Debug)]
+struct Bounds {
+    offset: u32,
+    count: u32,
+    last_seq: u64,
+    fragment: bool,
 }
 
 /// Reads the records of a run of messages. `content` is what [`crate::storage::log::Run::content`] returned.
@@ -124,11 +134,29 @@ pub fn records<'a>(content: &'a [u8], entry: &RunEntry) -> Records<'a> {
     Records {
         rest: content,
         content,
-        entry: *entry,
+        entry: Bounds { offset: entry.offset, count: entry.count, last_seq: entry.last_seq, fragment: entry.fragment },
         seq: entry.first_seq,
         time: entry.first_time,
         subject: None,
         seen: 0,
+    }
+}
+
+/// Reads the records of a [slice](crate::storage::log::index::Slice) of a run. `subject` is that of the record before.
+pub(crate) fn records_of_slice<'a>(content: &'a [u8], slice: &Slice, subject: &'a [u8]) -> Records<'a> {
+    let (seq, time) = slice.before;
+    // Only the first record of a run has the number that it is told as the difference to.
+    let seen = u32::from(seq < slice.first_seq);
+    let Slice { last_seq, count, content: Part { offset, .. }, .. } = *slice;
+    let bounds = Bounds { offset, count: count.saturating_add(seen), last_seq, fragment: false };
+    Records {
+        rest: content,
+        content,
+        entry: bounds,
+        seq,
+        time,
+        subject: (!subject.is_empty()).then_some(subject),
+        seen,
     }
 }
 

@@ -32,6 +32,7 @@ mod erase;
 mod files;
 mod garbage;
 mod idle;
+mod indexes;
 mod space;
 #[cfg(test)]
 mod tests;

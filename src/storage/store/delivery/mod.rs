@@ -5,7 +5,8 @@ pub(super) mod candidates;
 pub(super) mod interest;
 
 use self::audience::Numbers;
-use super::reads::Fetched;
+use super::reads::indexed::{Indexed, Selected};
+use super::reads::{Fetched, Pattern, UPCOMING};
 use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
 use crate::base::clock::Clock;
 use crate::base::subject::matches;
@@ -47,6 +48,9 @@ pub(super) struct Count {
     upto: u64,
 }
 
+/// The next messages that a consumer is going to get.
+type Upcoming = smallvec::SmallVec<[u64; UPCOMING]>;
+
 /// What a look for the next message has found.
 enum NextMessage {
     Found(std::sync::Arc<super::reads::cache::DecodedRun>, u64),
@@ -65,6 +69,7 @@ impl Store {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.count = (!entry.consumer.config().filters.is_empty()).then(Count::default);
+        entry.selected = None;
         if !slot.draft.consumed().is_none() {
             entry.begins_after = self.log.pending();
             self.log.expedite(entry.begins_after);
@@ -396,7 +401,13 @@ impl Store {
         if let Some(run) = current.as_ref().filter(|run| run.find(seq).is_some()) {
             return NextMessage::Found(run.clone(), seq);
         }
-        match self.fetch(key.stream, seq, block.position, current.as_ref(), Wake::Consumer(key)) {
+        let listed = slot.consumers.get(&key.number).map(|entry| entry.consumer.each().take(UPCOMING));
+        let upcoming: Upcoming = listed.into_iter().flatten().collect();
+        let fetched = match upcoming.first() == Some(&seq) {
+            true => self.fetch_first(key.stream, &upcoming, current.as_ref(), Wake::Consumer(key)),
+            false => self.fetch(key.stream, seq, block.position, current.as_ref(), Wake::Consumer(key)),
+        };
+        match fetched {
             Fetched::Run(run) if run.find(seq).is_some() => NextMessage::Found(run, seq),
             Fetched::Run(_) | Fetched::Lost(_) => NextMessage::Dry,
             Fetched::Wait(_) => NextMessage::Wait(0),
@@ -405,12 +416,16 @@ impl Store {
 
     /// The first message from `from` on that a consumer wants.
     ///
-    /// The index knows subjects only in part. It names a message that matches, or a block of messages in which one may.
-    /// Such a block is read run by run until a message matches. Example: the filter is `a`, and messages 1 to 900 have
-    /// subject `b`. The index excludes the blocks without any `a`, and the others are read.
+    /// The stream knows subjects only in part. It names a message that matches, or a block of messages in which one may.
+    /// From there on the index of the segment says which do. Without one, the block is read run by run.
     fn search(&mut self, key: ConsumerKey, from: u64, budget: &mut u32) -> NextMessage {
         let mut seq = from;
         loop {
+            match self.next_selected(key, &mut seq, budget) {
+                Some(next) => return next,
+                None if *budget == 0 => return NextMessage::Later(seq - 1),
+                None => {}
+            }
             let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
             let Some(entry) = slot.consumers.get(&key.number) else { return NextMessage::Dry };
             let filters = &entry.consumer.config().filters;
@@ -439,7 +454,19 @@ impl Store {
                 Some(run) => run,
                 None => {
                     let near = entry.current.clone();
-                    match self.fetch(key.stream, block.from, block.position, near.as_ref(), Wake::Consumer(key)) {
+                    let is_chosen = any && !filters.is_empty();
+                    let pattern = if is_chosen { Pattern::of_step(block.from - seq) } else { Pattern::InOrder };
+                    match if any { Indexed::Unknown } else { self.select_for(key, &block) } {
+                        Indexed::Known(selected) => {
+                            self.keep_selected(key, selected);
+                            seq = block.from;
+                            continue;
+                        }
+                        Indexed::Wait => return NextMessage::Wait(seq - 1),
+                        Indexed::Unknown => {}
+                    }
+                    let waiter = Wake::Consumer(key);
+                    match self.fetch_as(pattern, key.stream, block.from, block.position, near.as_ref(), waiter) {
                         Fetched::Run(run) => run,
                         Fetched::Wait(_) => return NextMessage::Wait(seq - 1),
                         // Damaged messages are passed by, as if they had been removed.
@@ -475,6 +502,50 @@ impl Store {
         }
     }
 
+    /// The first message from `seq` on among those that an index has named for a consumer. Without one, `seq` moves past
+    /// all that the index has spoken of.
+    fn next_selected(&mut self, key: ConsumerKey, seq: &mut u64, budget: &mut u32) -> Option<NextMessage> {
+        loop {
+            let slot = self.streams.get_mut(&key.stream)?;
+            let entry = slot.consumers.get_mut(&key.number)?;
+            entry.selected.take_if(|selected| !selected.span.contains(seq));
+            let selected = entry.selected.as_ref()?;
+            let mut wanted = selected.live(&slot.stream, *seq..=u64::MAX);
+            let Some(next) = wanted.next() else {
+                (*seq, *budget) = (selected.span.end() + 1, budget.saturating_sub(1));
+                continue;
+            };
+            let near = entry.current.clone();
+            if let Some(run) = near.as_ref().filter(|run| run.find(next).is_some()) {
+                return Some(NextMessage::Found(run.clone(), next));
+            }
+            let upcoming: Upcoming = [next].into_iter().chain(wanted).take(UPCOMING).collect();
+            match self.fetch_first(key.stream, &upcoming, near.as_ref(), Wake::Consumer(key)) {
+                Fetched::Run(run) if run.find(next).is_some() => return Some(NextMessage::Found(run, next)),
+                Fetched::Wait(_) => return Some(NextMessage::Wait(next - 1)),
+                // Damaged messages are passed by, as if they had been removed.
+                Fetched::Lost(Some(upto)) => *seq = upto.max(next) + 1,
+                Fetched::Run(_) | Fetched::Lost(None) => *seq = next + 1,
+            }
+        }
+    }
+
+    /// What the filters of a consumer select from the first message of a block on, which lives.
+    fn select_for(&mut self, key: ConsumerKey, block: &Block) -> Indexed<Selected> {
+        if !self.may_select(block) {
+            return Indexed::Unknown;
+        }
+        let filters = self.consumer(key).into_iter().flat_map(|consumer| &consumer.config().filters);
+        let filters = filters.map(|filter| filter.as_bytes().into()).collect();
+        self.select(key.stream, filters, block.from, Wake::Consumer(key))
+    }
+
+    fn keep_selected(&mut self, key: ConsumerKey, selected: Selected) {
+        if let Some(entry) = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number)) {
+            entry.selected = Some(Box::new(selected));
+        }
+    }
+
     /// Counts on. Returns whether the number is known.
     fn counted(&mut self, key: ConsumerKey) -> bool {
         let mut budget = COUNT_SLICE;
@@ -484,10 +555,9 @@ impl Store {
             let Some(count) = &mut entry.count else { return true };
             if count.next == 0 {
                 *count = Count { matching: 0, next: entry.consumer.next_seq(), upto: slot.stream.last_seq() };
-                // What begins with the first message is known by the subjects.
-                if count.next <= slot.stream.first_seq()
+                if count.next <= count.upto
                     && let [filter] = &entry.consumer.config().filters[..]
-                    && let Some(matching) = slot.stream.count_matching(filter.as_bytes())
+                    && let Some(matching) = slot.stream.count_matching(filter.as_bytes(), count.next)
                 {
                     *count = Count { matching, next: count.upto + 1, upto: count.upto };
                 }
@@ -504,7 +574,21 @@ impl Store {
                     return true;
                 }
             };
+            if budget == 0 {
+                self.wake(Wake::Consumer(key));
+                return false;
+            }
+            budget -= 1;
             let near = entry.current.clone();
+            match self.select_for(key, &block) {
+                Indexed::Known(selected) => {
+                    let matching = self.stream(key.stream).map_or(0, |stream| selected.count(stream, next..=upto));
+                    self.count_on(key, matching, upto.min(*selected.span.end()) + 1);
+                    continue;
+                }
+                Indexed::Wait => return false,
+                Indexed::Unknown => {}
+            }
             let run = match self.fetch(key.stream, block.from, block.position, near.as_ref(), Wake::Consumer(key)) {
                 Fetched::Wait(_) => return false,
                 Fetched::Lost(lost) => {
@@ -522,11 +606,6 @@ impl Store {
             }
             self.count_on(key, matching, run.last_seq.max(block.from) + 1);
             self.keep_current(key, run);
-            budget -= 1;
-            if budget == 0 {
-                self.wake(Wake::Consumer(key));
-                return false;
-            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Finding messages: in memory, or by a read that wakes whoever wants it.
 
 pub(super) mod cache;
+pub(super) mod indexed;
 pub(super) mod search;
 pub(super) mod views;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use self::cache::{DecodedRun, Looked, MessageSearch, READ_BYTES};
+use self::indexed::Indexed;
 use super::recording::StreamRecorder;
 use super::{Access, FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
@@ -21,6 +23,11 @@ const READ_RETRY_NS: i64 = 1_000_000_000;
 const READ_AHEAD: usize = 4;
 /// Searches that wait for a read and are kept; whoever else waits begins again.
 const SEARCHES_MAX: usize = 64;
+
+/// Whoever wants one of so many messages, or more, reads those between as well.
+const DENSE_STEP: u64 = 16;
+/// So many messages are read side by side for a reader that wants them here and there.
+pub(super) const UPCOMING: usize = 64;
 
 /// Streams and segments in which messages were missed, that are remembered.
 const MISSED_MAX: usize = 4096;
@@ -68,6 +75,22 @@ pub(super) struct Salvage {
     fault: DiskFault,
 }
 
+/// How a reader goes on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pattern {
+    /// Somewhere else: it wants as little as possible to be read.
+    Point,
+    /// With the next messages of the stream.
+    InOrder,
+}
+
+impl Pattern {
+    /// For a reader that wants about one of so many messages.
+    pub(super) fn of_step(numbers: u64) -> Self {
+        if numbers <= DENSE_STEP { Self::InOrder } else { Self::Point }
+    }
+}
+
 /// The outcome of a fetch.
 pub(super) enum Fetched {
     /// The run that holds the message.
@@ -85,10 +108,43 @@ impl Wanted {
 }
 
 impl Store {
-    /// The run with a message that the index has at `position` or behind it. `near` is the run that the caller has read
-    /// before, from which it is usually a step.
+    /// The run with a message that the index has at `position` or behind it, for a reader in order. `near` is the run that
+    /// it has read before, from which it is usually a step.
     pub(super) fn fetch(
         &mut self,
+        of: Incarnation,
+        seq: u64,
+        position: Option<Position>,
+        near: Option<&Arc<DecodedRun>>,
+        waiter: Wake,
+    ) -> Fetched {
+        self.fetch_as(Pattern::InOrder, of, seq, position, near, waiter)
+    }
+
+    /// The run with the first of some living messages that a reader is going to want, which are ascending.
+    pub(super) fn fetch_first(
+        &mut self,
+        of: Incarnation,
+        seqs: &[u64],
+        near: Option<&Arc<DecodedRun>>,
+        waiter: Wake,
+    ) -> Fetched {
+        let (seq, rest) = (seqs[0], &seqs[1..]);
+        // Few messages are read one by one, however near each other they are.
+        let is_many = seqs.len() as u64 >= DENSE_STEP;
+        let step = rest.last().filter(|_| is_many).map_or(u64::MAX, |last| (last - seq) / rest.len() as u64);
+        let position = self.stream(of).and_then(|stream| stream.place_of(seq));
+        let fetched = self.fetch_as(Pattern::of_step(step), of, seq, position, near, waiter);
+        if matches!(fetched, Fetched::Wait(_)) && Pattern::of_step(step) == Pattern::Point {
+            self.prefetch(of, rest);
+        }
+        fetched
+    }
+
+    /// As [`Store::fetch`], for any reader.
+    pub(super) fn fetch_as(
+        &mut self,
+        pattern: Pattern,
         of: Incarnation,
         seq: u64,
         position: Option<Position>,
@@ -102,6 +158,16 @@ impl Store {
         if let Some(run) = self.cache.run(of, seq) {
             self.cache.hits += 1;
             return Fetched::Run(run);
+        }
+        if (pattern == Pattern::Point || self.is_sparse(of, position.segment())) && !self.cache.holds(position) {
+            match self.fetch_slice(of, seq, position, pattern, waiter) {
+                Indexed::Known(run) => {
+                    self.cache.hits += 1;
+                    return Fetched::Run(run);
+                }
+                Indexed::Wait => return Fetched::Wait(position),
+                Indexed::Unknown => self.miss_index(position.segment()),
+            }
         }
         let begun =
             self.searches.iter().position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
@@ -132,6 +198,12 @@ impl Store {
                 Fetched::Lost(Some(upto.map_or(last, |upto| upto.min(last))))
             }
         }
+    }
+
+    /// Whether most of a segment is of no concern to a reader of this stream.
+    fn is_sparse(&self, of: Incarnation, segment: SegmentNo) -> bool {
+        let (own, all) = (self.stream(of).map(|stream| stream.bytes_in(segment)), self.log.segment_end(segment));
+        own.zip(all).is_some_and(|(own, all)| own < u64::from(all / 2))
     }
 
     fn damaged(&mut self, stream: Incarnation, position: Position, flaw: Flaw) {
@@ -390,11 +462,17 @@ impl Store {
                 }
                 Settled::Again => break,
                 Settled::Needs(block) => {
-                    let Some(gathering) = self.gather(of, &block) else { return };
-                    let details = gathering.details();
-                    self.decide_unasked(now, of, |stream, draft, recorder| {
-                        draft.supply(stream, now, details, recorder)
-                    });
+                    match self.supply_matches(now, of, &block) {
+                        Indexed::Known(()) => {}
+                        Indexed::Wait => return,
+                        Indexed::Unknown => {
+                            let Some(gathering) = self.gather(of, &block) else { return };
+                            let details = gathering.details();
+                            self.decide_unasked(now, of, |stream, draft, recorder| {
+                                draft.supply(stream, now, details, recorder)
+                            });
+                        }
+                    }
                     self.has_found = true;
                 }
             }
@@ -444,7 +522,8 @@ impl Store {
             let needed = self.streams.get(&of)?.stream.next_needed(gathering.from);
             let Some(seq) = needed.filter(|seq| *seq <= block.upto) else { return Some(gathering) };
             let near = gathering.runs.last().map(|(_, run)| run);
-            match self.fetch(of, seq, block.position, near, Wake::Stream(of)) {
+            let pattern = if block.from == block.upto { Pattern::Point } else { Pattern::InOrder };
+            match self.fetch_as(pattern, of, seq, block.position, near, Wake::Stream(of)) {
                 Fetched::Wait(_) => {
                     self.streams.get_mut(&of)?.gathering = Some(gathering);
                     return None;

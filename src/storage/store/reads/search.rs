@@ -4,6 +4,7 @@
 //! turn: the read brings one.
 
 use super::Fetched;
+use super::indexed::{Indexed, known};
 use crate::base::clock::Time;
 use crate::base::subject::matches;
 use crate::storage::log::Incarnation;
@@ -120,7 +121,11 @@ impl Store {
             let found = match lookup {
                 Lookup::None => Some(Search::Nothing),
                 Lookup::Found { seq, .. } => Some(Search::Found(seq)),
-                Lookup::Read(block) => self.match_in(of, &block, filter, cursor, direction),
+                Lookup::Read(block) => match self.match_by_index(of, &block, filter, cursor, direction) {
+                    Indexed::Known(found) => found.map(Search::Found),
+                    Indexed::Wait => Some(Search::Later),
+                    Indexed::Unknown => self.match_in(of, &block, filter, cursor, direction),
+                },
             };
             if let Some(found) = found {
                 return found;
@@ -128,6 +133,35 @@ impl Store {
         }
         self.has_found = true;
         Search::Later
+    }
+
+    /// Looks from a block on, as far as one answer of an index goes. If nothing matches there, `cursor` moves past it.
+    fn match_by_index(
+        &mut self,
+        of: Incarnation,
+        block: &Block,
+        filter: &[u8],
+        cursor: &mut u64,
+        direction: Direction,
+    ) -> Indexed<Option<u64>> {
+        let is_forward = direction == Direction::Forward;
+        let nearest =
+            self.stream(of).map(|stream| if is_forward { stream.next(block.from) } else { stream.prev(block.upto) });
+        let Some(Lookup::Found { seq, .. }) = nearest else { return Indexed::Unknown };
+        if !(block.from..=block.upto).contains(&seq) || !self.may_select(block) {
+            return Indexed::Unknown;
+        }
+        *cursor = seq;
+        let selected = known!(self.select(of, [filter.into()].into(), seq, Wake::Stream(of)));
+        let stream = self.stream(of).expect("no read ends a stream");
+        let found = match is_forward {
+            true => selected.live(stream, seq..=u64::MAX).next(),
+            false => selected.live(stream, 0..=seq).next_back(),
+        };
+        if found.is_none() {
+            *cursor = if is_forward { selected.span.end() + 1 } else { selected.span.start() - 1 };
+        }
+        Indexed::Known(found)
     }
 
     /// `None` if nothing in the block matches. `cursor` moves with each run, since the cache may not keep a whole block

@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use super::Fetched;
 use super::cache::DecodedRun;
+use super::{Fetched, Pattern};
 use crate::storage::log::{Incarnation, Message, Pending, SegmentNo};
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
 use crate::storage::stream::{Durability, Extent, Lookup, State};
@@ -153,7 +153,11 @@ impl Store {
         let Lookup::Found { block, .. } = stream.locate(seq) else {
             return Ok(if stream.was_damaged(seq) { Got::Unreadable(ReadError::Damaged(seq)) } else { Got::Nothing });
         };
-        let fetched = self.fetch(of, seq, block.position, None, Wake::Stream(of));
+        let pattern = Pattern::of_step(self.slot(of).map_or(u64::MAX, |slot| slot.got.abs_diff(seq)));
+        let fetched = self.fetch_as(pattern, of, seq, block.position, None, Wake::Stream(of));
+        if let (Fetched::Run(_), Some(slot)) = (&fetched, self.streams.get_mut(&of)) {
+            slot.got = seq;
+        }
         Ok(self.hand_over(&fetched, seq, take))
     }
 

@@ -7,11 +7,16 @@ use super::removing::Details;
 use super::*;
 use crate::base::subject::selects;
 use crate::storage::stream::change::Cause;
+use crate::storage::stream::learning::Reading;
 
 /// Purges that one stream looks up messages for at the same time; others wait.
 const GATHERS_MAX: usize = 16;
 /// The search for a rollup ends when nobody has asked for it for this long, or for twice as long.
 const SWEEP_NS: i64 = 5_000_000_000;
+/// Messages whose accounts are made with their removal. Those of further ones follow in slices.
+const KNOWN_MAX: usize = 1 << 15;
+/// Subjects that are looked at to find out where a search need begin and end.
+const BOUNDING_SUBJECTS_MAX: usize = 4096;
 /// Usual bytes of a recorded change, without its subject.
 const CHANGE_BYTES: usize = 4;
 
@@ -22,8 +27,12 @@ pub(super) struct Gather {
     purpose: Purpose,
     /// Everything below has been looked at.
     pub(super) next: u64,
-    pub(super) upto: u64,
+    upto: u64,
+    /// The subjects have no later message that it concerns.
+    pub(super) last: u64,
     found: Seqs,
+    /// Those of them that an index has told all about, ascending. They need no read after their removal.
+    known: Vec<Known>,
     /// It was asked for since the last sweep.
     is_wanted: bool,
 }
@@ -37,6 +46,19 @@ enum Purpose {
 }
 
 impl Gather {
+    pub(super) fn filter(&self) -> &[u8] {
+        &self.filter
+    }
+
+    /// Takes all messages that it looks for, from where it was to the end of the reading.
+    pub(super) fn take_matches(&mut self, reading: &Reading) {
+        for known in &reading.found {
+            self.found.insert(known.seq);
+        }
+        self.known.extend(reading.found.iter().take(KNOWN_MAX - self.known.len()));
+        self.next = reading.block.upto + 1;
+    }
+
     /// A message of a block that is read.
     pub(super) fn look_at(&mut self, seq: u64, subject: &[u8]) {
         if (self.next..=self.upto).contains(&seq) && selects(&self.filter, subject) {
@@ -52,9 +74,9 @@ impl Gather {
         }
     }
 
-    /// A block has been read; nothing lives below `first`.
-    pub(super) fn advance(&mut self, block: &Block, first: u64) {
-        if block.from <= self.next.max(first) {
+    /// A block has been read. `next_live` is the first message that the search has not looked at.
+    pub(super) fn advance(&mut self, block: &Block, next_live: u64) {
+        if block.from <= next_live {
             self.next = self.next.max(block.upto + 1);
         }
     }
@@ -166,14 +188,17 @@ impl Decider<'_> {
 
     /// Whether no message is left to be looked at.
     pub(super) fn is_gathered(&self, gather: &Gather) -> bool {
-        self.live_in(gather.next..=gather.upto) == 0
+        self.live_in(gather.next..=gather.last) == 0
     }
 
     /// The messages up to a number that `filter` matches, ascending; `None` while they are being looked for.
     fn victims(&mut self, filter: &[u8], purpose: Purpose, upto: u64) -> Option<Vec<Victim>> {
         self.listed(filter, upto).or_else(|| {
             let place = self.search_for(filter, purpose, upto)?;
-            Some(self.draft.gathers.swap_remove(place).found.ranges().flatten().map(|seq| (seq, None)).collect())
+            let Gather { found, known, .. } = self.draft.gathers.swap_remove(place);
+            // The subject of a message that has gone meanwhile may have gone too.
+            let mut known = known.into_iter().filter(|known| self.is_live(known.seq)).peekable();
+            Some(found.ranges().flatten().map(|seq| (seq, known.next_if(|known| known.seq == seq))).collect())
         })
     }
 
@@ -192,9 +217,21 @@ impl Decider<'_> {
             let ended = self.draft.gathers.iter().position(|gather| self.is_gathered(gather));
             self.draft.gathers.remove(ended?);
         }
-        let (next, found) = (self.draft.first, Seqs::default());
-        self.draft.gathers.push(Gather { filter: filter.into(), purpose, next, upto, found, is_wanted: true });
+        let ((first, last), found, known) = (self.bounds_of(filter), Seqs::default(), Vec::new());
+        let (filter, next, last) = (filter.into(), first.max(self.draft.first), last.min(upto));
+        self.draft.gathers.push(Gather { filter, purpose, next, upto, last, found, known, is_wanted: true });
         None
+    }
+
+    /// No message that `filter` matches lies outside these numbers.
+    fn bounds_of(&mut self, filter: &[u8]) -> (u64, u64) {
+        self.follow_subjects();
+        let (mut first, mut last, mut seen) = (u64::MAX, 0, 0);
+        self.draft.overlay.visit(&self.stream.subjects, filter, |_, _, view| {
+            (first, last, seen) = (first.min(view.subject.first), last.max(view.subject.last), seen + 1);
+            seen < BOUNDING_SUBJECTS_MAX
+        });
+        if (1..BOUNDING_SUBJECTS_MAX).contains(&seen) { (first, last) } else { (0, u64::MAX) }
     }
 
     /// Ends the searches for rollups that were given up: each costs every publish a look.

@@ -11,6 +11,9 @@ const SLICE: usize = 4096;
 /// A message counts once more for each so many bytes of its subject, so that the record of a slice is small too.
 const SLICE_SUBJECT_BYTES: usize = 64;
 
+/// A subject is rare if it has no more than one of so many messages.
+const RARE_STEP: u64 = 16;
+
 /// A block that is to be read, and why.
 #[derive(Debug)]
 pub(super) struct BlockSearch {
@@ -26,14 +29,23 @@ enum Target {
     Overdue,
     /// The oldest messages of a subject that has too many.
     Crowd(Box<[u8]>),
-    /// Messages to purge.
-    Gather,
+    /// Messages to purge, for the search at this place.
+    Gather(usize),
     /// The last message of a subject.
     Last(SubjectId),
     /// The messages after the known oldest ones.
     Head,
     /// The sizes of all messages, after a loss.
     Recount,
+}
+
+/// A block is wanted only for the messages of some subjects.
+#[derive(Debug)]
+pub(crate) struct SubjectSearch<'a> {
+    pub(crate) filter: &'a [u8],
+    /// Where they may be: from the block on, or up to its end if the search goes backward.
+    pub(crate) seqs: RangeInclusive<u64>,
+    pub(crate) is_backward: bool,
 }
 
 impl Draft {
@@ -65,9 +77,54 @@ impl Draft {
         match &target {
             Target::Last(id) => stream.learn_last(&reading, *id),
             Target::Crowd(subject) => stream.learn_first(&reading, subject),
-            Target::Owed | Target::Overdue | Target::Gather | Target::Head | Target::Recount => {}
+            Target::Owed | Target::Overdue | Target::Gather(_) | Target::Head | Target::Recount => {}
         }
         self.on(stream).use_reading(now, &reading, &target, recorder);
+    }
+
+    /// Says if [`Draft::supply_matches`] would do for the block that the last settle has asked for.
+    pub(crate) fn subject_search<'a>(&'a self, stream: &'a Stream) -> Option<SubjectSearch<'a>> {
+        let BlockSearch { block, target } = self.search.as_deref()?;
+        // The next message of a frequent subject is near, and a list of all of them is long.
+        let if_rare = |id| {
+            let subject = stream.subjects.get(id);
+            (subject.last.saturating_sub(subject.first) / subject.count >= RARE_STEP).then_some(subject)
+        };
+        let (filter, seqs, is_backward) = match target {
+            Target::Gather(place) => (self.gathers[*place].filter(), block.from..=self.gathers[*place].last, false),
+            Target::Crowd(text) => {
+                (&**text, block.from..=if_rare(stream.subjects.find(text)?)?.last.max(block.upto), false)
+            }
+            Target::Last(id) => (stream.subjects.text(*id), if_rare(*id)?.first.min(block.from)..=block.upto, true),
+            Target::Owed | Target::Overdue | Target::Head | Target::Recount => return None,
+        };
+        Some(SubjectSearch { filter, seqs, is_backward })
+    }
+
+    /// Details, without times, of all messages in `seqs` that the filter of the [`SubjectSearch`] selects, ascending. The
+    /// range begins, or ends, where that of the search does.
+    pub(crate) fn supply_matches<'a>(
+        &mut self,
+        stream: &mut Stream,
+        now: &Clock,
+        seqs: RangeInclusive<u64>,
+        details: impl IntoIterator<Item = Detail<'a>>,
+        recorder: &mut impl Recorder,
+    ) {
+        let BlockSearch { target, .. } = *self.search.take().expect("a settle has asked for the block");
+        let block = Block { from: *seqs.start(), upto: *seqs.end(), position: None };
+        let reading = Reading { missing: Vec::new(), ..stream.reading(block, details) };
+        match &target {
+            Target::Gather(place) => self.gathers[*place].take_matches(&reading),
+            Target::Last(id) => stream.learn_last(&reading, *id),
+            Target::Crowd(subject) => {
+                stream.learn_first(&reading, subject);
+                let mut decider = self.on(stream);
+                decider.remove_found(now, &reading, &target, recorder);
+                decider.record(&[], Urgency::Now, recorder);
+            }
+            Target::Owed | Target::Overdue | Target::Head | Target::Recount => unreachable!("it has no filter"),
+        }
     }
 
     /// The numbers of the committed stream, perhaps without the time of its first message. Under steady traffic it always
@@ -154,14 +211,20 @@ impl Decider<'_> {
         let stream = self.stream;
         for (target, seqs) in [(Target::Owed, &self.draft.owed), (Target::Overdue, &self.draft.overdue)] {
             if let Some((from, upto)) = seqs.min().zip(seqs.max()) {
-                return Some((target, stream.block_from(from, upto)));
+                // One message alone is read by itself.
+                let narrowed = |block: Block| match seqs.count(from..=block.upto) {
+                    1 => Block { upto: from, ..block },
+                    _ => block,
+                };
+                return Some((target, stream.block_from(from, upto).map(narrowed)));
             }
         }
         if self.draft.lag != Lag::Endless && !self.draft.crowded.is_empty() {
             return self.wanted_for_crowd();
         }
-        if let Some(gather) = self.draft.gathers.iter().find(|gather| !self.is_gathered(gather)) {
-            return Some((Target::Gather, stream.block_from(gather.next.max(self.draft.first), gather.upto)));
+        if let Some(place) = self.draft.gathers.iter().position(|gather| !self.is_gathered(gather)) {
+            let gather = &self.draft.gathers[place];
+            return Some((Target::Gather(place), stream.block_from(self.next_live(gather.next), gather.last)));
         }
         // Owed messages still count on their subjects, so their accounts are applied first. The age limit goes first
         // too: readers wait for it, and each search may read the whole stream.
@@ -192,12 +255,25 @@ impl Decider<'_> {
     }
 
     fn use_reading(&mut self, now: &Clock, reading: &Reading, target: &Target, recorder: &mut impl Recorder) {
-        let stream = self.stream;
         for range in &reading.missing {
             self.evict_range(range.clone(), Cause::Damage);
             self.draft.missed_upto = self.draft.queue.end();
         }
         let messages = self.draft.messages;
+        self.remove_found(now, reading, target, recorder);
+        self.count(reading);
+        for place in 0..self.draft.gathers.len() {
+            // It may have begun behind the block, or have got further by an index.
+            let next = self.next_live(self.draft.gathers[place].next);
+            self.draft.gathers[place].advance(&reading.block, next);
+        }
+        let urgency = if self.draft.messages < messages { Urgency::Now } else { Urgency::RideAlong };
+        self.record(&[], urgency, recorder);
+    }
+
+    /// Removes, or accounts for, what a read was to find.
+    fn remove_found(&mut self, now: &Clock, reading: &Reading, target: &Target, recorder: &mut impl Recorder) {
+        let stream = self.stream;
         for known in &reading.found {
             let (seq, details, subject) = (known.seq, Details::of(stream, known), stream.subjects.text(known.subject));
             if self.draft.owed.contains(seq) {
@@ -221,11 +297,6 @@ impl Decider<'_> {
                 *from = reading.block.upto + 1;
             }
         }
-        self.count(reading);
-        let first = self.draft.first;
-        self.draft.gathers.iter_mut().for_each(|gather| gather.advance(&reading.block, first));
-        let urgency = if self.draft.messages < messages { Urgency::Now } else { Urgency::RideAlong };
-        self.record(&[], urgency, recorder);
     }
 
     /// Whether the oldest message of a subject has to go. Lost ones may still count: the last one is never too many.

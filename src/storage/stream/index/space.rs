@@ -87,6 +87,10 @@ impl Space {
         bytes
     }
 
+    pub(crate) fn bytes_in(&self, segment: SegmentNo) -> u64 {
+        self.find(segment).map_or(0, |place| self.shares[place].bytes)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SegmentNo, u64)> + '_ {
         self.shares.iter().map(|share| (share.segment, share.bytes))
     }

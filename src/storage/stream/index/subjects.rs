@@ -19,7 +19,7 @@ use super::order::Order;
 use super::texts::{Address, Texts};
 use crate::base::subject::arena::Arena;
 use crate::base::subject::table::{Hashed, Table, hash_of};
-use crate::base::subject::{has_wildcard, is_same, matches, tokens};
+use crate::base::subject::{has_wildcard, is_same, literal_prefix, matches};
 
 /// A bit of `Slot::last`: the last message is not known, it is at most this one.
 const VAGUE: u64 = 1 << 63;
@@ -416,18 +416,6 @@ fn record_bytes(size: u32) -> u32 {
 /// 32 bits of hash, spread over the 64 of which the table uses both ends.
 fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
-}
-
-/// The part of a pattern before its first wildcard token.
-fn literal_prefix(filter: &[u8]) -> &[u8] {
-    let mut length = 0;
-    for token in tokens(filter) {
-        if token == b"*" || token == b">" {
-            break;
-        }
-        length += token.len() + 1;
-    }
-    &filter[..length.min(filter.len())]
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{BatchIndex, DecodedRun};
+use super::{BatchIndex, DecodedRun, IndexItem};
 use crate::storage::log::{Incarnation, Position, SegmentNo};
+use crate::storage::store::reads::indexed::Selection;
 
 const PROBATION_BYTES: usize = 64 << 20;
 /// What an entry or a run takes in maps and queues.
@@ -42,6 +43,12 @@ pub(super) enum Kind {
     Extent,
     /// A run with bytes of its own, by a serial number.
     Run,
+    /// A run of a slice's messages, by the offset of that.
+    Slice,
+    /// A part of an index, by its offset and checksum.
+    Part,
+    /// By a hash of what it is of.
+    Selection,
 }
 
 #[derive(Debug)]
@@ -49,6 +56,9 @@ pub(super) enum Content {
     Chunk(Chunk),
     /// Nothing but its runs.
     Runs,
+    Slice(Arc<DecodedRun>),
+    Part(IndexItem),
+    Selection(Arc<Selection>),
 }
 
 /// Bytes of a segment.
@@ -136,19 +146,19 @@ impl Entries {
     /// Adds a run whose bytes belong to no other entry.
     pub(super) fn insert_run(&mut self, stream: Incarnation, run: DecodedRun, queue: Queue) -> Arc<DecodedRun> {
         let key = Key { segment: run.position.segment(), kind: Kind::Run, at: self.serial };
-        self.insert(key, Content::Runs, run.content_bytes(), queue);
-        self.attach_run(key, stream, run)
+        self.insert(key, Content::Runs, 0, queue);
+        self.attach_run(key, stream, Arc::new(run))
     }
 
-    /// Adds a run to the entry that holds its bytes.
-    pub(super) fn attach_run(&mut self, to: Key, stream: Incarnation, run: DecodedRun) -> Arc<DecodedRun> {
-        let (name, run) = ((stream, run.last_seq), Arc::new(run));
+    /// Adds a run to the entry that it was decoded from.
+    pub(super) fn attach_run(&mut self, to: Key, stream: Incarnation, run: Arc<DecodedRun>) -> Arc<DecodedRun> {
+        let name = (stream, run.last_seq);
         let entry = self.entries.get_mut(&to).expect("the run has just been decoded from it");
         let (owner, cached) = (entry.serial, Arc::clone(&run));
         if self.runs.insert(name, CachedRun { run: cached, owner, is_used: false }).is_none_or(|old| old.owner != owner)
         {
             entry.runs.push(name);
-            self.grow(to, run.decoded_bytes() + OVERHEAD_BYTES);
+            self.grow(to, run.memory() + OVERHEAD_BYTES);
         }
         run
     }
@@ -177,6 +187,12 @@ impl Entries {
         let holds = wanted.at - key.at < chunk.bytes.len() as u64;
         entry.is_used |= holds;
         holds.then_some((*key, chunk))
+    }
+
+    pub(super) fn get(&mut self, key: Key) -> Option<&Content> {
+        let entry = self.entries.get_mut(&key)?;
+        entry.is_used = true;
+        Some(&entry.content)
     }
 
     /// The first key of the same segment and kind from this one on.
@@ -230,7 +246,7 @@ impl Entries {
                     self.queues[queue as usize].push_back((key, serial));
                     continue;
                 }
-            } else if key.kind == Kind::Extent {
+            } else if matches!(key.kind, Kind::Extent | Kind::Slice) {
                 if self.ghosts.len() >= GHOSTS_MAX {
                     self.ghosts.clear();
                 }

@@ -8,10 +8,13 @@
 //! Of each batch that was looked at there is a [`BatchIndex`]: a batch of two thousand streams holds a run of each, and
 //! is looked at by two thousand readers.
 //!
+//! Beside those it holds what is read by the index of a segment (`indexed.rs`).
+//!
 //! They are bounded in bytes together; `entries.rs` says what goes first. A reader that holds a run keeps its memory, and
 //! no more than that.
 
 mod entries;
+mod indexed;
 mod run;
 
 use std::collections::HashMap;
@@ -19,7 +22,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use self::entries::{Chunk, Content, Entries, Key, Queue};
+pub(in crate::storage::store) use self::entries::Queue;
+use self::entries::{Chunk, Content, Entries, Key};
+pub(in crate::storage::store) use self::indexed::IndexItem;
 use crate::storage::log::{
     Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Incarnation, Kind, Log, LogId, Message, Position,
     RECORD_BYTES_MAX, Run, RunEntry, SegmentNo, Summary, Transaction, parse, parse_index, records,
@@ -204,6 +209,13 @@ impl Cache {
         self.entries.insert(key, Content::Chunk(Chunk { bytes, leads_on, indexes: HashMap::new() }), size, queue);
     }
 
+    /// Whether the byte at `position` is in memory.
+    pub(in crate::storage::store) fn holds(&mut self, position: Position) -> bool {
+        [entries::Kind::Batch, entries::Kind::Extent]
+            .into_iter()
+            .any(|kind| self.entries.chunk(kind, position).is_some())
+    }
+
     /// Where what comes next should be read ahead.
     pub(in crate::storage::store) fn take_leads(&mut self) -> Vec<Position> {
         std::mem::take(&mut self.leads)
@@ -301,7 +313,7 @@ impl Cache {
             let decoded = self.decode(&run, at, &bytes).map_err(|flaw| damaged(Some(last_seq), flaw))?;
             // A run that was moved may have left out what lies between its messages.
             if decoded.find(seq).is_some() {
-                return Ok(Some(self.entries.attach_run(chunk, stream, decoded)));
+                return Ok(Some(self.entries.attach_run(chunk, stream, Arc::new(decoded))));
             }
         }
         search.at = Position::new(at.segment(), at.offset() + batch.bytes());

@@ -5,7 +5,10 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::storage::log::{Flaw, Message, Position, Run, SegmentNo, Time, records};
+use crate::storage::log::format::codec;
+use crate::storage::log::format::record::records_of_slice;
+use crate::storage::log::index::Slice;
+use crate::storage::log::{Flaw, Message, Position, Record, Run, SegmentNo, Time, records};
 use crate::storage::stream::Accounting;
 
 /// Where the parts of a message lie in the bytes of its run.
@@ -29,6 +32,8 @@ pub(in crate::storage::store) struct DecodedRun {
     pub(in crate::storage::store) first_seq: u64,
     pub(in crate::storage::store) last_seq: u64,
     bytes: Bytes,
+    /// They are part of what was read or written.
+    shares_bytes: bool,
     /// One alone needs no memory of its own.
     places: SmallVec<[MessageSpans; 1]>,
     /// Of a message in parts: where each part was first.
@@ -68,13 +73,9 @@ impl DecodedRun {
         self.get(self.index_of(seq)).filter(|(message, _)| message.seq == seq)
     }
 
-    pub(super) fn content_bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
-    /// What it takes beside its content.
-    pub(super) fn decoded_bytes(&self) -> usize {
-        size_of_val(&*self.places)
+    /// What it takes beside bytes that it shares.
+    pub(super) fn memory(&self) -> usize {
+        size_of_val(&*self.places) + if self.shares_bytes { 0 } else { self.bytes.len() }
     }
 
     /// `accounting` is that of a stream whose subjects may not be stored as they would be now.
@@ -88,6 +89,35 @@ impl DecodedRun {
             Cow::Borrowed(content) => chunk.slice_ref(content),
             Cow::Owned(content) => content.into(),
         };
+        let mut decoded = Self::of_records(records(&bytes, &run.entry), run.entry.count, position, &bytes, accounting)?;
+        decoded.shares_bytes = run.entry.codec == codec::PLAIN;
+        Ok(decoded)
+    }
+
+    /// Copies the content, so that the blocks around it can go.
+    pub(super) fn of_slice(
+        slice: &Slice,
+        segment: SegmentNo,
+        content: &[u8],
+        accounting: Option<&Accounting>,
+    ) -> Result<Self, Flaw> {
+        let bytes = Bytes::from(match slice.plain_bytes {
+            Some(plain_bytes) => codec::decompress_s2(content, plain_bytes, slice.content.offset)?,
+            None => [&slice.subject, content].concat(),
+        });
+        let (subject, content) = bytes.split_at(slice.subject.len());
+        let (records, count) = (records_of_slice(content, slice, subject), slice.count.min(content.len() as u32));
+        Self::of_records(records, count, slice.position(segment), &bytes, accounting)
+    }
+
+    /// All parts of the records lie in `bytes`.
+    fn of_records<'a>(
+        records: impl Iterator<Item = Result<Record<'a>, Flaw>>,
+        count: u32,
+        position: Position,
+        bytes: &Bytes,
+        accounting: Option<&Accounting>,
+    ) -> Result<Self, Flaw> {
         let base = bytes.as_ptr().addr();
         let span = |part: &[u8]| {
             if part.is_empty() {
@@ -96,8 +126,8 @@ impl DecodedRun {
             let start = (part.as_ptr().addr() - base) as u32;
             (start, start + part.len() as u32)
         };
-        let mut places = Vec::with_capacity(run.entry.count as usize);
-        for record in records(&bytes, &run.entry) {
+        let mut places = Vec::with_capacity(count as usize);
+        for record in records {
             let record = record?;
             let message = record.message;
             places.push(MessageSpans {
@@ -111,8 +141,16 @@ impl DecodedRun {
                 record_bytes: record.bytes,
             });
         }
-        let (first_seq, last_seq) = (run.entry.first_seq, run.entry.last_seq);
-        Ok(Self { position, first_seq, last_seq, bytes, places: SmallVec::from_vec(places), births: None })
+        let [first_seq, last_seq] = [places.first(), places.last()].map(|place| place.map_or(0, |place| place.seq));
+        Ok(Self {
+            position,
+            first_seq,
+            last_seq,
+            bytes: bytes.clone(),
+            shares_bytes: false,
+            places: SmallVec::from_vec(places),
+            births: None,
+        })
     }
 
     /// A message that is kept in memory.
@@ -144,6 +182,14 @@ impl DecodedRun {
             record_bytes,
         };
         let (first_seq, last_seq) = (message.seq, message.seq);
-        Self { position, first_seq, last_seq, bytes: bytes.into(), places: SmallVec::from_buf([place]), births }
+        Self {
+            position,
+            first_seq,
+            last_seq,
+            bytes: bytes.into(),
+            shares_bytes: false,
+            places: SmallVec::from_buf([place]),
+            births,
+        }
     }
 }

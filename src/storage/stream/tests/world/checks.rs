@@ -66,7 +66,12 @@ impl World {
         }
         for filter in FILTERS.map(str::as_bytes) {
             let all: Vec<u64> = model.matching(filter).filter(|seq| *seq <= visible).collect();
-            assert_eq!(stream.count_matching(filter), stream.owed.is_empty().then_some(all.len() as u64));
+            assert_eq!(stream.count_matching(filter, 0), stream.owed.is_empty().then_some(all.len() as u64));
+            if let Some((middle, count)) =
+                all.get(all.len() / 2).and_then(|seq| Some((seq, stream.count_matching(filter, *seq)?)))
+            {
+                assert_eq!(count as usize, all.len() - all.len() / 2, "from {middle}");
+            }
             let mut from = 0;
             for expected in all.iter().copied().map(Some).chain([None]) {
                 let found = self.find_next(filter, from);

@@ -1,0 +1,125 @@
+//! An index lists exactly what the batches of its segment hold.
+
+use super::*;
+use crate::base::subject::matches;
+use crate::storage::log::recovery::Files;
+use crate::storage::log::{AlignedBuf, BatchBuilder, BatchNo, DiskFault, Head, Message, Slot};
+
+const SOURCE: Source = Source { log: LogId(1), store_tag: 7, segment: SegmentNo(3), end: 0, is_sealed: true };
+
+struct Segment(Vec<u8>);
+
+impl Files for Segment {
+    fn slots(&mut self) -> Result<Vec<(Slot, u64)>, DiskFault> {
+        Ok(vec![(Slot(0), self.0.len() as u64)])
+    }
+
+    fn read(&mut self, _: Slot, offset: u32, bytes: usize) -> Result<AlignedBuf, DiskFault> {
+        let (rest, mut read) = (&self.0[offset as usize..], AlignedBuf::new());
+        read.extend_from_slice(&rest[..bytes.min(rest.len())]);
+        Ok(read)
+    }
+
+    fn note(&mut self) -> Result<Option<Vec<u8>>, DiskFault> {
+        Ok(None)
+    }
+
+    fn flush(&mut self, _: Slot) -> Result<(), DiskFault> {
+        Ok(())
+    }
+}
+
+fn stream() -> Incarnation {
+    Incarnation::new(5).unwrap()
+}
+
+impl Segment {
+    /// One batch for each thousand of these numbers and subjects.
+    fn of(messages: &[(u64, String)]) -> Self {
+        let (mut file, mut builder, mut image) = (vec![0; BLOCK_BYTES], BatchBuilder::default(), AlignedBuf::new());
+        for (batch, messages) in (2..).zip(messages.chunks(1000)) {
+            for (seq, subject) in messages {
+                let message = Message { seq: *seq, subject: subject.as_bytes(), payload: b"abc", ..Message::default() };
+                builder.message(stream(), 1, &message);
+            }
+            let head = Head {
+                log: SOURCE.log,
+                store_tag: SOURCE.store_tag,
+                position: Position::new(SOURCE.segment, file.len() as u32),
+                batch: BatchNo(batch),
+                flushed_upto: BatchNo(1),
+                time: 0,
+                checkpoint: None,
+                chain: 0,
+                epoch: 1,
+            };
+            builder.seal(&head, &mut image);
+            file.extend_from_slice(&image);
+        }
+        Self(file)
+    }
+
+    fn index(&mut self) -> (AlignedBuf, Header, Directory) {
+        let source = Source { end: self.0.len() as u32, ..SOURCE };
+        let file = build(self, Slot(0), &source).unwrap();
+        let header = Header::parse(&file, SOURCE.store_tag, SOURCE.log, SOURCE.segment).unwrap();
+        let directory = Bytes::copy_from_slice(header.directory.within(&file, 0).unwrap());
+        (file, header, Directory::decode(&directory).unwrap())
+    }
+}
+
+fn select(file: &[u8], directory: &Directory, filter: &str) -> Vec<u64> {
+    let (filters, mut seqs) = ([filter.as_bytes().into()], Vec::new());
+    for section in &directory.sections {
+        for part in directory.subject_parts(section, &filters) {
+            section.visit(part.within(file, 0).unwrap(), &filters, |_, posting| seqs.push(posting.seq)).unwrap();
+        }
+    }
+    seqs.sort_unstable();
+    seqs
+}
+
+#[test]
+fn filters_select_what_they_match() {
+    let long = "x".repeat(FENCE_BYTES + 9);
+    let subject = |seq: u64| match seq % 50 {
+        0 => format!("{long}.{}", seq % 700),
+        1..20 => "dense".to_owned(),
+        _ => format!("a.{}.{}", seq % 13, seq % 3001),
+    };
+    let messages: Vec<_> = (1..40_000).map(|seq| (3 * seq, subject(seq))).collect();
+    let (file, header, directory) = Segment::of(&messages).index();
+    assert_eq!((header.covered, header.file_bytes() as usize, directory.sections.len()), (u32::MAX, file.len(), 2));
+    for filter in ["dense", "a.1.*", "a.1.1", "*.12.>", "a", "b.>", &format!("{long}.350"), &format!("{long}.*")] {
+        let matching = messages.iter().filter(|(_, subject)| matches(filter.as_bytes(), subject.as_bytes()));
+        assert_eq!(select(&file, &directory, filter), matching.map(|(seq, _)| *seq).collect::<Vec<_>>(), "{filter}");
+    }
+    let section = directory.section(stream(), 3).unwrap();
+    assert_eq!(directory.subject_parts(section, &[b"a.1.1"[..].into()]).len(), 1);
+}
+
+#[test]
+fn of_two_messages_with_one_number_the_later_counts() {
+    let messages = [(1, "kept"), (2, "torn"), (3, "torn"), (2, "kept")].map(|(seq, subject)| (seq, subject.to_owned()));
+    let (file, _, directory) = Segment::of(&messages).index();
+    assert_eq!(["kept", "torn"].map(|filter| select(&file, &directory, filter)), [vec![1, 2], vec![3]]);
+}
+
+#[test]
+fn an_index_ends_before_damage() {
+    let mut segment = Segment::of(&(1..=3000).map(|seq| (seq, "a".to_owned())).collect::<Vec<_>>());
+    let (_, whole, _) = segment.index();
+    let (last, _) = whole.last_batch.unwrap();
+    segment.0[last as usize + 1000] ^= 1;
+    let (file, header, directory) = segment.index();
+    assert_eq!((header.covered, select(&file, &directory, "a").len()), (last, 2000));
+}
+
+#[test]
+fn a_header_is_that_of_one_segment() {
+    let (mut file, ..) = Segment::of(&[(1, "a".to_owned())]).index();
+    assert_eq!(Header::parse(&file, SOURCE.store_tag, SOURCE.log, SegmentNo(4)), None);
+    assert_eq!(Header::parse(&file, 8, SOURCE.log, SOURCE.segment), None);
+    file[20] ^= 1;
+    assert_eq!(Header::parse(&file, SOURCE.store_tag, SOURCE.log, SOURCE.segment), None);
+}

@@ -1,0 +1,245 @@
+//! Which messages match a filter, without reading any of them.
+//!
+//! Each answer is about one *span*: numbers around a given one whose messages all lie in one section of one index.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::{Index, Indexed, PartKind, known};
+use crate::base::clock::Clock;
+use crate::storage::log::index::{Directory, Posting, Section, Sizes};
+use crate::storage::log::{Detail, Incarnation, Position};
+use crate::storage::store::reads::cache::IndexItem;
+use crate::storage::store::{Store, Wake};
+use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream};
+
+/// When a turn has gone through so many bytes of parts, further questions wait for the next.
+const TURN_BYTES: usize = 128 << 10;
+
+/// The messages of a section that some filters select, ascending. Some may have gone.
+#[derive(Debug)]
+pub(in crate::storage::store) struct Selection {
+    key: SelectionKey,
+    seqs: Vec<u64>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct SelectionKey {
+    index: Index,
+    of: Incarnation,
+    first_seq: u64,
+    filters: Box<[Box<[u8]>]>,
+}
+
+/// All messages of a span that some filters select. That stays true when they are moved.
+#[derive(Clone, Debug)]
+pub(in crate::storage::store) struct Selected {
+    pub(in crate::storage::store) span: RangeInclusive<u64>,
+    selection: Arc<Selection>,
+}
+
+#[derive(Debug)]
+struct Span {
+    index: Index,
+    directory: Arc<Directory>,
+    section: Section,
+    seqs: RangeInclusive<u64>,
+}
+
+impl Selection {
+    pub(in crate::storage::store) fn memory(&self) -> usize {
+        size_of_val(&*self.seqs)
+            + self.key.filters.iter().map(|filter| size_of_val(filter) + filter.len()).sum::<usize>()
+    }
+}
+
+impl Selected {
+    /// The living ones within a range.
+    pub(in crate::storage::store) fn live<'a>(
+        &'a self,
+        stream: &'a Stream,
+        range: RangeInclusive<u64>,
+    ) -> impl DoubleEndedIterator<Item = u64> + 'a {
+        self.within(range).iter().copied().filter(|seq| stream.is_live(*seq))
+    }
+
+    /// How many those are.
+    pub(in crate::storage::store) fn count(&self, stream: &Stream, range: RangeInclusive<u64>) -> u64 {
+        match self.within(range.clone()) {
+            all @ [first, .., last] if stream.live_in(*first..=*last) == last - first + 1 => all.len() as u64,
+            _ => self.live(stream, range).count() as u64,
+        }
+    }
+
+    fn within(&self, range: RangeInclusive<u64>) -> &[u64] {
+        let (from, upto) = (*range.start().max(self.span.start()), *range.end().min(self.span.end()));
+        let seqs = &self.selection.seqs;
+        let rest = &seqs[seqs.partition_point(|seq| *seq < from)..];
+        &rest[..rest.partition_point(|seq| *seq <= upto)]
+    }
+}
+
+impl Store {
+    /// Whether it is worth asking what filters select of a block.
+    pub(in crate::storage::store) fn may_select(&mut self, block: &Block) -> bool {
+        let Some(position) = block.position else { return false };
+        let may = match self.index_of(position.segment(), None) {
+            Indexed::Known(index) => covers(index, position),
+            Indexed::Wait => true,
+            Indexed::Unknown => false,
+        };
+        if !may && !self.cache.holds(position) {
+            self.miss_index(position.segment());
+        }
+        may
+    }
+
+    /// What the filters select of the span of a living message.
+    pub(in crate::storage::store) fn select(
+        &mut self,
+        of: Incarnation,
+        filters: Box<[Box<[u8]>]>,
+        seq: u64,
+        waiter: Wake,
+    ) -> Indexed<Selected> {
+        if let Some(recent @ Selected { span, selection }) = &self.indexes.recent
+            && (selection.key.of, &selection.key.filters) == (of, &filters)
+            && span.contains(&seq)
+        {
+            return Indexed::Known(recent.clone());
+        }
+        let span = known!(self.span(of, seq, waiter));
+        let key = SelectionKey { index: span.index, of, first_seq: span.section.first_seq, filters };
+        let mut hasher = DefaultHasher::new();
+        key.hash(&mut hasher);
+        let (segment, hash) = (span.index.segment, hasher.finish());
+        let selection = match self.cache.selection(segment, hash).filter(|selection| selection.key == key) {
+            Some(selection) => selection,
+            None => {
+                let mut seqs = Vec::new();
+                known!(self.scan(&span, &key.filters, waiter, |_, posting| seqs.push(posting.seq)));
+                seqs.sort_unstable();
+                seqs.shrink_to_fit();
+                let selection = Arc::new(Selection { key, seqs });
+                self.cache.insert_selection(segment, hash, Arc::clone(&selection));
+                selection
+            }
+        };
+        Indexed::Known(self.indexes.recent.insert(Selected { span: span.seqs, selection }).clone())
+    }
+
+    /// Gives a stream the details of the messages that it looks for by their subject, if it does, from `block` on.
+    pub(in crate::storage::store) fn supply_matches(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        block: &Block,
+    ) -> Indexed<()> {
+        let Some(slot) = self.slot(of) else { return Indexed::Unknown };
+        let Some(search) = slot.draft.subject_search(&slot.stream) else { return Indexed::Unknown };
+        let filters = [search.filter.into()];
+        let (is_backward, mut from, mut upto) = (search.is_backward, *search.seqs.start(), *search.seqs.end());
+        let Lookup::Found { seq: nearest, .. } =
+            (if is_backward { slot.stream.prev(upto) } else { slot.stream.next(from) })
+        else {
+            return Indexed::Unknown;
+        };
+        if !(block.from..=block.upto).contains(&nearest) || !self.may_select(block) {
+            return Indexed::Unknown;
+        }
+        let span = known!(self.span(of, nearest, Wake::Stream(of)));
+        if is_backward {
+            from = from.max(*span.seqs.start());
+        } else {
+            upto = upto.min(*span.seqs.end());
+        }
+        let (mut subjects, mut found) = (Vec::<Box<[u8]>>::new(), Vec::new());
+        known!(self.scan(&span, &filters, Wake::Stream(of), |subject, posting| {
+            if (from..=upto).contains(&posting.seq) && span.seqs.contains(&posting.seq) {
+                if subjects.last().is_none_or(|last| **last != *subject) {
+                    subjects.push(subject.into());
+                }
+                found.push((posting, subjects.len() - 1));
+            }
+        }));
+        found.sort_unstable_by_key(|(posting, _)| posting.seq);
+        // A message in pieces has to be read for its size, so the answer ends before the nearest one.
+        let stream = self.stream(of).expect("no read ends a stream");
+        let mut in_pieces =
+            found.iter().filter(|(posting, _)| posting.sizes.is_none() && stream.is_needed(posting.seq));
+        match if is_backward { in_pieces.next_back() } else { in_pieces.next() } {
+            Some((posting, _)) if posting.seq == nearest => return Indexed::Unknown,
+            Some((posting, _)) if is_backward => from = posting.seq + 1,
+            Some((posting, _)) => upto = posting.seq - 1,
+            None => {}
+        }
+        let details = found.iter().filter_map(|(Posting { seq, sizes }, subject)| {
+            let Sizes { record, reply, headers, payload } = (*sizes)?;
+            let (reply_bytes, headers_bytes, payload_bytes, record_bytes) = (reply, headers, payload, record);
+            let subject = &subjects[*subject];
+            Some(Detail { seq: *seq, time: 0, subject, reply_bytes, headers_bytes, payload_bytes, record_bytes })
+        });
+        self.decide_unasked(now, of, |stream, draft, recorder| {
+            draft.supply_matches(stream, now, from..=upto, details, recorder);
+        });
+        Indexed::Known(())
+    }
+
+    fn span(&mut self, of: Incarnation, seq: u64, waiter: Wake) -> Indexed<Span> {
+        let position = self.stream(of).and_then(|stream| stream.place_of(seq));
+        let Some(position) = position.filter(|_| self.cache.has_plain_subjects(of)) else { return Indexed::Unknown };
+        let index = known!(self.index_of(position.segment(), Some(waiter)));
+        if !covers(index, position) {
+            return Indexed::Unknown;
+        }
+        let directory = known!(self.directory(index, Some(waiter)));
+        let Some((section, stream)) = directory.section(of, seq).cloned().zip(self.stream(of)) else {
+            return Indexed::Unknown;
+        };
+        let seqs = stream.placed_around(seq, section.first_seq..=section.last_seq, |position| covers(index, position));
+        Indexed::Known(Span { index, directory, section, seqs })
+    }
+
+    /// Visits what the filters select of a section, subject by subject.
+    fn scan(
+        &mut self,
+        span: &Span,
+        filters: &[Box<[u8]>],
+        waiter: Wake,
+        mut each: impl FnMut(&[u8], Posting),
+    ) -> Indexed<()> {
+        let (mut cached, mut missing) = (Vec::new(), Vec::new());
+        let parts = span.directory.subject_parts(&span.section, filters);
+        for part in &parts {
+            match self.cache.index_item(span.index.segment, *part) {
+                Some(IndexItem::Subjects(bytes)) => cached.push(bytes.clone()),
+                _ => missing.push(*part),
+            }
+        }
+        if !missing.is_empty() {
+            // What is there may have to give way to what is missing.
+            let wanted = if self.cache.is_roomy() { &missing } else { &parts };
+            let kind = PartKind::Subjects(Arc::clone(&span.directory));
+            return self.read_parts(span.index, wanted, &kind, Some(waiter));
+        }
+        if self.indexes.scanned_bytes >= TURN_BYTES && self.cache.is_roomy() {
+            self.wake(waiter);
+            self.has_found = true;
+            return Indexed::Wait;
+        }
+        for bytes in cached {
+            self.indexes.scanned_bytes += bytes.len();
+            if span.section.visit(&bytes, filters, &mut each).is_err() {
+                self.distrust(span.index);
+                return Indexed::Unknown;
+            }
+        }
+        Indexed::Known(())
+    }
+}
+
+/// Whether an index has all batches of the stream's entry that points to `position`.
+fn covers(index: Index, position: Position) -> bool {
+    position.segment() == index.segment && position.offset().saturating_add(ENTRY_LOG_BYTES) <= index.covered
+}

@@ -1,0 +1,311 @@
+//! Which segments have an index, and when one is built.
+//!
+//! Building reads the segment once more and takes a processor, so it yields to commits:
+//!
+//! | Written in a second | Gets an index |
+//! |---|---|
+//! | less than 1 MiB | the segment that is being written too, whenever an eighth of it has none |
+//! | less than 32 MiB | each sealed segment that has messages |
+//! | more | a sealed segment whose index a reader has missed |
+//!
+//! No index is written on a disk that is nearly full, and those that are there make room.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::{Awaited, Index, Indexed, Job};
+use crate::base::clock::{Clock, Tick};
+use crate::storage::log::index::Header;
+use crate::storage::log::{BLOCK_BYTES, IndexTask, OpenSegment, Position, SegmentNo, Slot, head_crc_of};
+use crate::storage::store::{Access, Stopping, Store, Wake};
+
+const QUIET_BYTES_PER_SECOND: u64 = 1 << 20;
+const BUSY_BYTES_PER_SECOND: u64 = 32 << 20;
+/// Indexes are built while messages have this much room, and removed while they have less than a quarter of it.
+const ROOM_BYTES: usize = 128 << 20;
+/// After so many failures a segment stays without an index until the next start.
+const FAILURES_MAX: u8 = 3;
+
+/// When indexes are built.
+#[derive(Clone, Copy, Debug)]
+pub struct Indexing {
+    /// The time over which it is measured how much is written.
+    pub interval_ns: i64,
+    /// So many bytes of the segment that is being written are worth an index.
+    pub bytes_min: u32,
+}
+
+impl Default for Indexing {
+    fn default() -> Self {
+        Self { interval_ns: 1_000_000_000, bytes_min: 1 << 20 }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Upkeep {
+    indexing: Indexing,
+    /// Segments that were there at the start, and whose index has not been looked at.
+    unchecked: BTreeSet<SegmentNo>,
+    segments: BTreeMap<SegmentNo, State>,
+    file_bytes: u64,
+    /// Checks, builds, writes and removals that are under way.
+    chores: usize,
+    /// Bytes that the log has written since the beginning of the interval, and per second in the one before.
+    written: u64,
+    interval_began: Tick,
+    rate: u64,
+    /// Something has happened since the last look for work.
+    has_news: bool,
+    /// There may be work once the interval is over.
+    looks_again: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Of the index, if that can be used.
+    header: Option<Header>,
+    /// The slot, if there may be a file, and the bytes of that.
+    file: Option<(Slot, u32)>,
+    is_missed: bool,
+    failures: u8,
+}
+
+#[derive(Debug)]
+pub(super) enum Chore {
+    ReadHeader(SegmentNo),
+    ReadLastBatch(SegmentNo, Header),
+    Build(SegmentNo),
+    Write(SegmentNo, Slot, Header),
+    Remove,
+}
+
+impl Upkeep {
+    pub(super) fn new(indexing: Indexing, found: impl Iterator<Item = OpenSegment>) -> Self {
+        let state = |slot| State { file: Some((slot, 0)), ..State::default() };
+        let segments: BTreeMap<_, _> = found.map(|found| (found.segment, state(found.slot))).collect();
+        Self {
+            indexing,
+            unchecked: segments.keys().copied().collect(),
+            segments,
+            file_bytes: 0,
+            chores: 0,
+            written: 0,
+            interval_began: Tick::MIN,
+            rate: 0,
+            has_news: false,
+            looks_again: true,
+        }
+    }
+
+    fn index_of(&self, segment: SegmentNo) -> Option<Index> {
+        let Header { directory, covered, .. } = self.segments.get(&segment)?.header?;
+        Some(Index { segment, directory, covered })
+    }
+
+    pub(super) fn is_current(&self, index: Index) -> bool {
+        self.index_of(index.segment) == Some(index)
+    }
+
+    /// How urgently a segment needs an index, if it is to get one now.
+    fn need(&self, segment: &OpenSegment, is_sealed: bool) -> Option<bool> {
+        let none = State::default();
+        let State { header, is_missed, failures, .. } = self.segments.get(&segment.segment).unwrap_or(&none);
+        let indexed = header.map_or(0, |header| header.end);
+        let is_due = match is_sealed {
+            true => header.is_none_or(|header| !header.is_sealed) && (*is_missed || self.rate < BUSY_BYTES_PER_SECOND),
+            false if self.rate >= QUIET_BYTES_PER_SECOND => false,
+            false => segment.end.saturating_sub(indexed) >= self.indexing.bytes_min.max(indexed / 8),
+        };
+        (is_due && segment.live > 0 && *failures < FAILURES_MAX).then_some(*is_missed)
+    }
+}
+
+impl Store {
+    /// The index of a segment.
+    pub(super) fn index_of(&mut self, segment: SegmentNo, waiter: Option<Wake>) -> Indexed<Index> {
+        if let Some(index) = self.indexes.upkeep.index_of(segment) {
+            return Indexed::Known(index);
+        }
+        self.check_index(segment);
+        if self.indexes.waiters.contains_key(&(segment, Awaited::Check)) {
+            self.indexes.wait_for(segment, Awaited::Check, waiter);
+            return Indexed::Wait;
+        }
+        Indexed::Unknown
+    }
+
+    /// A reader has had to read more of a segment than it would with a whole index.
+    pub(in crate::storage::store) fn miss_index(&mut self, segment: SegmentNo) {
+        if self.log.slot_of(segment).is_some() {
+            let upkeep = &mut self.indexes.upkeep;
+            upkeep.has_news |= !std::mem::replace(&mut upkeep.segments.entry(segment).or_default().is_missed, true);
+        }
+    }
+
+    /// An index does not say what its checksums or the segment do, or cannot be read.
+    pub(super) fn distrust(&mut self, index: Index) {
+        let upkeep = &mut self.indexes.upkeep;
+        if upkeep.is_current(index)
+            && let Some(state) = upkeep.segments.get_mut(&index.segment)
+        {
+            (state.header, state.failures, upkeep.has_news) = (None, state.failures.saturating_add(1), true);
+        }
+    }
+
+    /// The log has written so many bytes.
+    pub(in crate::storage::store) fn note_written(&mut self, bytes: usize) {
+        self.indexes.upkeep.written += bytes as u64;
+    }
+
+    /// The log has a segment no longer.
+    pub(in crate::storage::store) fn remove_index(&mut self, segment: SegmentNo) {
+        self.indexes.upkeep.unchecked.remove(&segment);
+        if let Some((slot, _)) = self.indexes.upkeep.segments.remove(&segment).and_then(|state| state.file) {
+            self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
+            self.count_index_bytes();
+        }
+    }
+
+    /// Begins the next chore, if it is time. Returns when to call again at the latest.
+    pub(in crate::storage::store) fn tend_indexes(&mut self, now: &Clock) -> Option<Tick> {
+        self.indexes.scanned_bytes = 0;
+        let upkeep = &mut self.indexes.upkeep;
+        if upkeep.chores > 0 || self.access != Access::ReadWrite || self.stopping != Stopping::No {
+            return None;
+        }
+        if let Some(segment) = upkeep.unchecked.last().copied() {
+            self.check_index(segment);
+            return None;
+        }
+        let interval = upkeep.indexing.interval_ns;
+        if upkeep.interval_began == Tick::MIN {
+            upkeep.interval_began = now.tick();
+        }
+        let elapsed = now.tick() - upkeep.interval_began;
+        if elapsed >= interval {
+            let written = std::mem::take(&mut upkeep.written);
+            upkeep.rate = (u128::from(written) * 1_000_000_000 / elapsed.max(1) as u128) as u64;
+            // What has waited for the writing to end is due after the first interval without any.
+            upkeep.has_news |= std::mem::replace(&mut upkeep.looks_again, written > 0) || written > 0;
+            upkeep.interval_began = now.tick();
+        }
+        let next = (upkeep.looks_again || upkeep.written > 0).then_some(upkeep.interval_began + interval);
+        let lacks_room = upkeep.file_bytes > 0 && self.log.room_for_messages() < ROOM_BYTES / 4;
+        if std::mem::take(&mut upkeep.has_news) || lacks_room {
+            self.begin_next_chore();
+        }
+        next
+    }
+
+    fn begin_next_chore(&mut self) {
+        let upkeep = &mut self.indexes.upkeep;
+        let room = self.log.room_for_messages();
+        if room < ROOM_BYTES / 4 {
+            if let Some(state) = upkeep.segments.values_mut().find(|state| state.file.is_some())
+                && let Some((slot, _)) = state.file.take()
+            {
+                state.header = None;
+                self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
+                self.count_index_bytes();
+            }
+        } else if room >= ROOM_BYTES {
+            let needs = self.log.segments().filter_map(|segment| {
+                let source = self.log.index_source(segment.segment)?;
+                Some((upkeep.need(&segment, source.is_sealed)?, segment.slot, source))
+            });
+            // The last of equals is the newest, which lives longest.
+            if let Some((_, slot, source)) = needs.max_by_key(|(is_missed, ..)| *is_missed) {
+                self.begin_chore(slot, IndexTask::Build(source), Chore::Build(source.segment));
+            }
+        }
+    }
+
+    fn begin_chore(&mut self, slot: Slot, task: IndexTask, chore: Chore) {
+        let id = self.log.ask_index(slot, task, &mut self.requests);
+        self.indexes.jobs.insert(id, Job::Chore(chore));
+        self.indexes.upkeep.chores += 1;
+    }
+
+    /// Begins to find out whether a segment that was there at the start has an index.
+    fn check_index(&mut self, segment: SegmentNo) {
+        if self.indexes.upkeep.unchecked.remove(&segment)
+            && let Some(slot) = self.log.slot_of(segment)
+        {
+            self.indexes.wait_for(segment, Awaited::Check, None);
+            let task = IndexTask::Read { offset: 0, bytes: BLOCK_BYTES as u32 };
+            self.begin_chore(slot, task, Chore::ReadHeader(segment));
+        }
+    }
+
+    pub(super) fn index_chore_ended(&mut self, chore: Chore, has_failed: bool, read: Bytes) {
+        self.indexes.upkeep.chores -= 1;
+        self.indexes.upkeep.has_news = true;
+        match chore {
+            Chore::ReadHeader(segment) => self.header_read(segment, has_failed, &read),
+            Chore::ReadLastBatch(segment, header) => {
+                let is_its = header.last_batch.is_some_and(|(_, crc)| head_crc_of(&read) == Some(crc));
+                self.index_checked(segment, is_its.then_some(header));
+            }
+            Chore::Build(segment) => self.index_built(segment, read),
+            Chore::Write(segment, slot, header) => match self.indexes.upkeep.segments.get_mut(&segment) {
+                Some(state) if has_failed => state.failures += 1,
+                Some(state) => (state.header, state.is_missed) = (Some(header), false),
+                None => self.begin_chore(slot, IndexTask::Remove, Chore::Remove),
+            },
+            Chore::Remove => {}
+        }
+    }
+
+    fn header_read(&mut self, segment: SegmentNo, has_failed: bool, read: &[u8]) {
+        let header = self.log.parse_index_header(segment, read);
+        if let Some(state) = self.indexes.upkeep.segments.get_mut(&segment) {
+            let bytes = header.map_or(0, |header| header.file_bytes());
+            state.file = state.file.filter(|_| !has_failed).map(|(slot, _)| (slot, bytes));
+        }
+        // Recovery may have cut the segment, and written on from there.
+        let last_batch = header.and_then(|header| header.last_batch).map(|(offset, _)| Position::new(segment, offset));
+        let is_there = |at: &Position| self.log.segment_end(segment).is_some_and(|end| at.offset() < end);
+        let id = last_batch.filter(is_there).and_then(|at| self.log.read(at, BLOCK_BYTES as u32, &mut self.requests));
+        let Some((id, header)) = id.zip(header) else { return self.index_checked(segment, None) };
+        self.indexes.jobs.insert(id, Job::Chore(Chore::ReadLastBatch(segment, header)));
+        self.indexes.upkeep.chores += 1;
+    }
+
+    fn index_checked(&mut self, segment: SegmentNo, header: Option<Header>) {
+        if let Some(state) = self.indexes.upkeep.segments.get_mut(&segment) {
+            state.header = header;
+        }
+        if self.indexes.upkeep.unchecked.is_empty() {
+            self.count_index_bytes();
+        }
+        self.wake_for(segment, Awaited::Check);
+    }
+
+    fn index_built(&mut self, segment: SegmentNo, content: Bytes) {
+        // What is to be erased must not be written once more.
+        let Some(slot) = self.log.slot_of(segment).filter(|_| self.log.index_source(segment).is_some()) else { return };
+        let state = self.indexes.upkeep.segments.entry(segment).or_default();
+        match self.log.parse_index_header(segment, &content) {
+            None => state.failures += 1,
+            Some(_) if self.log.room_for_messages() < ROOM_BYTES => {}
+            Some(header) => {
+                (state.header, state.file) = (None, Some((slot, header.file_bytes())));
+                self.begin_chore(slot, IndexTask::Write(content), Chore::Write(segment, slot, header));
+                self.count_index_bytes();
+            }
+        }
+    }
+
+    fn count_index_bytes(&mut self) {
+        let files = self.indexes.upkeep.segments.values().filter_map(|state| state.file);
+        self.indexes.upkeep.file_bytes = files.map(|(_, bytes)| u64::from(bytes)).sum();
+        self.log.set_index_bytes(self.indexes.upkeep.file_bytes);
+    }
+
+    /// How many segments have an index that can be used.
+    #[cfg(test)]
+    pub(crate) fn indexed_segments(&self) -> usize {
+        self.indexes.upkeep.segments.values().filter(|state| state.header.is_some()).count()
+    }
+}
