@@ -17,6 +17,7 @@ mod differential;
 mod earlier_filters;
 mod extremes;
 mod future_positions;
+mod indexes;
 mod listeners;
 mod memory_budget;
 mod multi_last;

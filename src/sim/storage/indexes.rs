@@ -234,7 +234,7 @@ fn a_question_reads_little_more_than_it_concerns() {
         world.catch_up(0);
     });
     assert!(purge <= 200 * KIB, "{purge}");
-    assert!(world.check(0), "{}", world.difference);
+    assert_eq!(world.store.state(of), Ok(Some(world.streams[0].now.state())));
 }
 
 #[test]

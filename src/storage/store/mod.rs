@@ -26,6 +26,9 @@
 //! **Reads and deliveries** see committed state only, so they need no such care (`reads/views.rs`). Consumers themselves
 //! run ahead of their records: what a crash takes back is delivered again.
 //!
+//! **Indexes** of segments say where single messages are and which have a subject (`reads/indexed`). They are derived, and
+//! every question has an answer without them.
+//!
 //! **Turns.** [`Store::turn`] comes once per turn of the shard, after everything that the turn has brought: it lets
 //! streams settle and consumers deliver, in slices, and asks for the commit.
 //!

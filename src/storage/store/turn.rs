@@ -139,7 +139,7 @@ impl Store {
                     let fresh = runs.iter().filter(|run| run.kind == Kind::Messages && run.moved_from.is_none());
                     let mut fresh = fresh.map(|run| run.position).peekable();
                     for (position, bytes) in batches {
-                        self.note_written(bytes.len());
+                        self.note_written(position, bytes.len());
                         while fresh.next_if(|at| *at < position).is_some() {}
                         // Nobody waits for what was moved.
                         if fresh.peek() == Some(&position) {

@@ -158,6 +158,19 @@ impl Stream {
         count
     }
 
+    /// Whether `filter` may match one of the messages that have just been removed from a range.
+    #[must_use]
+    pub(crate) fn may_have_matched(&self, filter: &[u8], seqs: &RangeInclusive<u64>) -> bool {
+        // Only messages that are owed still count for the bounds of their subjects.
+        let (mut may, mut seen) = (self.owed.count(seqs.clone()) <= seqs.end() - seqs.start(), 0);
+        self.subjects.visit(filter, |_, subject| {
+            seen += 1;
+            may |= seen == SUBJECTS_MAX || subject.first <= *seqs.end() && subject.last >= *seqs.start();
+            !may
+        });
+        may
+    }
+
     /// Visits the subjects that `filter` matches, in order, with their number of messages and the number of their last
     /// one, until `each` says `false`. `None`, and nothing is visited, if that is not [settled](Draft::settle).
     pub fn subjects(&self, filter: &[u8], mut each: impl FnMut(&[u8], u64, u64) -> bool) -> Option<()> {

@@ -30,7 +30,7 @@ const SECTION_SUBJECT_BYTES: usize = 1 << 20;
 const MEMORY_MAX: usize = 96 << 20;
 
 /// The segment that an index is made of.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Source {
     pub(crate) log: LogId,
     pub(crate) store_tag: u64,
@@ -38,6 +38,8 @@ pub struct Source {
     /// What is flushed ends here, or at a seal before.
     pub(crate) end: u32,
     pub(crate) is_sealed: bool,
+    /// Batches that are in memory and need not be read, with their offsets, ascending.
+    pub(crate) batches: Vec<(u32, Bytes)>,
 }
 
 /// A message, with the places of its subject and its sizes in [`Gathered::texts`].
@@ -68,7 +70,7 @@ struct Writer {
 /// # Errors
 /// The segment cannot be read.
 pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<AlignedBuf, DiskFault> {
-    let Source { log, store_tag, segment, end, is_sealed } = *source;
+    let Source { log, store_tag, segment, end, is_sealed, ref batches } = *source;
     let (mut gathered, mut last_batch, mut has_met_seal) = (Gathered::default(), None, false);
     // `window` holds the file from `at` on, beginning at `used`.
     let (mut window, mut used, mut at) = (Vec::new(), 0, BLOCK_BYTES as u32);
@@ -87,7 +89,12 @@ pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<Alig
             Err(Flaw { defect: Defect::Short { .. }, .. }) => {
                 window.drain(..std::mem::take(&mut used));
                 let from = at + window.len() as u32;
-                let wanted = READ_BYTES.min(end.saturating_sub(from)) as usize;
+                let next = batches.get(batches.partition_point(|(offset, _)| *offset < from));
+                if let Some((_, batch)) = next.filter(|(offset, _)| *offset == from) {
+                    window.extend_from_slice(batch);
+                    continue;
+                }
+                let wanted = READ_BYTES.min(next.map_or(end, |(offset, _)| *offset).saturating_sub(from)) as usize;
                 let read = if wanted == 0 { AlignedBuf::new() } else { files.read(slot, from, wanted)? };
                 if read.len() < BLOCK_BYTES {
                     break;

@@ -5,7 +5,8 @@ use crate::base::subject::matches;
 use crate::storage::log::recovery::Files;
 use crate::storage::log::{AlignedBuf, BatchBuilder, BatchNo, DiskFault, Head, Message, Slot};
 
-const SOURCE: Source = Source { log: LogId(1), store_tag: 7, segment: SegmentNo(3), end: 0, is_sealed: true };
+const SOURCE: Source =
+    Source { log: LogId(1), store_tag: 7, segment: SegmentNo(3), end: 0, is_sealed: true, batches: Vec::new() };
 
 struct Segment(Vec<u8>);
 

@@ -18,7 +18,7 @@ impl Log {
     pub(crate) fn index_source(&self, no: SegmentNo) -> Option<Source> {
         let segment = self.segments.in_use.get(&no).filter(|it| !it.erase && !is_retired(&self.retired, no))?;
         let (store_tag, end, is_sealed) = (self.store.tag(), segment.end, segment.sealed);
-        Some(Source { log: self.id, store_tag, segment: no, end, is_sealed })
+        Some(Source { log: self.id, store_tag, segment: no, end, is_sealed, batches: Vec::new() })
     }
 
     pub(crate) fn parse_index_header(&self, segment: SegmentNo, file: &[u8]) -> Option<Header> {

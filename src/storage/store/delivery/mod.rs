@@ -289,8 +289,12 @@ impl Store {
                 slot.doubtful.removed(range.clone());
                 for (number, entry) in &mut slot.consumers {
                     entry.consumer.removed(*range.start(), *range.end());
-                    let is_filtered = !entry.consumer.config().filters.is_empty();
-                    if is_filtered && *range.end() >= entry.consumer.next_seq() {
+                    let is_counted = entry.count.is_none_or(|count| count.next > 0);
+                    let may_match = |filter: &String| slot.stream.may_have_matched(filter.as_bytes(), range);
+                    if is_counted
+                        && *range.end() >= entry.consumer.next_seq()
+                        && entry.consumer.config().filters.iter().any(may_match)
+                    {
                         entry.count = Some(Count::default());
                     }
                     concerned.push(*number);

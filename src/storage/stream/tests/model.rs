@@ -190,6 +190,9 @@ impl Model {
     /// What has become too old goes. The stream rounds deadlines of single messages up: `steps` says how.
     pub(crate) fn expire(&mut self, now: Time, step_bits: u32) {
         let max_age = self.config.max_age;
+        if max_age.is_none() && !self.config.allow_expiry {
+            return;
+        }
         self.messages.retain(|_, stored| {
             let is_exempt = stored.expires == Some(NEVER);
             let is_due = !is_exempt && stored.expires.is_some_and(|at| ((at >> step_bits) + 1) << step_bits <= now);

@@ -195,6 +195,15 @@ impl Entries {
         Some(&entry.content)
     }
 
+    /// The whole batches of a segment, with their offsets.
+    pub(super) fn batches(&self, segment: SegmentNo) -> impl Iterator<Item = (u32, &Bytes)> {
+        let key = |at| Key { segment, kind: Kind::Batch, at };
+        self.entries.range(key(0)..=key(u64::MAX)).map(|(key, entry)| match &entry.content {
+            Content::Chunk(chunk) => (key.at as u32, &chunk.bytes),
+            _ => unreachable!("a batch is a chunk"),
+        })
+    }
+
     /// The first key of the same segment and kind from this one on.
     pub(super) fn key_from(&self, key: Key) -> Option<Key> {
         self.entries.range(key..=Key { at: u64::MAX, ..key }).next().map(|(key, _)| *key)

@@ -29,6 +29,11 @@ impl Cache {
         !self.accounting.contains_key(&stream)
     }
 
+    /// The whole batches of a segment, with their offsets.
+    pub(in crate::storage::store) fn batches(&self, segment: SegmentNo) -> impl Iterator<Item = (u32, &Bytes)> {
+        self.entries.batches(segment)
+    }
+
     /// The queue for what a reader in order reads at `position`.
     pub(in crate::storage::store) fn queue_for(&self, position: Position) -> Queue {
         self.entries.queue_for(position)

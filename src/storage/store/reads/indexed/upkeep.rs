@@ -1,12 +1,12 @@
 //! Which segments have an index, and when one is built.
 //!
-//! Building reads the segment once more and takes a processor, so it yields to commits:
+//! Building takes only a processor that is idle. Reading the segment once more takes the disk, so that yields to commits:
 //!
 //! | Written in a second | Gets an index |
 //! |---|---|
 //! | less than 1 MiB | the segment that is being written too, whenever an eighth of it has none |
 //! | less than 32 MiB | each sealed segment that has messages |
-//! | more | a sealed segment whose index a reader has missed |
+//! | more | a sealed segment that is still in memory, or whose index a reader has missed |
 //!
 //! No index is written on a disk that is nearly full, and those that are there make room.
 
@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::{Awaited, Index, Indexed, Job};
 use crate::base::clock::{Clock, Tick};
-use crate::storage::log::index::Header;
+use crate::storage::log::index::{Header, Source};
 use crate::storage::log::{BLOCK_BYTES, IndexTask, OpenSegment, Position, SegmentNo, Slot, head_crc_of};
 use crate::storage::store::{Access, Stopping, Store, Wake};
 
@@ -108,12 +108,15 @@ impl Upkeep {
     }
 
     /// How urgently a segment needs an index, if it is to get one now.
-    fn need(&self, segment: &OpenSegment, is_sealed: bool) -> Option<bool> {
+    fn need(&self, segment: &OpenSegment, is_sealed: bool, is_in_memory: impl Fn() -> bool) -> Option<bool> {
         let none = State::default();
         let State { header, is_missed, failures, .. } = self.segments.get(&segment.segment).unwrap_or(&none);
         let indexed = header.map_or(0, |header| header.end);
         let is_due = match is_sealed {
-            true => header.is_none_or(|header| !header.is_sealed) && (*is_missed || self.rate < BUSY_BYTES_PER_SECOND),
+            true => {
+                header.is_none_or(|header| !header.is_sealed)
+                    && (*is_missed || self.rate < BUSY_BYTES_PER_SECOND || is_in_memory())
+            }
             false if self.rate >= QUIET_BYTES_PER_SECOND => false,
             false => segment.end.saturating_sub(indexed) >= self.indexing.bytes_min.max(indexed / 8),
         };
@@ -153,9 +156,11 @@ impl Store {
         }
     }
 
-    /// The log has written so many bytes.
-    pub(in crate::storage::store) fn note_written(&mut self, bytes: usize) {
+    /// The log has written so many bytes there.
+    pub(in crate::storage::store) fn note_written(&mut self, position: Position, bytes: usize) {
         self.indexes.upkeep.written += bytes as u64;
+        // The segment before is sealed then.
+        self.indexes.upkeep.has_news |= position.offset() == BLOCK_BYTES as u32;
     }
 
     /// The log has a segment no longer.
@@ -212,11 +217,19 @@ impl Store {
         } else if room >= ROOM_BYTES {
             let needs = self.log.segments().filter_map(|segment| {
                 let source = self.log.index_source(segment.segment)?;
-                Some((upkeep.need(&segment, source.is_sealed)?, segment.slot, source))
+                // What dies as fast as it is written is not worth it.
+                let is_in_memory = || {
+                    let cached = self.cache.batches(segment.segment).map(|(_, batch)| batch.len() as u64).sum::<u64>();
+                    cached >= u64::from(segment.end) / 4 * 3 && segment.live >= u64::from(segment.end) / 2
+                };
+                Some((upkeep.need(&segment, source.is_sealed, is_in_memory)?, segment.slot, source))
             });
             // The last of equals is the newest, which lives longest.
             if let Some((_, slot, source)) = needs.max_by_key(|(is_missed, ..)| *is_missed) {
-                self.begin_chore(slot, IndexTask::Build(source), Chore::Build(source.segment));
+                let (segment, batches) = (source.segment, self.cache.batches(source.segment));
+                let source =
+                    Source { batches: batches.map(|(offset, batch)| (offset, batch.clone())).collect(), ..source };
+                self.begin_chore(slot, IndexTask::Build(source), Chore::Build(segment));
             }
         }
     }
