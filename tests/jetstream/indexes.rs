@@ -58,8 +58,8 @@ fn restart(server: &mut Server, meanwhile: impl FnOnce()) {
 #[test]
 fn indexes_are_encrypted_and_built_again() {
     let config = Config::new("jetstream { store_dir: store, key: \"a long enough word\" }");
-    let store = Path::new(config.path()).with_file_name("store");
     let mut server = config.server().shards(1).start();
+    let store = server.dir().join("store");
     let mut api = JsApi::new(server.requester());
     api.create_stream("S", &json!({"subjects": ["s.*"]}));
     let payload = "x".repeat(1000);

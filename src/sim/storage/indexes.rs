@@ -154,7 +154,7 @@ impl World {
         self.stop();
         self.open();
         self.idle();
-        self.store.rest();
+        self.store.clear_cache();
         let before = self.disk.bytes_read;
         work(self);
         self.disk.bytes_read - before
@@ -181,7 +181,7 @@ fn run(seed: u64, faults: Faults) -> u64 {
             }
         }
         world.idle();
-        world.store.rest();
+        world.store.clear_cache();
         (0..12).for_each(|_| world.ask());
         if world.rng.u8(..4) == 0 {
             world.clean_all();
