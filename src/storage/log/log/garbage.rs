@@ -88,6 +88,12 @@ impl Log {
         self.parts(0) > PARTS
     }
 
+    /// Whether cleaning is at work, and the files are a quarter beyond the quota all the same. It empties about one segment
+    /// for each commit, so publishers would outrun it with commits of any size.
+    pub(super) fn lags_behind_quota(&self) -> bool {
+        self.usage.all / 5 > self.options.quota / 4 && !self.retired.is_empty()
+    }
+
     /// Whether so many bytes of retired files are worth hurrying checkpoints for. Those are garbage among the messages
     /// afterwards: two for each segment would take more of a small volume than they give back.
     pub(in crate::storage::log) fn needs_back(&self, retired: u64) -> bool {

@@ -368,7 +368,9 @@ impl Log {
     /// taken. Where space is short it says no before messages are refused: the flush may bring space back.
     #[must_use]
     pub(crate) fn has_room(&self) -> bool {
-        self.unflushed() < self.options.unflushed_max.min((self.room / 4).max(2 * BATCH_BYTES))
+        // The open batch alone is smaller than either, so a commit is coming whenever this says no.
+        let most = if self.lags_behind_quota() { BATCH_BYTES } else { (self.room / 4).max(2 * BATCH_BYTES) };
+        self.unflushed() < self.options.unflushed_max.min(most)
     }
 
     pub(crate) fn unflushed(&self) -> usize {
