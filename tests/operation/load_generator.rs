@@ -121,3 +121,38 @@ fn a_refusal_of_a_streaming_service_is_no_measurement(shards: usize) {
         assert!(!output.status.success() && said.contains(reason), "{args:?}: {said}");
     }
 }
+
+/// Runs `leat-bench aged` on tiny stores, and checks that it leaves none of them behind.
+fn aged(args: &[&str]) -> Output {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let output = Command::new(env!("CARGO_BIN_EXE_leat-bench"))
+        .args(["aged", "--quiet", "--scale", "0.001", "--settle", "0s", "--binary", env!("CARGO_BIN_EXE_leat")])
+        .args(args)
+        .env("TMPDIR", folder.path())
+        .output();
+    assert_eq!(folder.path().read_dir().expect("the folder stays").count(), 0);
+    output.expect("leat-bench should start")
+}
+
+#[test]
+fn every_scenario_of_an_aged_store_is_measured() {
+    let output = aged(&["--json"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).expect("the report is JSON");
+    let rows = report["rows"].as_array().expect("a list of rows");
+    for (figure, count) in
+        [("warm", 12), ("cold", 12), ("on disk", 7), ("longest start", 6), ("peak resident memory", 6)]
+    {
+        let is_measured = |row: &&Value| row["figure"] == figure && row["values"][0]["value"].as_f64() > Some(0.0);
+        assert_eq!(rows.iter().filter(is_measured).count(), count, "{figure}: {report:#}");
+    }
+}
+
+#[test]
+fn aged_stores_of_two_servers_are_compared_in_a_table() {
+    let output = aged(&["--peer", env!("CARGO_BIN_EXE_leat"), "trickle"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!(table.lines().all(|line| line.matches('|').count() == 6), "{table}");
+    assert!(table.lines().any(|line| line.starts_with("| replay | warm, ms |") && line.ends_with(" × |")), "{table}");
+}

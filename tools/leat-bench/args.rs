@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::aged::args::Aged;
 use crate::js;
 use crate::js::args::Storage;
 use crate::stan::args::Work;
@@ -260,6 +261,9 @@ pub(crate) enum Mode {
     /// Check that a JetStream server keeps its promises while clients race; exits with 1 if it does not. Runs for
     /// --duration [default: 1m] on streams of its own; `leat manual verify` says what is checked
     Verify(Verify),
+    /// Measure JetStream on large stores, warm and cold: time, bytes read, disk and memory, as a Markdown table. Starts
+    /// its servers itself, in the temporary folder (TMPDIR), which needs 2 GiB on a disk at --scale 1
+    Aged(Aged),
     /// A server that does next to nothing, to find the limits of this program
     #[command(hide = true)]
     Sink {
@@ -313,6 +317,7 @@ impl Mode {
             Mode::Stan { .. } => "stan",
             Mode::Suite { .. } => "suite",
             Mode::Verify(_) => "verify",
+            Mode::Aged(_) => "aged",
             Mode::Sink { .. } => "sink",
         }
     }
@@ -348,7 +353,7 @@ impl Mode {
             Mode::Stan { cluster, work } => {
                 json!({ "cluster": cluster, "work": work.name(), "work_options": work.as_json() })
             }
-            Mode::Suite { .. } | Mode::Verify(_) | Mode::Sink { .. } => json!({}),
+            Mode::Suite { .. } | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => json!({}),
         }
     }
 }

@@ -1,13 +1,16 @@
 //! `leat-bench`: a load generator for NATS servers. Arguments and exit code; everything else is in the modules.
 
+mod aged;
 mod args;
 mod compare;
+mod connection;
 mod embedded;
 mod failure;
 mod fleet;
 mod js;
 pub(crate) mod load;
 mod modes;
+mod process;
 mod procfs;
 mod program;
 pub(crate) mod results;

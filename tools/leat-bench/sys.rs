@@ -1,4 +1,4 @@
-//! The only module with `unsafe`: clocks, epoll, CPU affinity, limits and signals, each behind a safe function.
+//! The only module with `unsafe`: clocks, epoll, CPU affinity, the page cache, limits and signals, as safe functions.
 //!
 //! Nothing here knows about messages. Every call wraps one libc function whose arguments are owned by the caller for
 //! the whole call.
@@ -168,6 +168,27 @@ pub(crate) fn pin(cpus: &[usize]) -> io::Result<()> {
     // SAFETY: `set` is initialised and its true size is given; pid 0 is the calling thread.
     let rc = unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set) };
     if rc < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Restricts a child to one of the [`allowed_cpus`] from its start, which is when servers count their CPUs.
+pub(crate) fn pin_child(command: &mut std::process::Command, cpu: usize) {
+    use std::os::unix::process::CommandExt;
+    assert!(cpu < libc::CPU_SETSIZE as usize);
+    // SAFETY: for a CPU inside the set, `pin` allocates nothing and makes one system call, which is allowed between
+    // fork and exec.
+    unsafe {
+        command.pre_exec(move || pin(&[cpu]));
+    }
+}
+
+/// Writes a file to the disk and removes it from the page cache, which gives up clean pages only.
+pub(crate) fn drop_from_page_cache(file: &std::fs::File) -> io::Result<()> {
+    file.sync_data()?;
+    // SAFETY: the descriptor is open for the call, and the other arguments are integers.
+    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
+        0 => Ok(()),
+        code => Err(io::Error::from_raw_os_error(code)),
+    }
 }
 
 /// The CPUs the calling thread may use.

@@ -92,8 +92,8 @@ impl Job {
             }
             Mode::Js { storage, work } => return js::run(self, target, progress, *storage, work),
             Mode::Stan { cluster, work } => return stan::run(self, target, progress, cluster, work),
-            Mode::Suite { .. } | Mode::Verify(_) | Mode::Sink { .. } => {
-                return Err(Failure::new("a suite, a verification or a sink is not a single piece of work"));
+            Mode::Suite { .. } | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => {
+                return Err(Failure::new(format!("`{}` is not a single piece of work", self.mode.name())));
             }
         };
         drive(plan, self, target, progress)
@@ -187,6 +187,7 @@ pub(crate) fn describe(mode: &Mode, options: &Options) -> String {
         Mode::Stan { work, .. } => format!("streaming {}", stan::describe(work, options, &size)),
         Mode::Suite { .. } => "suite".to_owned(),
         Mode::Verify(_) => "verify".to_owned(),
+        Mode::Aged(_) => "aged".to_owned(),
         Mode::Sink { .. } => "sink".to_owned(),
     };
     match options.rate {

@@ -9,10 +9,9 @@
 
 pub(crate) mod args;
 mod client;
-mod connection;
-mod process;
 mod report;
 mod round;
+mod setup;
 mod stream;
 mod target;
 mod workloads;
@@ -25,13 +24,13 @@ use std::time::{Duration, Instant};
 use leat::verify::{Level, check};
 
 use self::args::{Verify, Workload};
-use self::connection::Connection;
-use self::process::{Installation, Segments};
 use self::report::Report;
 use self::round::Round;
+use self::setup::{Segments, Setup};
 use self::stream::{Storage, Stream};
 use self::target::Target;
 use crate::args::Options;
+use crate::connection::Connection;
 use crate::failure::{Failure, Outcome};
 use crate::program::Verdict;
 use crate::results::progress::Progress;
@@ -61,14 +60,14 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
     if has_copies && verify.binary.is_none() {
         return Err(Failure::new("the workload `copies` starts two servers, and needs --binary"));
     }
-    let mut installation = verify.binary.as_ref().map(|binary| Installation::new(binary, verify)).transpose()?;
-    let urls = match (&installation, &verify.urls[..]) {
+    let mut setup = verify.binary.as_ref().map(|binary| Setup::new(binary, verify)).transpose()?;
+    let urls = match (&setup, &verify.urls[..]) {
         (Some(_), _) => Vec::new(),
         (None, []) => vec![options.url.clone()],
         (None, urls) => urls.to_vec(),
     };
-    let leafnode = installation.as_mut().filter(|_| has_copies).map(Installation::add_leafnode).transpose()?;
-    let mut target = Target::new(urls, installation, level);
+    let leafnode = setup.as_mut().filter(|_| has_copies).map(Setup::add_leafnode).transpose()?;
+    let mut target = Target::new(urls, setup, level);
     target.copier = leafnode.map(|leafnode| Box::new(Target::new(Vec::new(), Some(leafnode), level)));
     let seed = verify.seed.unwrap_or_else(|| fastrand::u32(..1_000_000));
     let run = Run {

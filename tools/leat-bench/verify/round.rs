@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::args::Workload;
 use super::client::Client;
-use super::process::Segments;
+use super::setup::Segments;
 use super::stream::{Storage, Stream};
 use super::target::Target;
 use super::workloads;

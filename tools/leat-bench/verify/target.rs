@@ -5,7 +5,6 @@
 //! offered to the workloads as an [`Ambush`], and a client fires them at the worst moment that it knows.
 
 use std::cell::{Cell, RefCell};
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -13,8 +12,9 @@ use leat::verify::{Level, Restart, Time};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
-use super::process::{Installation, Process, Segments};
+use super::setup::{Segments, Setup};
 use crate::failure::Outcome;
+use crate::process::Process;
 use crate::units::ServerUrl;
 
 /// How long an ambush is on offer before the server is killed anyway.
@@ -49,7 +49,7 @@ pub(super) struct Target {
     pub(super) copier: Option<Box<Target>>,
     /// Empty while the server is down.
     urls: RefCell<Vec<ServerUrl>>,
-    installation: Option<Installation>,
+    setup: Option<Setup>,
     process: RefCell<Option<Process>>,
     /// The ambush that is on offer.
     ambush: Cell<Option<Ambush>>,
@@ -67,13 +67,13 @@ pub(super) struct Target {
 
 impl Target {
     /// The servers at these addresses, or the one that [`Target::start`] will start.
-    pub(super) fn new(urls: Vec<ServerUrl>, installation: Option<Installation>, level: Level) -> Target {
+    pub(super) fn new(urls: Vec<ServerUrl>, setup: Option<Setup>, level: Level) -> Target {
         Target {
             level,
             settings: RwLock::new(()),
             copier: None,
             urls: RefCell::new(urls),
-            installation,
+            setup,
             process: RefCell::default(),
             ambush: Cell::default(),
             is_kill_due: Cell::default(),
@@ -88,7 +88,7 @@ impl Target {
 
     /// The folder of a server of our own.
     pub(super) fn folder(&self) -> Option<&Path> {
-        self.installation.as_ref().map(|installation| installation.folder.as_path())
+        self.setup.as_ref().map(|setup| setup.installation.folder.as_path())
     }
 
     /// Time since the start. No two readings are equal, so that they order all events.
@@ -152,8 +152,8 @@ impl Target {
 
     /// Starts a server of our own.
     pub(super) async fn start(&self, shards: u8, segments: Segments) -> Outcome<()> {
-        if let Some(installation) = &self.installation {
-            let (process, url) = installation.start(shards, segments).await?;
+        if let Some(setup) = &self.setup {
+            let (process, url) = setup.start(shards, segments).await?;
             self.process.replace(Some(process));
             self.urls.replace(vec![url]);
         }
@@ -170,9 +170,9 @@ impl Target {
     pub(super) fn ensure_running(&self) -> Outcome<()> {
         self.copier.iter().try_for_each(|copier| copier.ensure_running())?;
         let status = self.process.borrow_mut().as_mut().and_then(Process::exit_status);
-        match (&self.installation, status) {
-            (Some(installation), Some(status)) if self.down.get().is_none() => {
-                Err(installation.failure(&format!("the server has ended by itself ({status})")))
+        match (&self.setup, status) {
+            (Some(setup), Some(status)) if self.down.get().is_none() => {
+                Err(setup.installation.failure(&format!("the server has ended by itself ({status})")))
             }
             _ => Ok(()),
         }
@@ -216,13 +216,10 @@ impl Target {
     }
 
     async fn restart(&self, shards: u8, segments: Segments) -> Outcome<()> {
-        let installation = self.installation.as_ref().expect("faults are dealt to a server of our own");
+        let setup = self.setup.as_ref().expect("faults are dealt to a server of our own");
         let (kind, begin) = self.down.get().expect("the server was ended");
         let process = self.process.take().expect("the server was started");
-        let status = process.wait().await.ok_or_else(|| installation.failure("the server does not end"))?;
-        if !status.success() && !matches!(status.signal(), Some(libc::SIGKILL | libc::SIGTERM)) {
-            return Err(installation.failure(&format!("the server has ended with an error ({status})")));
-        }
+        setup.installation.wait_for_end(process).await?;
         self.start(shards, segments).await?;
         self.down.set(None);
         self.outages.borrow_mut().push(Outage { kind, begin, end: self.now() });

@@ -7,8 +7,8 @@ use leat::verify::{Answer, ConsumerId, Filter, Request, Seen};
 use serde_json::{Value, json};
 
 use super::{Client, unexpected};
+use crate::connection::{Message, TIMEOUT};
 use crate::failure::Outcome;
-use crate::verify::connection::{Message, TIMEOUT};
 
 const ACK_WAIT: Duration = Duration::from_millis(500);
 const FETCH_EXPIRES: Duration = Duration::from_millis(50);

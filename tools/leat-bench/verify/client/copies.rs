@@ -8,10 +8,10 @@ use tokio::time::sleep;
 
 use super::reads::{SCAN_BYTES, SCAN_MESSAGES, get_batch};
 use super::{Client, RETRY_INTERVAL, unexpected};
+use crate::connection::{Connection, Message, TIMEOUT};
 use crate::failure::{Failure, Outcome};
 use crate::sys;
-use crate::verify::connection::{Connection, Message, TIMEOUT};
-use crate::verify::process::ORIGIN_API;
+use crate::verify::setup::ORIGIN_API;
 
 /// How long a copy may stand still. After a restart nats-server waits 30 seconds for an answer, and then backs off.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);

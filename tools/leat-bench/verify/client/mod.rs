@@ -16,8 +16,8 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 pub(super) use self::consumers::Reply;
-use super::connection::{Connection, TIMEOUT};
 use super::stream::Stream;
+use crate::connection::{Connection, TIMEOUT};
 use crate::failure::{Failure, Outcome};
 
 /// The pause after a failure.

@@ -7,8 +7,8 @@ use leat::verify::{Answer, Filter, OpId, Query, Request, Seen, Subject, Time, he
 use serde_json::{Value, json};
 
 use super::{Client, unexpected};
+use crate::connection::{Connection, Inbox, Message, TIMEOUT};
 use crate::failure::{Failure, Outcome};
-use crate::verify::connection::{Connection, Inbox, Message, TIMEOUT};
 
 const NO_MESSAGE_FOUND: u64 = 10037;
 const STATUS_END_OF_BATCH: u16 = 204;

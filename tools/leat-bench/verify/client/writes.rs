@@ -8,8 +8,8 @@ use leat::verify::{Answer, BatchPart, Filter, OpId, Publish, Request};
 use serde_json::json;
 
 use super::{Client, outcome_of};
+use crate::connection::{Inbox, TIMEOUT};
 use crate::failure::{Failure, Outcome};
-use crate::verify::connection::{Inbox, TIMEOUT};
 
 /// Longest wait for a write that the kernel may not count, as on a tmpfs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use leat::verify::{OpId, Publish};
 use super::{Crew, consumers, message, publish_several, read};
 use crate::failure::Outcome;
 use crate::verify::client::Client;
-use crate::verify::process::Segments;
+use crate::verify::setup::Segments;
 use crate::verify::stream::Storage;
 use crate::verify::target::Ambush;
 

@@ -15,13 +15,13 @@ use crate::load::frames::{FrameReader, Frames, Want, reply_of, sid_of, subject_o
 use crate::units::ServerUrl;
 
 /// Longest wait for an answer that a server owes.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The subscription for all requests that have one answer.
 const REPLIES_SID: u64 = 0;
 
 /// A logged-in connection.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     socket: TcpStream,
     reader: FrameReader,
     input: Vec<u8>,
@@ -34,28 +34,28 @@ pub(super) struct Connection {
     last_inbox: u64,
     pongs_due: u32,
     /// The server's INFO.
-    pub(super) info: Value,
+    pub(crate) info: Value,
 }
 
 /// Where answers come.
-pub(super) struct Inbox {
-    pub(super) number: u64,
-    pub(super) subject: String,
+pub(crate) struct Inbox {
+    pub(crate) number: u64,
+    pub(crate) subject: String,
 }
 
 /// A message from the server.
-pub(super) struct Message {
+pub(crate) struct Message {
     /// The number of the inbox that it came to.
-    pub(super) inbox: u64,
-    pub(super) subject: String,
-    pub(super) reply: String,
-    pub(super) headers: Vec<u8>,
-    pub(super) payload: Vec<u8>,
+    pub(crate) inbox: u64,
+    pub(crate) subject: String,
+    pub(crate) reply: String,
+    pub(crate) headers: Vec<u8>,
+    pub(crate) payload: Vec<u8>,
 }
 
 impl Connection {
     /// Connects and logs in.
-    pub(super) async fn open(url: &ServerUrl) -> Outcome<Connection> {
+    pub(crate) async fn open(url: &ServerUrl) -> Outcome<Connection> {
         let socket = timeout(TIMEOUT, TcpStream::connect((url.host.as_str(), url.port))).await;
         let socket = socket.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let socket = socket.map_err(Failure::during(format_args!("cannot connect to {url}")))?;
@@ -86,25 +86,25 @@ impl Connection {
     }
 
     /// An inbox for one answer.
-    pub(super) fn reply_inbox(&mut self) -> Inbox {
+    pub(crate) fn reply_inbox(&mut self) -> Inbox {
         self.last_inbox += 1;
         Inbox { number: self.last_inbox, subject: format!("{}.r.{}", self.prefix, self.last_inbox) }
     }
 
     /// An inbox with a subscription of its own, as deliveries need it.
-    pub(super) fn subscribe(&mut self) -> Inbox {
+    pub(crate) fn subscribe(&mut self) -> Inbox {
         self.last_inbox += 1;
         let inbox = Inbox { number: self.last_inbox, subject: format!("{}.{}", self.prefix, self.last_inbox) };
         self.output.extend_from_slice(format!("SUB {} {}\r\n", inbox.subject, inbox.number).as_bytes());
         inbox
     }
 
-    pub(super) fn unsubscribe(&mut self, inbox: &Inbox) {
+    pub(crate) fn unsubscribe(&mut self, inbox: &Inbox) {
         self.output.extend_from_slice(format!("UNSUB {}\r\n", inbox.number).as_bytes());
     }
 
     /// Queues a message; `headers` is a whole block or empty.
-    pub(super) fn publish(&mut self, subject: &str, reply: Option<&Inbox>, headers: &str, payload: &[u8]) {
+    pub(crate) fn publish(&mut self, subject: &str, reply: Option<&Inbox>, headers: &str, payload: &[u8]) {
         let reply = reply.map_or(String::new(), |inbox| format!(" {}", inbox.subject));
         // Writing to a Vec cannot fail.
         let _ = match headers.len() {
@@ -116,31 +116,31 @@ impl Connection {
     }
 
     /// Writes what is queued.
-    pub(super) async fn write(&mut self) -> Outcome<()> {
+    pub(crate) async fn write(&mut self) -> Outcome<()> {
         let written = timeout(TIMEOUT, self.socket.write_all(&self.output)).await;
         self.output.clear();
         Ok(written.map_err(|_| Failure::new("the server does not read"))??)
     }
 
     /// Writes what is queued, and waits until the server has read it.
-    pub(super) async fn flush(&mut self) -> Outcome<()> {
+    pub(crate) async fn flush(&mut self) -> Outcome<()> {
         self.output.extend_from_slice(b"PING\r\n");
         self.pongs_due += 1;
         self.wait_until(TIMEOUT, |connection| connection.pongs_due == 0).await
     }
 
     /// The next message for any inbox; `None` if there is none in time.
-    pub(super) async fn receive_any(&mut self, limit: Duration) -> Outcome<Option<Message>> {
+    pub(crate) async fn receive_any(&mut self, limit: Duration) -> Outcome<Option<Message>> {
         self.receive_where(limit, |_| true).await
     }
 
     /// The next message for this inbox; `None` if there is none in time. Messages for other inboxes stay queued.
-    pub(super) async fn receive(&mut self, inbox: &Inbox, limit: Duration) -> Outcome<Option<Message>> {
+    pub(crate) async fn receive(&mut self, inbox: &Inbox, limit: Duration) -> Outcome<Option<Message>> {
         self.receive_where(limit, |message| message.inbox == inbox.number).await
     }
 
     /// Sends a request and waits for its answer.
-    pub(super) async fn request(&mut self, subject: &str, payload: &[u8]) -> Outcome<Message> {
+    pub(crate) async fn request(&mut self, subject: &str, payload: &[u8]) -> Outcome<Message> {
         let inbox = self.reply_inbox();
         self.publish(subject, Some(&inbox), "", payload);
         let answer = self.receive(&inbox, TIMEOUT).await?;
@@ -148,7 +148,7 @@ impl Connection {
     }
 
     /// Drops the messages that have come too late for whoever asked for them.
-    pub(super) fn forget_received(&mut self) {
+    pub(crate) fn forget_received(&mut self) {
         self.received.clear();
     }
 
@@ -225,17 +225,17 @@ impl Message {
     }
 
     /// The code of a status message, such as 404.
-    pub(super) fn status(&self) -> Option<u16> {
+    pub(crate) fn status(&self) -> Option<u16> {
         std::str::from_utf8(self.headers.strip_prefix(b"NATS/1.0 ")?.get(..3)?).ok()?.parse().ok()
     }
 
     /// The payload as JSON, which a status message has not.
-    pub(super) fn json(&self) -> Outcome<Value> {
+    pub(crate) fn json(&self) -> Outcome<Value> {
         serde_json::from_slice(&self.payload).map_err(|_| self.unexpected())
     }
 
     /// The failure of a request that got this message instead of its answer.
-    pub(super) fn unexpected(&self) -> Failure {
+    pub(crate) fn unexpected(&self) -> Failure {
         let start = if self.status().is_some() { &self.headers } else { &self.payload };
         Failure::new(format!("the server answers {:?}", String::from_utf8_lossy(&start[..start.len().min(200)]).trim()))
     }

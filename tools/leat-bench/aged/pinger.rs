@@ -1,0 +1,48 @@
+//! Another client, which only sends PINGs. It has a thread of its own, so that its waits do not include our work.
+
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crate::connection::Connection;
+use crate::failure::Outcome;
+use crate::units::ServerUrl;
+
+/// Time from a PONG to the next PING.
+const PAUSE: Duration = Duration::from_millis(2);
+
+pub(super) struct Pinger {
+    /// The thread ends when this is dropped.
+    stop: Sender<()>,
+    thread: JoinHandle<Outcome<Duration>>,
+}
+
+impl Pinger {
+    /// Returns when the client is connected.
+    pub(super) fn start(url: ServerUrl) -> Pinger {
+        let ((stop, stopped), (ready, is_ready)) = (mpsc::channel(), mpsc::channel::<()>());
+        let thread = thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let mut connection = runtime.block_on(Connection::open(&url))?;
+            drop(ready);
+            let mut longest = Duration::ZERO;
+            loop {
+                let begin = Instant::now();
+                runtime.block_on(connection.flush())?;
+                longest = longest.max(begin.elapsed());
+                if stopped.recv_timeout(PAUSE) != Err(RecvTimeoutError::Timeout) {
+                    return Ok(longest);
+                }
+            }
+        });
+        // The channel closes after a failure too, which `finish` reports.
+        let _ = is_ready.recv();
+        Pinger { stop, thread }
+    }
+
+    /// The longest wait for a PONG.
+    pub(super) fn finish(self) -> Outcome<Duration> {
+        drop(self.stop);
+        self.thread.join().expect("the pinger does not panic")
+    }
+}

@@ -1,0 +1,98 @@
+//! How a server of our own is set up so that faults show: small caches and segments, changing shards, a leafnode.
+
+use std::fs;
+use std::path::Path;
+
+use tokio::net::TcpSocket;
+
+use super::args::Verify;
+use crate::failure::{Failure, Outcome};
+use crate::process::{Installation, Process, output_of};
+use crate::sys;
+use crate::units::ServerUrl;
+
+/// What requests to the first server begin with at its leafnode.
+pub(super) const ORIGIN_API: &str = "$JS.origin.API";
+
+/// The size of Leat's segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Segments {
+    /// So small that it cleans all the time.
+    Small,
+    /// Larger than a commit, so that a kill can tear a change in the middle of a segment, which is then continued.
+    Large,
+}
+
+impl Segments {
+    /// Those of the round with this seed. They change every four rounds, since segments take time to grow.
+    pub(super) fn of_round(seed: u32) -> Segments {
+        if seed % 8 < 4 { Segments::Small } else { Segments::Large }
+    }
+}
+
+/// An installation with the settings that a verification adds.
+pub(super) struct Setup {
+    pub(super) installation: Installation,
+    /// It takes Leat's own flags.
+    is_leat: bool,
+    /// Early versions of Leat lack `--cache_size`.
+    has_cache_size: bool,
+    shards: Option<u8>,
+    /// Bound to its port for leafnodes without listening, so that nobody takes the port while the server is down.
+    _leafnode_port: Option<TcpSocket>,
+}
+
+impl Setup {
+    /// Finds out what the binary is, and makes the folder.
+    pub(super) fn new(binary: &Path, options: &Verify) -> Outcome<Setup> {
+        let is_leat = output_of(binary, "--version")?.contains("leat");
+        if options.shards.is_some() && !is_leat {
+            return Err(Failure::new(format!("--shards: {} is not Leat", binary.display())));
+        }
+        let has_cache_size = is_leat && output_of(binary, "--help")?.contains("--cache_size");
+        let installation = Installation::new(binary, options.binary_args.as_deref(), "verify")?;
+        Ok(Setup { installation, is_leat, has_cache_size, shards: options.shards, _leafnode_port: None })
+    }
+
+    /// Makes this server a hub, and returns its leafnode: the same program, in a folder below. Each has its own domain.
+    pub(super) fn add_leafnode(&mut self) -> Outcome<Setup> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, 1], 0).into())?;
+        socket.set_reuseaddr(true)?;
+        let address = socket.local_addr()?;
+        let mut installation = self.installation.clone();
+        installation.folder.push("copier");
+        fs::create_dir(&installation.folder)?;
+        let mut leaf = Setup { installation, _leafnode_port: None, ..*self };
+        leaf.configure("copier", &format!("reconnect: \"100ms\", remotes: [{{ url: \"nats-leaf://{address}\" }}]"))?;
+        self.configure("origin", &format!("listen: \"{address}\""))?;
+        self._leafnode_port = Some(socket);
+        Ok(leaf)
+    }
+
+    fn configure(&mut self, domain: &str, leafnodes: &str) -> Outcome<()> {
+        let file = self.installation.folder.join("server.conf");
+        fs::write(
+            &file,
+            format!("server_name: {domain}\njetstream {{ domain: {domain} }}\nleafnodes {{ {leafnodes} }}\n"),
+        )?;
+        self.installation.args.extend(["-c".into(), file.into()]);
+        Ok(())
+    }
+
+    /// Starts the server and waits until it listens. `shards` applies unless the user has chosen a number.
+    pub(super) async fn start(&self, shards: u8, segments: Segments) -> Outcome<(Process, ServerUrl)> {
+        let cores = sys::allowed_cpus().into_iter().cycle().take(self.shards.unwrap_or(shards).into());
+        let cores = cores.map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(",");
+        let mut args = Vec::new();
+        if self.is_leat {
+            args.extend(["--segment_size", if segments == Segments::Small { "1MiB" } else { "16MiB" }]);
+            args.extend(["--cores", &cores]);
+        }
+        if self.has_cache_size {
+            // Reads go to the disk all the time.
+            args.extend(["--cache_size", "1MiB"]);
+        }
+        self.installation.start(&args).await
+    }
+}
