@@ -240,9 +240,10 @@ impl Store {
         self.indexes.upkeep.chores += 1;
     }
 
-    /// Begins to find out whether a segment that was there at the start has an index.
+    /// Begins to find out whether a segment that was there at the start has an index. Tools go by the segments alone.
     fn check_index(&mut self, segment: SegmentNo) {
         if self.indexes.upkeep.unchecked.remove(&segment)
+            && self.access == Access::ReadWrite
             && let Some(slot) = self.log.slot_of(segment)
         {
             self.indexes.wait_for(segment, Awaited::Check, None);
