@@ -97,7 +97,11 @@ impl Store {
                 (first, high) = (candidate.unwrap_or(first), middle);
             }
         }
-        Some(Ok(first))
+        // The number behind a block may have no message.
+        match self.stream(of).map(|stream| stream.next(first)) {
+            Some(Lookup::Found { seq, .. }) => Some(Ok(seq)),
+            _ => Some(Ok(first)),
+        }
     }
 
     /// The first message from `from` on whose subject `filter` matches. `from` moves on with what has been excluded: a
