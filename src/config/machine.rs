@@ -28,12 +28,14 @@ impl Options {
 
     /// 3/4 of the budget, as nats-server takes 3/4 of `GOMEMLIMIT`.
     pub(crate) fn default_max_memory_store(&self) -> Option<i64> {
-        i64::try_from(self.memory_limit()? / 4 * 3).ok()
+        let is_unlimited = self.jetstream.as_ref().is_some_and(|jetstream| jetstream.is_memory_unlimited);
+        i64::try_from(self.memory_limit()? / 4 * 3).ok().filter(|_| !is_unlimited)
     }
 
     /// 3/4 of the disk, as with nats-server; but that counts only free space, and so has less after each restart.
     pub(crate) fn default_max_file_store(&self) -> Option<i64> {
-        i64::try_from(self.machine.disk? / 4 * 3).ok()
+        let is_unlimited = self.jetstream.as_ref().is_some_and(|jetstream| jetstream.is_storage_unlimited);
+        i64::try_from(self.machine.disk? / 4 * 3).ok().filter(|_| !is_unlimited)
     }
 }
 

@@ -37,6 +37,7 @@ const KEYS: &[Key<Options>] = &[
         "Memory that streams may reserve together; 3/4 of memory_limit if absent",
         |options, item, _| {
             options.max_memory = size(item.node)?;
+            options.is_memory_unlimited = options.max_memory.is_none();
             Ok(())
         },
     ),
@@ -47,6 +48,7 @@ const KEYS: &[Key<Options>] = &[
         "Disk space that streams may reserve together; 3/4 of the disk if absent",
         |options, item, _| {
             options.max_storage = size(item.node)?;
+            options.is_storage_unlimited = options.max_storage.is_none();
             Ok(())
         },
     ),

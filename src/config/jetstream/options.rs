@@ -16,7 +16,10 @@ pub struct Options {
     pub(crate) max_memory: Option<i64>,
     /// Bytes on disk, likewise.
     pub(crate) max_storage: Option<i64>,
-    /// What the machine makes the defaults of these two. They refuse only a stream that alone wants to reserve more:
+    /// One of these two is given as negative: no limit, not even the default.
+    pub(crate) is_memory_unlimited: bool,
+    pub(crate) is_storage_unlimited: bool,
+    /// What the machine makes the defaults of the two limits. They refuse only a stream that alone wants to reserve more:
     /// what streams hold is bounded by the memory budget and the disk.
     pub(crate) default_max_memory: Option<i64>,
     pub(crate) default_max_storage: Option<i64>,
