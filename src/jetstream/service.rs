@@ -18,7 +18,9 @@ use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard;
 use crate::shard::memory::Figures;
-use crate::shard::service::{Due, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shard::service::{
+    Due, LagState, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings,
+};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::shared::{ChannelChange, Places, SharedLog};
@@ -462,7 +464,7 @@ impl JetStream {
             Call::StreamInfo(stream) => home.asked_for_info(context, asker, stream, payload),
             Call::PurgeStream(stream) => home.asked_to_purge(context, asker, stream, payload),
             Call::SnapshotStream(stream) => home.asked_for_snapshot(context, asker, stream, payload),
-            Call::GetMessage(stream) => home.asked_for_message(context, source.cid, asker, stream, payload),
+            Call::GetMessage(stream) => home.asked_for_message(context, asker, stream, payload),
             Call::DeleteMessage(stream) => home.asked_to_delete(context, &asker, stream, payload),
             Call::DirectGet { stream, subject: of } => match home.direct_stream(account, stream, false) {
                 Some(stream) => home.asked_directly(context, source.cid, asker, stream, of, payload),
@@ -530,9 +532,9 @@ impl JetStream {
         }
     }
 
-    /// A client has fallen behind with what it has asked for, or has caught up.
-    pub(crate) fn set_behind(&mut self, client: u64, is_behind: bool) {
-        self.homes.iter_mut().for_each(|home| home.set_behind(client, is_behind));
+    /// A client has fallen behind with what it has asked for, has caught up, or has gone.
+    pub(crate) fn set_lag(&mut self, client: u64, lag: LagState) {
+        self.homes.iter_mut().for_each(|home| home.set_lag(client, lag));
     }
 
     /// Somebody has begun or ceased to listen where a push consumer delivers to.

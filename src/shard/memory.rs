@@ -7,8 +7,8 @@
 //! |---|---|---|
 //! | [`Use::Connections`] | what the next three leave of 7/8, at least 1/8 | from half of that, stall gates and pacing begin earlier; above it the longest queues are cut off |
 //! | [`Use::Unflushed`] | 1/16 | publishers are suspended (`service/backpressure.rs`); refused only if all of the limit is used |
-//! | [`Use::Batches`] | 1/4 | further messages of atomic batches are refused |
-//! | [`Use::Streams`] | 3/4; down to 1/8 beside much that no figure covers | publishes to memory streams are refused |
+//! | [`Use::Batches`] | 1/4 | further messages of atomic batches are refused, and batch gets that would wait behind others |
+//! | [`Use::Streams`] | 3/4; down to 1/8 beside much that no figure covers; 7/8 for rings | publishes that add to memory streams are refused |
 //! | [`Use::Caches`] | what all others leave of 7/8, at least 1/16 | they shrink (`server/persistence/cache_size.rs`) |
 //!
 //! The resident size, which working shards sample, corrects these figures in both directions. A body that many
@@ -47,7 +47,7 @@ pub(crate) enum Use {
     Connections,
     /// Publishes that wait for the disk.
     Unflushed,
-    /// Atomic batches that are not complete.
+    /// Atomic batches that are not complete, and batch gets that wait for their clients.
     Batches,
     /// Messages of streams and channels in memory.
     Streams,
@@ -150,6 +150,12 @@ impl Budget {
         let streams = self.used(Use::Streams);
         let left = self.limit.saturating_sub(self.unaccounted.load(Relaxed));
         streams < left.clamp(self.limit / 8, self.limit / 4 * 3) && !self.is_exhausted()
+    }
+
+    /// Whether a memory stream that discards old messages at `max_bytes` may grow. It may exceed the share of streams,
+    /// because it needs nothing more once it is full, and would never get there otherwise.
+    pub(crate) fn has_room_for_ring(&self, max_bytes: u64) -> bool {
+        max_bytes <= self.target() as u64 && self.used(Use::Streams) < self.target() && !self.is_exhausted()
     }
 
     /// Bytes that all caches may have together.
@@ -260,26 +266,33 @@ impl Shard {
         self.local.pace_bytes = if is_tight { pace.min(TIGHT_PACE_BYTES) } else { pace };
         self.local.gate_bytes = if is_tight && !self.local.drops_at_gate { gate.min(TIGHT_GATE_BYTES) } else { gate };
         if used > room && resident > budget.target() {
-            let beyond_share = self.local.meter.connections.saturating_sub(room / usize::from(self.config.shards));
-            self.cut_off_largest(beyond_share.min(used - room));
+            self.cut_off_largest(used - room, room / usize::from(self.config.shards), budget.is_exhausted());
         }
     }
 
-    /// Cuts off the clients with the largest buffers, so that at least `bytes` are freed.
-    fn cut_off_largest(&mut self, mut bytes: usize) {
-        if bytes == 0 {
+    /// Cuts off the clients with the longest queues, until `excess` bytes are freed or the output of this shard is down
+    /// to `share`. Input does not count: a client that is sending a large message is no slow consumer. Paced clients
+    /// come last, and only if the budget `is_exhausted`, because their queues do not grow.
+    fn cut_off_largest(&mut self, excess: usize, share: usize, is_exhausted: bool) {
+        if self.local.meter.connections <= share {
             return;
         }
-        let large =
-            self.local.conns.iter().filter(|(_, conn)| conn.neighbour.is_none() && conn.charged > TIGHT_PACE_BYTES);
-        let mut large = large.map(|(slot, conn)| (slot, conn.charged)).collect::<Vec<_>>();
-        large.sort_by_key(|(_, charged)| Reverse(*charged));
-        for (slot, charged) in large {
-            self.local.cut_off.push((slot, CloseReason::SlowConsumerPending));
-            bytes = bytes.saturating_sub(charged);
+        let (mut output, mut large) = (0usize, Vec::new());
+        for (slot, conn) in self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none()) {
+            let pending = conn.out.pending();
+            output += pending;
+            if conn.neighbour.is_none() && pending > TIGHT_PACE_BYTES && (is_exhausted || !conn.is_paced()) {
+                large.push((conn.is_paced(), pending, slot));
+            }
+        }
+        let mut bytes = excess.min(output.saturating_sub(share));
+        large.sort_by_key(|(is_paced, pending, _)| (*is_paced, Reverse(*pending)));
+        for (_, pending, slot) in large {
             if bytes == 0 {
                 return;
             }
+            self.local.cut_off.push((slot, CloseReason::SlowConsumerPending));
+            bytes = bytes.saturating_sub(pending);
         }
     }
 }

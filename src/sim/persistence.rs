@@ -14,7 +14,7 @@ use crate::monitor::{ServiceReport, ServiceWant};
 use crate::server::persistence::start::{CannotStart, Protocols, assemble};
 use crate::shard;
 use crate::shard::service::{
-    Interest, Outbox, Service, ServiceAction, ServiceMessage, Source, Subscription, Surroundings,
+    Interest, Outbox, Service, ServiceAction, ServiceMessage, Source, Subscription, Surroundings, TURN_BYTES,
 };
 use crate::shard::slots::ConnSlot;
 use crate::sim::storage::disk::Disk;
@@ -392,7 +392,7 @@ impl World {
             let mut out = Outbox::default();
             self.take_in(index);
             let may_deliver = self.may_deliver;
-            let around = &mut Surroundings { may_deliver, interest: &mut AllBut(&self.deaf) };
+            let around = &mut Surroundings { may_deliver, turn_bytes: TURN_BYTES, interest: &mut AllBut(&self.deaf) };
             let due = self.instances[index].service.turn(&self.clock, around, &mut out);
             let mut requests = Vec::new();
             self.instances[index].service.take_requests(&mut requests);

@@ -66,7 +66,10 @@ fn memory_streams_are_refused_at_their_share_and_file_streams_go_on() {
 /// The log with the cache may be on a shard that is idle.
 #[test]
 fn caches_make_room_for_memory_streams() {
-    let (server, mut api, _config) = start(&[]);
+    // The code of a debug build is resident too, and would leave the caches too little of the least limit.
+    let config = Config::new(&CONFIG.replace("64MB", "96MB"));
+    let server = config.server().shards(2).monitor().start();
+    let mut api = JsApi::new(server.requester());
     let payload = "x".repeat(MIB as usize / 4);
     for name in ["A", "B"] {
         api.expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name}));
@@ -144,4 +147,61 @@ fn default_limits_refuse_only_a_stream_that_cannot_fit() {
         assert_eq!(create("B", max)["error"], Value::Null);
         assert_eq!(create("C", max)["error"], Value::Null);
     }
+}
+
+#[test]
+fn negative_limits_switch_the_defaults_off() {
+    let config = Config::new("jetstream { store_dir: jetstream, max_file_store: -1, max_memory_store: -1 }");
+    let server = config.server().start();
+    let mut api = JsApi::new(server.requester());
+    for storage in ["memory", "file"] {
+        let stream = json!({"name": storage, "storage": storage, "max_bytes": 1u64 << 60});
+        assert_eq!(api.request(&format!("STREAM.CREATE.{storage}"), &stream)["error"], Value::Null);
+    }
+}
+
+#[test]
+fn publishes_that_free_as_much_as_they_add_are_taken_beyond_the_share() {
+    let (_server, mut api, _config) = start(&[]);
+    let value = "x".repeat(1000);
+    for (name, limit, max) in
+        [("K", "max_msgs_per_subject", 1), ("N", "max_msgs", 2), ("B", "max_bytes", 2500), ("R", "max_msgs", -1)]
+    {
+        let stream = json!({"name": name, "storage": "memory", "allow_rollup_hdrs": true, limit: max});
+        api.expect(&format!("STREAM.CREATE.{name}"), &stream);
+        (0..2).for_each(|_| assert_eq!(api.ask(name, &value)["error"], Value::Null));
+    }
+    // A ring that never gets full leaves no room for other rings either.
+    api.expect("STREAM.CREATE.M", &json!({"name": "M", "storage": "memory", "max_bytes": LIMIT / 4 * 3}));
+    api.expect("STREAM.CREATE.L", &json!({"name": "L", "storage": "memory", "max_bytes": LIMIT / 4 * 3}));
+    let large = "x".repeat(MIB as usize / 2);
+    let refusal = ["M", "L"]
+        .repeat(80)
+        .into_iter()
+        .map(|name| api.ask(name, &large))
+        .find(|answer| answer["error"] != Value::Null);
+    assert_eq!(error_of(&refusal.expect("a publish is refused")), INSUFFICIENT_RESOURCES);
+    assert!(api.messages("M") + api.messages("L") > 100, "rings exceed the share of streams");
+    for name in ["K", "N", "B"] {
+        assert_eq!(api.ask(name, &value)["seq"], 3, "{name}");
+    }
+    for (name, payload) in [("K", &large), ("N", &large), ("R", &value)] {
+        assert_eq!(error_of(&api.ask(name, payload)), INSUFFICIENT_RESOURCES, "{name}");
+    }
+    assert_eq!(api.ask_with("K", &["Nats-Rollup: sub"], "")["seq"], 4);
+    assert_eq!(api.ask_with("R", &["Nats-Rollup: all"], &value)["seq"], 3);
+}
+
+#[test]
+fn publishers_in_the_middle_of_large_messages_are_no_slow_consumers() {
+    let (server, _, _config) = start(&[]);
+    let mut publishers: Vec<_> = (0..70).map(|_| server.client()).collect();
+    let most = format!("PUB a 1000000\r\n{}", "x".repeat(999_999));
+    publishers.iter_mut().for_each(|publisher| publisher.send(&most));
+    wait_until("all of that has arrived", PATIENCE, || used(&server, "connections") > LIMIT);
+    for publisher in &mut publishers {
+        publisher.send("x\r\n");
+        publisher.fence();
+    }
+    assert_eq!(server.get_json("/varz")["slow_consumers"], 0);
 }

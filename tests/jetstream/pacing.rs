@@ -60,21 +60,48 @@ fn a_large_fetch_is_paced_and_others_are_served_meanwhile() {
 }
 
 #[test]
-fn gets_are_paced_and_others_are_served_meanwhile() {
+fn batch_gets_are_paced_in_order_and_do_not_see_later_changes() {
     let (server, mut api, _config) = start();
-    for shard in 0..2 {
-        let batches = (0..4).map(|_| json!({"seq": 1, "batch": 40}));
-        let singles = (1..=100).map(|seq| json!({"seq": seq}));
-        let mut slow = lagging(&server, shard, "DIRECT.GET.S", batches.chain(singles));
-        assert_eq!(api.expect("STREAM.MSG.GET.S", &json!({"seq": 7}))["message"]["seq"], 7);
-        for _ in 0..4 {
-            assert!(slow.next_msgs(40).iter().all(|one| one.payload.len() == PAYLOAD_BYTES));
+    let batches = || (0..6).map(|number| json!({"seq": 1 + 40 * number, "batch": 40}));
+    let clients = [0, 1].map(|shard| lagging(&server, shard, "DIRECT.GET.S", batches()));
+    assert_eq!(api.expect("STREAM.MSG.GET.S", &json!({"seq": 7}))["message"]["seq"], 7);
+    api.expect("STREAM.PURGE.S", &Value::Null);
+    for mut slow in clients {
+        for number in 0..6 {
+            for (one, seq) in slow.next_msgs(40).into_iter().zip(1 + 40 * number..) {
+                let headers = String::from_utf8(one.headers.unwrap()).unwrap();
+                assert!(headers.contains(&format!("Nats-Sequence: {seq}\r\n")), "{headers}");
+            }
             assert_eq!(status(&slow.next_msg()), "204 EOB");
-        }
-        for (one, seq) in slow.next_msgs(100).into_iter().zip(1..) {
-            let headers = String::from_utf8(one.headers.unwrap()).unwrap();
-            assert!(headers.contains(&format!("Nats-Sequence: {seq}\r\n")), "{headers}");
         }
     }
     assert_eq!(server.get_json("/varz")["slow_consumers"], 0);
+}
+
+#[test]
+fn waiting_batch_gets_are_charged_and_go_with_their_connection() {
+    let (server, _, _config) = start();
+    let charged = || server.get_json("/varz")["leat"]["memory"]["batches"].as_u64().expect("a figure");
+    for shard in 0..2 {
+        let slow = lagging(&server, shard, "DIRECT.GET.S", (0..500).map(|_| json!({"seq": 1, "batch": 100})));
+        wait_until("they are charged", PATIENCE, || charged() > 0);
+        drop(slow);
+        wait_until("they are dropped", PATIENCE, || charged() == 0);
+    }
+}
+
+/// With one shard: a request that has to be relayed to another can be overtaken by a publish.
+#[test]
+fn a_get_does_not_see_the_put_behind_it() {
+    let config = Config::new("jetstream { store_dir: jetstream }");
+    let server = config.server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    let bucket =
+        json!({"name": "K", "subjects": ["k.*"], "allow_direct": true, "storage": "memory", "max_msgs_per_subject": 1});
+    api.expect("STREAM.CREATE.K", &bucket);
+    (0..40).for_each(|key| api.0.publish(&format!("k.{key}"), vec![b'x'; PAYLOAD_BYTES]));
+    assert_eq!(api.messages("K"), 40);
+    let pair = |key| format!("PUB $JS.API.DIRECT.GET.K.k.{key} _JS 0\r\n\r\nPUB k.{key} 3\r\nnew\r\n");
+    api.0.send((0..40).map(pair).collect::<String>());
+    assert!(api.0.next_msgs(40).iter().all(|one| one.payload.len() == PAYLOAD_BYTES));
 }

@@ -1,13 +1,13 @@
 //! Several messages by one request, as they are: from a number or a time on, or the last ones of some subjects.
 //!
-//! First it is found out which they are, as each message says how many follow. Then they are sent, in several turns if
-//! there are many, and a status ends the batch.
+//! First it is found out which they are, as each message says how many follow. They are held, so that later writes
+//! change nothing, and sent at the pace of the client (`pacing.rs`). A status ends the batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::consumers::pull::status;
 use super::messages::{send, status_of};
-use super::{Asker, Context, Home, StoreView};
+use super::{Asker, Context, Home, StoreView, Task};
 use crate::base::clock::Time;
 use crate::base::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
 use crate::jetstream::api::requests::GetRequest;
@@ -82,17 +82,33 @@ enum Sought {
         cursor: u64,
     },
     Nothing,
+    /// Nothing either: the search has ended with this status.
+    Failed(String),
 }
 
 impl Home {
-    /// Looks for messages and sends them, as far as nothing has to be read for that, and until the outbox has `out_max`
-    /// bytes. Gives the batch back if it is not complete.
-    pub(super) fn batch(&self, context: &mut Context<'_>, mut batch: Box<Batch>, out_max: usize) -> Option<Box<Batch>> {
+    /// Looks for the messages of a batch, as far as nothing has to be read for that. Once they are held, it is sent or
+    /// waits for its client.
+    pub(super) fn batch(&mut self, context: &mut Context<'_>, mut batch: Box<Batch>) {
+        if self.streams.contains_key(&batch.of) {
+            match batch.search(context) {
+                None => return self.leader.tasks.push(Task::Batch(batch)),
+                Some(Ok(())) => batch.found.hold(&mut context.store, batch.of, 1),
+                Some(Err(line)) => batch.sought = Sought::Failed(line),
+            }
+            batch.found.seqs = Vec::new();
+        }
+        self.pace_batch(context, batch);
+    }
+
+    /// Sends messages of a batch, as far as nothing has to be read for that, and until the outbox has `out_max` bytes.
+    /// Returns whether the batch has ended.
+    pub(super) fn send_batch(&self, context: &mut Context<'_>, batch: &mut Batch, out_max: usize) -> bool {
         let Some(entry) = self.streams.get(&batch.of) else {
-            status(context.out, batch.asker.account, &batch.asker.reply, "404 Message Not Found", "");
-            return None;
+            batch.refuse(context, "404 Message Not Found");
+            return true;
         };
-        batch.go_on(context, &entry.config.name, out_max).is_none().then_some(batch)
+        batch.go_on(context, &entry.config.name, out_max).is_some()
     }
 }
 
@@ -133,12 +149,21 @@ impl Batch {
         })
     }
 
+    /// The memory that it takes once its messages are held, about.
+    pub(super) fn bytes(&self) -> usize {
+        let held = self.found.held.as_ref().map_or(0, |(_, left)| *left as usize);
+        2 * size_of::<Self>() + self.asker.reply.len() + held * size_of::<u64>()
+    }
+
+    pub(super) fn refuse(&self, context: &mut Context<'_>, line: &str) {
+        status(context.out, self.asker.account, &self.asker.reply, line, "");
+    }
+
     /// Goes on up to the status that ends the batch. `None` if that is not sent yet: ask again in a later turn.
     fn go_on(&mut self, context: &mut Context<'_>, stream: &str, out_max: usize) -> Option<()> {
-        let searched = if matches!(self.sought, Sought::Nothing) { Ok(()) } else { self.search(context)? };
-        let sent = match searched {
-            Ok(()) => self.send(context, stream, out_max)?,
-            Err(line) => Err(line),
+        let sent = match &mut self.sought {
+            Sought::Failed(line) => Err(std::mem::take(line)),
+            _ => self.send(context, stream, out_max)?,
         };
         let Asker { account, ref reply, .. } = self.asker;
         match sent {
@@ -161,7 +186,7 @@ impl Batch {
         }
         loop {
             let next = match &mut self.sought {
-                Sought::Nothing => return Some(Ok(())),
+                Sought::Nothing | Sought::Failed(_) => return Some(Ok(())),
                 Sought::Since(time, subject) => match store.search_since(self.of, *time)? {
                     Ok(first) => Sought::From(first, std::mem::take(subject)),
                     Err(error) => return Some(Err(status_of(error))),
@@ -261,8 +286,6 @@ impl Batch {
     /// Goes on sending what was found, and gives the number of messages that follow those. `None` and errors are as
     /// for [`Batch::search`].
     fn send(&mut self, context: &mut Context<'_>, stream: &str, out_max: usize) -> Option<Result<u64, String>> {
-        self.found.hold(&mut context.store, self.of, 1);
-        self.found.seqs = Vec::new();
         let Some((hold, left)) = &mut self.found.held else {
             if self.has_skipped && self.error.is_none() {
                 return Some(Ok(self.more));

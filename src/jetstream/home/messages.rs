@@ -3,7 +3,6 @@
 use super::batches::Batch;
 use super::consumers::pull::status;
 use super::operations::{Denied, Operation};
-use super::pacing::Read;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
@@ -20,7 +19,6 @@ use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 /// A request for a message.
 #[derive(Debug)]
 pub(super) struct Get {
-    pub(super) client: u64,
     asker: Asker,
     of: Incarnation,
     which: Which,
@@ -79,7 +77,6 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_message(
         &mut self,
         context: &mut Context<'_>,
-        client: u64,
         asker: Asker,
         stream: &str,
         body: &[u8],
@@ -95,8 +92,7 @@ impl Home {
                     (Some(_), None) => errors::BAD_REQUEST,
                     (Some(of), Some(which)) => {
                         let form = Form::Json { without_headers: request.no_hdr };
-                        let get = Get { barrier: Barrier::default(), client, asker, of, which, form };
-                        return self.begin_read(context, Read::One(get));
+                        return self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
                     }
                 }
             }
@@ -137,7 +133,7 @@ impl Home {
                 return say(context.out, "408 Empty Request");
             }
             if let Some(batch) = Batch::of(client, &asker, of, &request) {
-                return self.begin_read(context, Read::Batch(Box::new(batch)));
+                return self.batch(context, Box::new(batch));
             }
             Which::of(&request).filter(|_| request.batch <= 0 && request.multi_last.is_empty())
         } else {
@@ -146,14 +142,14 @@ impl Home {
         };
         let Some(which) = which else { return say(context.out, "408 Bad Request") };
         let form = Form::Direct { without_headers: request.no_hdr };
-        self.begin_read(context, Read::One(Get { barrier: Barrier::default(), client, asker, of, which, form }));
+        self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
     }
 
     /// Looks for a message, and answers if nothing has to be read for that.
     pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
         let store = &mut context.store;
         if !store.is_current(get.of, &mut get.barrier) {
-            return self.leader.tasks.push(Task::Read(Read::One(get)));
+            return self.leader.tasks.push(Task::Get(get));
         }
         let found = match &mut get.which {
             Which::Seq(seq) => Search::Found(*seq),
@@ -173,7 +169,7 @@ impl Home {
             Search::Found(seq) => seq,
             Search::Nothing => return self.got_nothing(context, &get),
             Search::Failed(error) => return self.read_failed(context, &get, error),
-            Search::Later => return self.leader.tasks.push(Task::Read(Read::One(get))),
+            Search::Later => return self.leader.tasks.push(Task::Get(get)),
         };
         let (asker, form, stream) = (&get.asker, get.form, self.streams.get(&get.of));
         let name = stream.map(|entry| entry.config.name.clone()).unwrap_or_default();
@@ -191,7 +187,7 @@ impl Home {
                     self.leader.answers.answer(context, get.of, Pending::NONE, &get.asker, &MessageAnswer { message });
                 }
             }
-            Ok(Got::Later) => self.leader.tasks.push(Task::Read(Read::One(get))),
+            Ok(Got::Later) => self.leader.tasks.push(Task::Get(get)),
             Ok(Got::Unreadable(error)) => self.read_failed(context, &get, error),
             Ok(Got::Nothing) | Err(_) => self.got_nothing(context, &get),
         }

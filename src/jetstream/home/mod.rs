@@ -23,9 +23,9 @@
 //! | [`Backlog`] | [`Intake`] | publishes that cannot be decided yet |
 //! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
-//! | [`Pacing`] | [`Leader`] | gets and pull requests that wait until their clients have read more |
+//! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
 //! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
-//! | [`Batch`](batches::Batch) | a [`Task`] | one request for several messages |
+//! | [`Batch`](batches::Batch) | a [`Task`], then [`Pacing`] | one request for several messages |
 
 mod answers;
 mod backup;
@@ -59,9 +59,10 @@ pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 pub(super) use self::consumers::pull::{Asked, status};
+use self::messages::Get;
 use self::notes::Notes;
 pub(super) use self::operations::StoreView;
-use self::pacing::{Pacing, Read};
+use self::pacing::Pacing;
 use self::positions::Positions;
 use self::publish::atomic::Batches;
 use self::publish::backlog::Backlog;
@@ -177,7 +178,11 @@ pub(super) const COPIES: u64 = 1 << 60;
 enum Task {
     StreamInfo(Asker, Incarnation, Box<streams::InfoWish>),
     Purge(Asker, Incarnation, Box<streams::PurgeWish>),
-    Read(Read),
+    Get(Get),
+    /// Its messages are still being looked for.
+    Batch(Box<batches::Batch>),
+    /// The oldest batch get of this client needs a read to go on.
+    SendBatch(u64),
     /// The message is not committed yet, and so has no place to be erased from.
     Erase(Asker, Incarnation, u64),
     CreateConsumer(Box<consumers::Creation>),
@@ -344,7 +349,7 @@ impl Home {
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.leader.turn += 1;
-        self.leader.pacing.begin_turn(around.may_deliver);
+        self.leader.pacing.begin_turn(around);
         for key in std::mem::take(&mut self.leader.inactive) {
             self.remove_if_inactive(context, key);
         }
@@ -405,6 +410,7 @@ impl Home {
     pub(super) fn add_memory(&self, figures: &mut Figures) {
         figures[Use::Unflushed] +=
             self.intakes(&self.leader.undecided).map(|intake| intake.backlog.bytes()).sum::<usize>();
+        figures[Use::Batches] += self.leader.pacing.bytes();
         figures[Use::Batches] +=
             self.intakes(&self.leader.batching).map(|intake| intake.batches.bytes()).sum::<usize>();
     }
@@ -426,7 +432,9 @@ impl Home {
         match task {
             Task::StreamInfo(asker, of, wish) => self.stream_info(context, asker, of, wish),
             Task::Purge(asker, of, wish) => self.purge(context, asker, of, wish),
-            Task::Read(read) => self.resume_read(context, read),
+            Task::Get(get) => self.get(context, get),
+            Task::Batch(batch) => self.batch(context, batch),
+            Task::SendBatch(client) => self.leader.pacing.unblock(client),
             Task::Erase(asker, of, seq) => self.remove_message(context, &asker, of, seq, true),
             Task::CreateConsumer(creation) => self.go_on_creating(context, creation),
             Task::ConsumerInfo(asker, key, pending, barrier) => {

@@ -19,7 +19,7 @@ use crate::storage::log::{Durable, Incarnation, Message, Pending, Urgency};
 use crate::storage::store::{
     self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, Store, Values,
 };
-use crate::storage::stream::{self, Admitted, BatchRefused, Purge, Purged, RefusalReason, Refused, State};
+use crate::storage::stream::{self, Admitted, BatchRefused, Inbound, Purge, Purged, RefusalReason, Refused, State};
 
 /// A change of the store. The streams, consumers and sets that it names exist.
 #[derive(Debug)]
@@ -221,6 +221,7 @@ forward! {
     fn get(of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
     fn hold(of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold>;
     fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
+    fn frees_as_much(of: Incarnation, message: &Inbound<'_>) -> bool;
     fn last_on(of: Incarnation, subject: &[u8]) -> Option<u64>;
     fn first_match(of: Incarnation, filter: &[u8], from: &mut u64) -> Search;
     fn last_match(of: Incarnation, filter: &[u8], upto: &mut u64) -> Search;

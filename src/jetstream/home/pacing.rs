@@ -1,40 +1,23 @@
 //! Sends what clients have asked for at the pace at which they read.
 //!
-//! While a client's connection is behind (`shard/connection/pacing.rs`), its gets wait in a queue of its own, and
-//! consumers pass over its pull requests. Gets also wait when those of one turn have sent enough; clients then take
-//! turns. A client is named by the id of the connection that its request has come from.
+//! While a client's connection is behind (`shard/connection/pacing.rs`), its batch gets wait in a queue of its own, and
+//! consumers pass over its pull requests. Batch gets also wait when those of one turn have sent enough; clients then
+//! take turns. A client is named by the id of the connection that its request has come from.
+//!
+//! Gets of single messages are not paced: they must not see what their client writes after them.
 
 use std::collections::{HashMap, VecDeque};
 
 use foldhash::fast::RandomState;
 
 use super::batches::Batch;
-use super::messages::Get;
 use super::{Context, Home, Task};
-use crate::shard::service::TURN_BYTES;
+use crate::shard::service::{LagState, Surroundings};
 use crate::storage::consumer::RequestId;
 use crate::storage::store::ConsumerKey;
 
-/// Gets of one client that may wait. Further ones are answered at once, which makes a slow consumer of it.
-const WAITING_MAX: usize = 1 << 16;
-/// What a get that has waited takes of its turn at least, so that a turn starts a bounded number of reads.
-const READ_BYTES_MIN: usize = 1 << 10;
-
-/// A request for stored messages.
-#[derive(Debug)]
-pub(super) enum Read {
-    One(Get),
-    Batch(Box<Batch>),
-}
-
-impl Read {
-    fn client(&self) -> u64 {
-        match self {
-            Self::One(get) => get.client,
-            Self::Batch(batch) => batch.client,
-        }
-    }
-}
+/// What the waiting batch gets of one client may take, or 1/16 of the memory budget if that is less.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// Who waits for what in one home.
 #[derive(Debug, Default)]
@@ -44,31 +27,39 @@ pub(super) struct Pacing {
     /// Consumers that have yet to learn which of their requests to pass over.
     outdated: Vec<ConsumerKey>,
     queues: HashMap<u64, Queue, RandomState>,
+    /// What all queues take.
+    bytes: usize,
     /// Clients whose queues are served, in turn.
     ready: VecDeque<u64>,
-    /// Bytes that gets have sent since the last turn with room for deliveries began.
-    sent: usize,
+    /// Bytes that batch gets may still send before the next turn with room for deliveries.
+    room: usize,
     may_deliver: bool,
 }
 
-/// The gets of one client that wait, oldest first.
+/// The batch gets of one client that wait, oldest first, each with the bytes that it is charged. Never empty.
 #[derive(Debug, Default)]
 struct Queue {
-    reads: VecDeque<Read>,
-    /// The client is in [`Pacing::ready`].
-    is_ready: bool,
+    batches: VecDeque<(Box<Batch>, usize)>,
+    bytes: usize,
+    /// The client is in [`Pacing::ready`], or a [`Task::SendBatch`] will put it there.
+    is_scheduled: bool,
 }
 
 impl Pacing {
-    pub(super) fn set_behind(&mut self, client: u64, is_behind: bool) {
-        if is_behind {
+    fn set_lag(&mut self, client: u64, lag: LagState) {
+        if lag == LagState::Behind {
             self.behind.entry(client).or_default();
-        } else if let Some(consumers) = self.behind.remove(&client) {
-            self.outdated.extend(consumers);
-            if self.queues.contains_key(&client) {
-                self.queue(client);
-            }
+            return;
         }
+        self.outdated.extend(self.behind.remove(&client).into_iter().flatten());
+        if lag == LagState::Closed {
+            self.bytes -= self.queues.remove(&client).map_or(0, |queue| queue.bytes);
+        }
+        self.schedule(client);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Whether a client's pull request gets nothing now. If so, its consumer goes on with others in the next turn.
@@ -87,75 +78,48 @@ impl Pacing {
         !self.outdated.is_empty() || self.may_deliver && !self.ready.is_empty()
     }
 
-    pub(super) fn begin_turn(&mut self, may_deliver: bool) {
-        self.may_deliver = may_deliver;
-        if may_deliver {
-            self.sent = 0;
+    pub(super) fn begin_turn(&mut self, around: &Surroundings<'_>) {
+        self.may_deliver = around.may_deliver;
+        if around.may_deliver {
+            self.room = around.turn_bytes;
         }
     }
 
-    fn may_send(&self, client: u64) -> bool {
-        self.sent < TURN_BYTES && !self.behind.contains_key(&client)
+    /// Gives a client another turn after it has waited for the store.
+    pub(super) fn unblock(&mut self, client: u64) {
+        self.ready.push_back(client);
     }
 
-    /// The queue of a client, which gets a turn.
-    fn queue(&mut self, client: u64) -> &mut VecDeque<Read> {
-        let queue = self.queues.entry(client).or_default();
-        if !std::mem::replace(&mut queue.is_ready, true) {
+    /// Gives a client a turn, if it has a queue and none is coming.
+    fn schedule(&mut self, client: u64) {
+        if self.queues.get_mut(&client).is_some_and(|queue| !std::mem::replace(&mut queue.is_scheduled, true)) {
             self.ready.push_back(client);
         }
-        &mut queue.reads
-    }
-
-    /// The get whose turn it is.
-    fn next(&mut self) -> Option<Read> {
-        while self.sent < TURN_BYTES {
-            let client = self.ready.pop_front()?;
-            let queue = self.queues.get_mut(&client).expect("a client that is ready has a queue");
-            if self.behind.contains_key(&client) {
-                queue.is_ready = false;
-                continue;
-            }
-            let read = queue.reads.pop_front();
-            if queue.reads.is_empty() {
-                self.queues.remove(&client);
-            } else {
-                self.ready.push_back(client);
-            }
-            self.sent += READ_BYTES_MIN;
-            return read;
-        }
-        None
     }
 }
 
 impl Home {
-    pub(in crate::jetstream) fn set_behind(&mut self, client: u64, is_behind: bool) {
-        self.leader.pacing.set_behind(client, is_behind);
+    pub(in crate::jetstream) fn set_lag(&mut self, client: u64, lag: LagState) {
+        self.leader.pacing.set_lag(client, lag);
     }
 
-    /// Takes a new get.
-    pub(super) fn begin_read(&mut self, context: &mut Context<'_>, read: Read) {
-        let (pacing, client) = (&mut self.leader.pacing, read.client());
-        let waiting = pacing.queues.get(&client).map_or(0, |queue| queue.reads.len());
-        if waiting == 0 && pacing.may_send(client) || waiting >= WAITING_MAX {
-            self.read(context, read);
-        } else {
-            pacing.queue(client).push_back(read);
+    /// Takes a batch get whose messages are held, and sends what may be sent now.
+    pub(super) fn pace_batch(&mut self, context: &mut Context<'_>, batch: Box<Batch>) {
+        let (pacing, budget) = (&mut self.leader.pacing, &context.server.budget);
+        let (client, bytes) = (batch.client, batch.bytes());
+        let queue = pacing.queues.entry(client).or_default();
+        let has_room = queue.bytes < QUEUE_BYTES_MAX.min(budget.limit() / 16) && budget.has_room_for_batches();
+        if !has_room && !queue.batches.is_empty() {
+            return batch.refuse(context, "429 Too Many Requests");
         }
+        queue.batches.push_back((batch, bytes));
+        queue.bytes += bytes;
+        pacing.bytes += bytes;
+        pacing.schedule(client);
+        self.send_batches(context);
     }
 
-    /// Goes on with a get that has waited for the store.
-    pub(super) fn resume_read(&mut self, context: &mut Context<'_>, read: Read) {
-        let (pacing, client) = (&mut self.leader.pacing, read.client());
-        if pacing.may_send(client) {
-            self.read(context, read);
-        } else {
-            pacing.queue(client).push_front(read);
-        }
-    }
-
-    /// Goes on with the gets and pull requests of the clients that can take more.
+    /// Goes on with the batch gets and pull requests of the clients that can take more.
     pub(super) fn pace(&mut self, context: &mut Context<'_>) {
         let Pacing { behind, outdated, .. } = &mut self.leader.pacing;
         for key in outdated.drain(..) {
@@ -169,26 +133,41 @@ impl Home {
                 |id: RequestId| entry.requests.get(&id.0).is_some_and(|inbox| behind.contains_key(&inbox.client));
             context.store.with_consumer(key, |consumer| consumer.pause_requests(is_paused));
         }
-        while let Some(read) = self.leader.pacing.next() {
-            self.read(context, read);
-        }
+        self.send_batches(context);
     }
 
-    fn read(&mut self, context: &mut Context<'_>, read: Read) {
-        let before = context.out.bytes();
-        match read {
-            Read::One(get) => self.get(context, get),
-            Read::Batch(batch) => {
-                let out_max = before + TURN_BYTES.saturating_sub(self.leader.pacing.sent).max(1);
-                match self.batch(context, batch, out_max) {
-                    None => {}
-                    Some(rest) if context.out.bytes() < out_max => {
-                        self.leader.tasks.push(Task::Read(Read::Batch(rest)))
-                    }
-                    Some(rest) => self.leader.pacing.queue(rest.client).push_front(Read::Batch(rest)),
-                }
+    /// Lets clients take turns with their oldest batch gets.
+    fn send_batches(&mut self, context: &mut Context<'_>) {
+        while self.leader.pacing.room > 0 {
+            let pacing = &mut self.leader.pacing;
+            let Some(client) = pacing.ready.pop_front() else { return };
+            // Its connection may have been closed since.
+            let Some(queue) = pacing.queues.get_mut(&client) else { continue };
+            if pacing.behind.contains_key(&client) {
+                queue.is_scheduled = false;
+                continue;
+            }
+            let (mut batch, bytes) = queue.batches.pop_front().expect("no queue is empty");
+            let before = context.out.bytes();
+            let out_max = before + pacing.room;
+            let has_ended = self.send_batch(context, &mut batch, out_max);
+
+            let pacing = &mut self.leader.pacing;
+            pacing.room = pacing.room.saturating_sub(context.out.bytes() - before);
+            let queue = pacing.queues.get_mut(&client).expect("sending removes no queue");
+            if has_ended {
+                queue.bytes -= bytes;
+                pacing.bytes -= bytes;
+            } else {
+                queue.batches.push_front((batch, bytes));
+            }
+            if queue.batches.is_empty() {
+                pacing.queues.remove(&client);
+            } else if has_ended || context.out.bytes() >= out_max {
+                pacing.ready.push_back(client);
+            } else {
+                self.leader.tasks.push(Task::SendBatch(client));
             }
         }
-        self.leader.pacing.sent += context.out.bytes() - before;
     }
 }

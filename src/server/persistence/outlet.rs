@@ -3,7 +3,7 @@
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::jetstream;
-use crate::shard::service::{Interest, Outbox, Surroundings, TURN_BYTES};
+use crate::shard::service::{Interest, Outbox, Surroundings};
 use crate::storage::consumer::{Delivery, Event, Target};
 use crate::storage::log::{Durable, Incarnation, Message, Outcome, RequestId};
 use crate::storage::shared::SharedLog;
@@ -37,7 +37,7 @@ pub(super) fn turn(
     log.store.set_delivering(around.may_deliver);
     let SharedLog { store, proof, faults, requests, .. } = log;
     let interest = &mut *around.interest;
-    let out_max = out.bytes() + TURN_BYTES;
+    let out_max = out.bytes() + around.turn_bytes;
     let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max, interrupted: None };
     let mut next = store.turn(now, &mut outlet, requests);
     if let Some(consumer) = outlet.interrupted {

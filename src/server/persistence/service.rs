@@ -10,7 +10,9 @@ use crate::jetstream::{self, JetStream};
 use crate::monitor::{ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::memory::{Budget, Figures, Use};
-use crate::shard::service::{Due, Joined, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shard::service::{
+    Due, Joined, LagState, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings,
+};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
 use crate::storage::shared::SharedLog;
@@ -83,9 +85,9 @@ impl Service for Persistence {
         }
     }
 
-    fn set_behind(&mut self, cid: u64, is_behind: bool) {
+    fn set_lag(&mut self, cid: u64, lag: LagState) {
         if let Some(jetstream) = &mut self.jetstream {
-            jetstream.set_behind(cid, is_behind);
+            jetstream.set_lag(cid, lag);
         }
     }
 

@@ -24,18 +24,25 @@ pub(crate) fn pace_bytes(max_pending: usize) -> usize {
 pub(crate) struct Lag {
     /// The shards whose services have been told.
     told: ShardMask,
+    /// Those that have been told at any time. They hear when it is closed.
+    ever_told: ShardMask,
     /// It has caught up when it has written so many bytes in all.
     goal: u64,
 }
 
 impl Conn {
+    /// Whether its replies have been paced, and it has no more queued than pacing lets through.
+    pub(crate) fn is_paced(&self) -> bool {
+        self.lag.ever_told != ShardMask::default() && self.out.pending() <= 4 * PACE_BYTES
+    }
+
     /// A message from `origin` has found more than `pace_bytes` queued.
     #[cold]
     pub(crate) fn fall_behind(&mut self, origin: Source, pace_bytes: usize, signals: &mut Signals) {
         let told = self.lag.told.with(origin.shard);
         if origin.purpose() == Some(Purpose::Reply) && told != self.lag.told {
             let goal = self.written + self.out.pending().saturating_sub(pace_bytes / 2) as u64;
-            self.lag = Lag { told, goal };
+            self.lag = Lag { told, ever_told: self.lag.ever_told.with(origin.shard), goal };
             signals.push((origin.shard, Signal::Behind(self.cid)));
         }
     }
@@ -46,8 +53,11 @@ impl Local {
     #[inline]
     pub(crate) fn check_lag(&mut self, slot: ConnSlot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        if conn.lag.told != ShardMask::default() && (conn.written >= conn.lag.goal || conn.closing.is_some()) {
-            let told = std::mem::take(&mut conn.lag).told;
+        if conn.closing.is_some() {
+            let told = std::mem::take(&mut conn.lag).ever_told;
+            self.signals.extend(told.iter().map(|shard| (shard, Signal::Closed(conn.cid))));
+        } else if conn.lag.told != ShardMask::default() && conn.written >= conn.lag.goal {
+            let told = std::mem::take(&mut conn.lag.told);
             self.signals.extend(told.iter().map(|shard| (shard, Signal::CaughtUp(conn.cid))));
         }
     }

@@ -16,7 +16,7 @@ use super::intake::{ServiceInput, Waiting};
 use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::signals::Signal;
-use super::{Due, Letter, Outbox, Service, ServiceAction, Source, Subscription, Surroundings};
+use super::{Due, Letter, Outbox, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard::Shard;
@@ -73,7 +73,7 @@ impl Hosted {
                 ServiceInput::Relay { from, source, said } => service.relayed(now, from, source, said, outbox),
                 ServiceInput::Stall { flow } => service.stalled(now, flow),
                 ServiceInput::Turn => {}
-                ServiceInput::Lag { cid, is_behind } => service.set_behind(cid, is_behind),
+                ServiceInput::Lag { cid, lag } => service.set_lag(cid, lag),
             }
         }
         self.mail.clear();
@@ -85,8 +85,9 @@ impl Hosted {
         self.clock.set(now, io.calendar());
     }
 
-    fn turn(&mut self, may_deliver: bool, interest: &mut Listeners<'_>) {
-        let around = &mut Surroundings { may_deliver, interest };
+    fn turn(&mut self, may_deliver: bool, pace_bytes: usize, interest: &mut Listeners<'_>) {
+        let turn_bytes = pace_bytes.clamp(TURN_BYTES / 64, TURN_BYTES);
+        let around = &mut Surroundings { may_deliver, turn_bytes, interest };
         let Due { again, deadline } = self.service.turn(&self.clock, around, &mut self.outbox);
         (self.is_due, self.deadline, self.wants_room) = (again, deadline, !may_deliver);
     }
@@ -220,7 +221,7 @@ impl Shard {
                     access: &self.config.access,
                     awaited: &self.awaited,
                 };
-                hosted.turn(!self.siblings.is_spilled(), interest);
+                hosted.turn(!self.siblings.is_spilled(), self.local.pace_bytes, interest);
                 self.carry_out(io, &mut hosted);
             } else {
                 self.tell(io, &mut hosted);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::{ServiceMessage, ShownSubject, Source, Subscription};
+use super::{LagState, ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
 use crate::shard::routing::crossing::Awaited;
@@ -51,7 +51,7 @@ enum Kind {
     Message { account: AccountNo, tag: u64, subject_bytes: u32, shown_bytes: u32, reply_bytes: u32, header_bytes: u32 },
     Relay { from: u16 },
     Stall { flow: u64 },
-    Lag { cid: u64, is_behind: bool },
+    Lag { cid: u64, lag: LagState },
     Turn,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum ServiceInput<'a> {
     Message(ServiceMessage<'a>),
     Relay { from: u16, source: Source, said: &'a [u8] },
     Stall { flow: u64 },
-    Lag { cid: u64, is_behind: bool },
+    Lag { cid: u64, lag: LagState },
     Turn,
 }
 
@@ -111,10 +111,10 @@ impl Intake {
         self.waiting.entries.push(IntakeEntry { source, kind: Kind::Stall { flow }, bytes: 0 });
     }
 
-    /// Takes note that a connection has fallen behind, or has caught up.
-    pub(crate) fn push_lag(&mut self, cid: u64, is_behind: bool) {
+    /// Takes note that a connection has fallen behind, has caught up, or has gone.
+    pub(crate) fn push_lag(&mut self, cid: u64, lag: LagState) {
         let source = Source::of_service(0);
-        self.waiting.entries.push(IntakeEntry { source, kind: Kind::Lag { cid, is_behind }, bytes: 0 });
+        self.waiting.entries.push(IntakeEntry { source, kind: Kind::Lag { cid, lag }, bytes: 0 });
     }
 
     /// Brings the service a turn, although there is nothing to tell it.
@@ -178,7 +178,7 @@ impl Waiting {
             Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },
             Kind::Stall { flow } => ServiceInput::Stall { flow },
             Kind::Turn => ServiceInput::Turn,
-            Kind::Lag { cid, is_behind } => ServiceInput::Lag { cid, is_behind },
+            Kind::Lag { cid, lag } => ServiceInput::Lag { cid, lag },
         })
     }
 

@@ -175,11 +175,25 @@ pub trait Interest {
     }
 }
 
+/// How a connection keeps up with the replies of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LagState {
+    /// What it has asked for should wait.
+    Behind,
+    /// That may go on.
+    CaughtUp,
+    /// It was behind at some time, and will read nothing more.
+    Closed,
+}
+
 /// What a service finds around it in its turn.
 pub struct Surroundings<'a> {
     /// Whether there is room for deliveries in rings. If not, what has to be sent now is sent, and everything else
     /// waits.
     pub may_deliver: bool,
+    /// Deliveries end after so many bytes, and so do batch gets: only the next turn knows which connections have fallen
+    /// behind.
+    pub turn_bytes: usize,
     /// Who listens.
     pub interest: &'a mut dyn Interest,
 }
@@ -218,8 +232,8 @@ pub trait Service {
 
     /// The connection with this id has fallen behind with its replies, so that what it has asked for should wait; or it
     /// has caught up, or gone.
-    fn set_behind(&mut self, cid: u64, is_behind: bool) {
-        let _ = (cid, is_behind);
+    fn set_lag(&mut self, cid: u64, lag: LagState) {
+        let _ = (cid, lag);
     }
 
     /// Somebody has begun or ceased to listen to a subject that is [watched](Outbox::watch).

@@ -5,8 +5,7 @@ use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
 use crate::wire::message::{Message, Tail, push_arguments};
 
-/// Deliveries of one turn end after so many bytes, and so do the answers to gets: only the next turn knows which
-/// connections have fallen behind.
+/// The most that [`Surroundings::turn_bytes`](super::Surroundings::turn_bytes) is.
 pub(crate) const TURN_BYTES: usize = 1 << 20;
 
 /// Actions that a service asks its shard for, in order.

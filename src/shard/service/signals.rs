@@ -1,5 +1,6 @@
 //! Flow control between connections and services, which may be on different shards.
 
+use super::LagState;
 use crate::shard::Shard;
 use crate::shard::slots::ConnSlot;
 
@@ -10,6 +11,8 @@ pub(crate) enum Signal {
     Behind(u64),
     /// To a service: go on with that.
     CaughtUp(u64),
+    /// To a service: forget it.
+    Closed(u64),
     /// To the shard of a connection: do not read it (`backpressure.rs`).
     Suspend(ConnSlot, u64),
     /// Undoes one [`Signal::Suspend`].
@@ -30,6 +33,7 @@ impl Signal {
             Self::Suspend(slot, cid) => (2, slot, cid),
             Self::Resume(slot, cid) => (3, slot, cid),
             Self::Pressure => (4, ConnSlot::SERVICE, 0),
+            Self::Closed(cid) => (5, ConnSlot::SERVICE, cid),
         }
     }
 
@@ -40,6 +44,7 @@ impl Signal {
             2 => Self::Suspend(slot, cid),
             3 => Self::Resume(slot, cid),
             4 => Self::Pressure,
+            5 => Self::Closed(cid),
             _ => unreachable!("no signal is of kind {kind}"),
         }
     }
@@ -77,8 +82,9 @@ impl Shard {
             }
             // The system account replies too, and is not paced.
             _ if !self.local.hosts_service => {}
-            Signal::Behind(cid) => self.local.intake.push_lag(cid, true),
-            Signal::CaughtUp(cid) => self.local.intake.push_lag(cid, false),
+            Signal::Behind(cid) => self.local.intake.push_lag(cid, LagState::Behind),
+            Signal::CaughtUp(cid) => self.local.intake.push_lag(cid, LagState::CaughtUp),
+            Signal::Closed(cid) => self.local.intake.push_lag(cid, LagState::Closed),
             Signal::Pressure => self.local.intake.push_turn(),
         }
     }

@@ -190,6 +190,17 @@ impl Store {
         }
     }
 
+    /// Whether storing a message would remove about as much as it adds.
+    pub(crate) fn frees_as_much(&mut self, of: Incarnation, message: &Inbound<'_>) -> bool {
+        self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).frees_as_much(message))
+    }
+
+    /// The bytes at which a stream discards its oldest messages, if it does.
+    pub(crate) fn ring_bytes(&self, of: Incarnation) -> Option<u64> {
+        let config = self.streams.get(&of)?.draft.config();
+        config.max_bytes.filter(|_| config.discard == stream::Discard::Old)
+    }
+
     /// The number of the last message of a subject, committed or not; 0 if there is none. `None` if something has to be
     /// read first: ask again after the next turn.
     pub(crate) fn last_on(&mut self, of: Incarnation, subject: &[u8]) -> Option<u64> {

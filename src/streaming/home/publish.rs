@@ -56,8 +56,14 @@ impl Home {
                 return acknowledge(context.out, reply, guid, text.as_bytes());
             }
         };
+        let channel = &mut self.channels[index];
+        let inbound =
+            Inbound { subject: &channel.subject, reply: message.reply, payload: message.data, ..Inbound::default() };
+        let (stream, fullness) = (channel.stream, channel.fullness);
         let has_room = if self.is_memory {
             context.budget.has_room_for_streams()
+                || context.store.ring_bytes(stream).is_some_and(|max| context.budget.has_room_for_ring(max))
+                || context.store.frees_as_much(stream, &inbound)
         } else {
             let bytes = message.data.len();
             context.store.has_room()
@@ -66,11 +72,7 @@ impl Home {
         if !has_room {
             return acknowledge(context.out, reply, guid, errors::NO_MEMORY.as_bytes());
         }
-        let channel = &mut self.channels[index];
         channel.active_at = context.now.tick();
-        let inbound =
-            Inbound { subject: &channel.subject, reply: message.reply, payload: message.data, ..Inbound::default() };
-        let (stream, fullness) = (channel.stream, channel.fullness);
         let published = context.store.publish(context.now, stream, &inbound);
         if published.as_ref().is_ok_and(|admitted| fullness.is_due(admitted.seq)) {
             self.look_whether_full(context.store, index, stream);

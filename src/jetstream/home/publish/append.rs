@@ -66,7 +66,7 @@ impl Home {
             Messages::Batch(all) => all,
         };
         let mut entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        if entry.charge.is_memory() && !matches!(origin, Origin::Gap) && !context.server.budget.has_room_for_streams() {
+        if entry.charge.is_memory() && !matches!(origin, Origin::Gap) && !has_memory_for(context, of, all) {
             return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
         }
         if let Some(quota) = entry.charge.quota(context.server).filter(|_| !matches!(origin, Origin::Gap)) {
@@ -129,6 +129,14 @@ impl Home {
             self.append(context, of, Messages::One(&gap), Origin::Gap).expect("a later number is always taken");
         }
     }
+}
+
+/// Whether the budget lets a stream in memory take these messages.
+fn has_memory_for(context: &mut Context<'_>, of: Incarnation, messages: &[Inbound<'_>]) -> bool {
+    let budget = &context.server.budget;
+    budget.has_room_for_streams()
+        || context.store.ring_bytes(of).is_some_and(|max| budget.has_room_for_ring(max))
+        || matches!(messages, [one] if context.store.frees_as_much(of, one))
 }
 
 /// For each message the one before it on its subject; 0 if there is none.

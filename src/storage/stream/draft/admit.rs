@@ -265,6 +265,37 @@ impl Decider<'_> {
         if is_barred { Err(RefusalReason::MaxPerSubject) } else { Ok(()) }
     }
 
+    /// Whether storing a message would remove about as much as it adds.
+    pub(crate) fn frees_as_much(&mut self, message: &Inbound<'_>) -> bool {
+        /// A message of this size may replace any other, so that a key can be deleted however short its value is.
+        const MARKER_BYTES: u64 = 256;
+
+        let size = u64::from(self.draft.config.accounting.size(&Parts::of(&message.record(self.draft.last + 1, 0))));
+        let Draft { ref config, messages, bytes, first, .. } = *self.draft;
+        let discards = config.discard == config::Discard::Old;
+        if message.unwanted || discards && config.max_bytes.is_some_and(|max| bytes + size > max) {
+            return true;
+        }
+        let is_full = discards && config.max_messages.is_some_and(|max| messages >= max);
+        let freed = if messages == 0 {
+            return false;
+        } else if message.rollup == Rollup::Stream {
+            bytes
+        } else if message.rollup == Rollup::Subject && self.count_on(message.subject) > 0 {
+            let live = |view: SubjectView<'_>| {
+                view.known().filter(|kept| self.is_live(kept.seq)).map(|kept| u64::from(kept.size)).sum::<u64>()
+            };
+            self.subject(message.subject).map_or(0, live).max(self.oldest_size(message.subject))
+        } else if self.is_subject_full(message.subject, None) {
+            self.oldest_size(message.subject)
+        } else if is_full {
+            self.details(first).map_or(bytes / messages, |oldest| u64::from(oldest.size))
+        } else {
+            return false;
+        };
+        size <= freed.max(MARKER_BYTES)
+    }
+
     fn is_subject_full(&mut self, subject: &[u8], ahead: Option<&Ahead<'_>>) -> bool {
         let Some(max) = self.draft.config.max_per_subject else { return false };
         self.count_on(subject) + ahead.and_then(|ahead| ahead.subjects.get(subject)).map_or(0, |(count, _)| *count)
