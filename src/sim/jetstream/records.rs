@@ -72,6 +72,8 @@ impl Run {
         let padding_bytes = match self.rng.u8(..40) {
             0 => self.rng.usize(..200_000),
             1..=3 => self.rng.usize(..10_000),
+            // Cleaning keeps small messages from filling a disk.
+            4..=10 if self.is_narrow => self.rng.usize(..200_000),
             _ => self.rng.usize(..100),
         };
         let plain = Publish { subject: self.rng.u32(..SUBJECTS), padding_bytes, ..Publish::default() };
