@@ -66,6 +66,26 @@ fn files_stay_near_the_limit_while_keys_are_overwritten() {
 }
 
 #[test]
+fn compression_leaves_no_original() {
+    if skip_on_peer("the files are Leat's") {
+        return;
+    }
+    let store = tempfile::tempdir().unwrap();
+    let (_server, mut api) = start(store.path(), "");
+    api.create_stream("A", &json!({"compression": "s2"}));
+    let payload = "a secret ".repeat(5000);
+    // The last few may stay as they are.
+    let (later, secrets) = ("nothing  ".repeat(5000), std::iter::repeat_n(&payload, 100));
+    secrets.chain([&later; 50]).for_each(|payload| assert_eq!(error_of(&api.ask("A", payload)), 0));
+    let originals = || {
+        let contents = files(store.path()).filter_map(|file| fs::read(file).ok());
+        contents.map(|content| memchr::memmem::find_iter(&content, &payload).count()).sum::<usize>()
+    };
+    wait_until("the originals leave the disk", PATIENCE, || originals() == 0);
+    assert_eq!(api.messages("A"), 150);
+}
+
+#[test]
 fn erased_messages_leave_the_disk_also_after_a_kill() {
     if skip_on_peer("the files are Leat's") {
         return;

@@ -97,6 +97,8 @@ pub(super) struct Segments {
     pub(super) missing: BTreeSet<SegmentNo>,
     /// Segments in use that are to be overwritten, and wait for further erasures before that.
     pub(super) gathered: BTreeSet<SegmentNo>,
+    /// Retired segments that are overwritten when they are recycled, without any hurry.
+    pub(super) with_originals: BTreeSet<SegmentNo>,
     /// Ready for use.
     spare: VecDeque<Spare>,
     /// Being made ready.
@@ -140,6 +142,7 @@ impl Segments {
             in_use: BTreeMap::new(),
             missing: BTreeSet::new(),
             gathered: BTreeSet::new(),
+            with_originals: BTreeSet::new(),
             spare: VecDeque::new(),
             preparing: None,
             erases: false,
@@ -450,7 +453,7 @@ impl Segments {
         let Some(segment) = self.in_use.remove(&no) else { return };
         self.used -= u64::from(segment.bytes);
         let spare = Spare { slot: segment.slot, bytes: segment.bytes };
-        match (self.gathered.remove(&no) || segment.erase, failed) {
+        match (self.gathered.remove(&no) | self.with_originals.remove(&no) | segment.erase, failed) {
             (true, _) => self.erasing.push_back(spare),
             (false, true) => self.tainted.push_back(spare),
             (false, false) => self.spare.push_back(spare),

@@ -253,6 +253,10 @@ impl Store {
         }
         self.leases.revoke(work.segment);
         self.log.retire(work.segment);
+        // That takes the disk once more, which a log cannot spare that has to keep up.
+        if !work.moved.is_none() && (work.is_optional || load == Load::Idle) {
+            self.log.erase_originals(work.segment);
+        }
         // Nobody is going to look there.
         self.cache.forget(work.segment);
     }

@@ -40,6 +40,11 @@ impl Log {
         self.control(now, None, Kind::Mark, &content, Urgency::Now)
     }
 
+    /// Has a segment overwritten whose messages have been moved: an erasure of one of them would find only its copy.
+    pub(crate) fn erase_originals(&mut self, segment: SegmentNo) {
+        self.segments.with_originals.insert(segment);
+    }
+
     /// Whether the file of a segment is to be overwritten.
     pub(crate) fn is_to_be_erased(&self, segment: SegmentNo) -> bool {
         self.segments.in_use.get(&segment).is_some_and(|it| it.erase || self.segments.gathered.contains(&segment))
