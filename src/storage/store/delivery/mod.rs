@@ -106,13 +106,13 @@ impl Store {
             // Asked anew after each message: credit, the next member and pull requests have changed with it.
             let Some(entry) = self.entry(key) else { return };
             let (seq, to, is_new) = match entry.next(now.tick()) {
-                Want::Nothing => break,
+                Want::Nothing => break self.keep_selected(key, None),
                 Want::Again { seq, to } | Want::This { seq, to } => (seq, to, false),
                 Want::New { from, to } => (from, to, true),
             };
             match outlet.takes(key, to) {
                 Takes::Now => {}
-                Takes::Later => break,
+                Takes::Later => break self.keep_selected(key, None),
                 Takes::Never => {
                     if let Target::Request(request) = to {
                         entry.cancel(request);
@@ -462,7 +462,7 @@ impl Store {
                     let pattern = if is_chosen { Pattern::of_step(block.from - seq) } else { Pattern::InOrder };
                     match if any { Indexed::Unknown } else { self.select_for(key, &block) } {
                         Indexed::Known(selected) => {
-                            self.keep_selected(key, selected);
+                            self.keep_selected(key, Some(selected));
                             seq = block.from;
                             continue;
                         }
@@ -544,9 +544,10 @@ impl Store {
         self.select(key.stream, filters, block.from, Wake::Consumer(key))
     }
 
-    fn keep_selected(&mut self, key: ConsumerKey, selected: Selected) {
+    /// A consumer that rests keeps none, since the cache does not count it once it has let go of it.
+    fn keep_selected(&mut self, key: ConsumerKey, selected: Option<Selected>) {
         if let Some(entry) = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number)) {
-            entry.selected = Some(Box::new(selected));
+            entry.selected = selected.map(Box::new);
         }
     }
 

@@ -13,8 +13,8 @@ use crate::storage::stream::learning::Reading;
 const GATHERS_MAX: usize = 16;
 /// The search for a rollup ends when nobody has asked for it for this long, or for twice as long.
 const SWEEP_NS: i64 = 5_000_000_000;
-/// Messages whose accounts are made with their removal. Those of further ones follow in slices.
-const KNOWN_MAX: usize = 1 << 15;
+/// Bytes of the accounts that are made with the removal. Those of further messages follow in slices.
+const KNOWN_BYTES_MAX: usize = 512 << 10;
 /// Subjects that are looked at to find out where a search need begin and end.
 const BOUNDING_SUBJECTS_MAX: usize = 4096;
 /// Usual bytes of a recorded change, without its subject.
@@ -33,6 +33,8 @@ pub(super) struct Gather {
     found: Seqs,
     /// Those of them that an index has told all about, ascending. They need no read after their removal.
     known: Vec<Known>,
+    /// What the accounts of all that an index has named would take.
+    known_bytes: usize,
     /// It was asked for since the last sweep.
     is_wanted: bool,
 }
@@ -51,11 +53,12 @@ impl Gather {
     }
 
     /// Takes all messages that it looks for, from where it was to the end of the reading.
-    pub(super) fn take_matches(&mut self, reading: &Reading) {
+    pub(super) fn take_matches(&mut self, stream: &Stream, reading: &Reading) {
         for known in &reading.found {
             self.found.insert(known.seq);
+            self.known_bytes += CHANGE_BYTES + stream.subjects.text(known.subject).len();
+            self.known.extend((self.known_bytes <= KNOWN_BYTES_MAX).then_some(*known));
         }
-        self.known.extend(reading.found.iter().take(KNOWN_MAX - self.known.len()));
         self.next = reading.block.upto + 1;
     }
 
@@ -219,7 +222,7 @@ impl Decider<'_> {
         }
         let ((first, last), found, known) = (self.bounds_of(filter), Seqs::default(), Vec::new());
         let (filter, next, last) = (filter.into(), first.max(self.draft.first), last.min(upto));
-        self.draft.gathers.push(Gather { filter, purpose, next, upto, last, found, known, is_wanted: true });
+        self.draft.gathers.push(Gather { filter, purpose, next, upto, last, found, known, known_bytes: 0, is_wanted: true });
         None
     }
 

@@ -115,7 +115,7 @@ impl Draft {
         let block = Block { from: *seqs.start(), upto: *seqs.end(), position: None };
         let reading = Reading { missing: Vec::new(), ..stream.reading(block, details) };
         match &target {
-            Target::Gather(place) => self.gathers[*place].take_matches(&reading),
+            Target::Gather(place) => self.gathers[*place].take_matches(stream, &reading),
             Target::Last(id) => stream.learn_last(&reading, *id),
             Target::Crowd(subject) => {
                 stream.learn_first(&reading, subject);
