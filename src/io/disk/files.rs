@@ -366,7 +366,8 @@ impl Chore {
                 directory.write_index(slot, &content).map(|()| Product::Replaced(Name::Index(slot))).map_err(fault)
             }
             Task::RemoveIndex(slot) => {
-                directory.remove_index(slot).map(|()| Product::Replaced(Name::Index(slot))).map_err(fault)
+                directory.remove_index(slot);
+                Ok(Product::Replaced(Name::Index(slot)))
             }
             Task::RaiseFormat => {
                 identity::allow_compression(directory.path()).map(|()| Product::Nothing).map_err(|error| {

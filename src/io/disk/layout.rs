@@ -39,8 +39,7 @@ pub(crate) fn is_in_store(name: &str) -> bool {
 /// Whether a file of this name may be beside the segments of a log.
 pub(crate) fn is_in_log(name: &str) -> bool {
     let exchanged = [IDENTITY, KEY, NOTE];
-    let is_index = name.strip_suffix(INDEX).is_some_and(|number| slot_named(&format!("{number}.segment")).is_some());
-    is_index || name == PROBE || exchanged.contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+    index_named(name).is_some() || name == PROBE || exchanged.contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
 }
 
 /// The name of a log's directory.
@@ -62,6 +61,12 @@ pub(crate) fn file_of(slot: Slot) -> String {
 /// The name of the index file beside that.
 pub(crate) fn index_of(slot: Slot) -> String {
     format!("{:08}{INDEX}", slot.0)
+}
+
+/// The slot whose index has that name.
+pub(crate) fn index_named(name: &str) -> Option<Slot> {
+    let slot = Slot(name.strip_suffix(INDEX)?.parse().ok()?);
+    (index_of(slot) == name).then_some(slot)
 }
 
 /// The slot whose file has that name. There is one name for each, without signs.

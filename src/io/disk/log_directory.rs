@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::encryption::cipher::LogCipher;
 use super::in_place::{Overwrites, stay_in_place};
-use super::layout::{NOTE, PROBE, file_of, index_of, slot_named};
+use super::layout::{NOTE, PROBE, file_of, index_named, index_of, slot_named};
 use super::regular_file;
 use super::regular_file::{NoFile, flush_directory};
 use crate::host::patience;
@@ -64,7 +64,10 @@ impl LogDirectory {
         };
         // One that stays is overwritten by the next probe.
         let _ = std::fs::remove_file(&probe);
-        Ok(Self { path: path.to_owned(), access, overwrites, cipher: None })
+        let directory = Self { path: path.to_owned(), access, overwrites, cipher: None };
+        // An earlier version removes segments and leaves their indexes.
+        directory.remove_indexes(|slot| !directory.file_of(slot).exists())?;
+        Ok(directory)
     }
 
     /// The same, with segments that are encrypted.
@@ -138,7 +141,7 @@ impl LogDirectory {
 
     /// Creates or overwrites a file with zeros, or only allocates a new one, and flushes it and its name.
     pub(crate) fn prepare(&self, slot: Slot, bytes: u32, fill: bool) -> io::Result<File> {
-        self.remove_index(slot)?;
+        self.remove_index(slot);
         let mut options = OpenOptions::new();
         let file = self.open_with(options.read(true).write(true).create(true).truncate(false), &self.file_of(slot))?;
         let stays = self.overwrites != Overwrites::InPlaceIfAsked || stay_in_place(&file)?;
@@ -168,7 +171,7 @@ impl LogDirectory {
 
     /// Removes a file for good.
     pub(crate) fn remove(&self, slot: Slot) -> io::Result<()> {
-        self.remove_index(slot)?;
+        self.remove_index(slot);
         match std::fs::remove_file(self.file_of(slot)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => flush_directory(&self.path),
@@ -181,7 +184,7 @@ impl LogDirectory {
 
     /// Replaces the index of a slot by these whole blocks.
     pub(crate) fn write_index(&self, slot: Slot, content: &[u8]) -> io::Result<()> {
-        self.remove_index(slot)?;
+        self.remove_index(slot);
         let file = self.open_with(OpenOptions::new().write(true).create_new(true), &self.path.join(index_of(slot)))?;
         if self.overwrites == Overwrites::InPlaceIfAsked {
             stay_in_place(&file)?;
@@ -198,22 +201,33 @@ impl LogDirectory {
         Ok(())
     }
 
-    /// Overwrites and removes the index of a slot, if there is one.
-    pub(crate) fn remove_index(&self, slot: Slot) -> io::Result<()> {
+    /// Overwrites and removes the index of a slot, if there is one. One that stays does no harm to the slot's segments.
+    pub(crate) fn remove_index(&self, slot: Slot) {
         let path = self.path.join(index_of(slot));
-        let file = match self.open_with(OpenOptions::new().write(true), &path) {
-            Ok(file) => file,
-            // What else has that name holds no subjects, and is no reason not to use the slot.
-            Err(error) if matches!(DiskFault::of(&error), DiskFault::Missing | DiskFault::NoFile(_)) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return std::fs::remove_file(path),
-            Err(error) => return Err(error),
-        };
-        // A file that cannot be overwritten, as on a full disk that copies on write, gives its space back all the same.
-        let bytes = file.metadata()?.len().min(u32::MAX.into()).next_multiple_of(BLOCK_BYTES as u64);
-        if let Err(error) = write_zeros(&file, bytes).and_then(|()| file.sync_data()) {
-            tracing::warn!("{} is removed without being overwritten: {error}", path.display());
+        // What a link leads to is not the store's.
+        let overwritten =
+            regular_file::open(OpenOptions::new().write(true), libc::O_NOFOLLOW, &path).and_then(|file| {
+                write_zeros(&file, file.metadata()?.len().min(u32::MAX.into()))?;
+                file.sync_data()
+            });
+        if overwritten.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return;
         }
-        std::fs::remove_file(path)
+        match (std::fs::remove_file(&path), overwritten) {
+            (Err(error), _) => tracing::warn!("{} cannot be removed: {error}", path.display()),
+            (Ok(()), Err(error)) => tracing::warn!("{} is removed without being overwritten: {error}", path.display()),
+            (Ok(()), Ok(())) => {}
+        }
+    }
+
+    /// Removes the indexes of the slots that `is_stale` says of.
+    pub(crate) fn remove_indexes(&self, is_stale: impl Fn(Slot) -> bool) -> io::Result<()> {
+        for entry in std::fs::read_dir(&self.path)? {
+            if let Some(slot) = entry?.file_name().to_str().and_then(index_named).filter(|slot| is_stale(*slot)) {
+                self.remove_index(slot);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -369,6 +383,21 @@ mod tests {
             direct.remove(Slot(3)).unwrap();
             assert_eq!(reader.slots().unwrap(), []);
         }
+    }
+
+    #[test]
+    fn an_index_goes_with_its_segment_and_takes_nothing_along() {
+        let dir = tempfile::tempdir().unwrap();
+        let [orphan, link, circle] = [0, 1, 2].map(|slot| dir.path().join(index_of(Slot(slot))));
+        std::fs::write(&orphan, "subjects").unwrap();
+        let (directory, other) = (LogDirectory::open(dir.path()).unwrap(), dir.path().join("other"));
+        std::fs::write(&other, "kept").unwrap();
+        std::os::unix::fs::symlink(&other, &link).unwrap();
+        std::os::unix::fs::symlink(&circle, &circle).unwrap();
+        directory.prepare(Slot(1), 1 << 20, false).unwrap();
+        directory.remove(Slot(2)).unwrap();
+        assert!([orphan, link, circle].iter().all(|path| path.symlink_metadata().is_err()));
+        assert_eq!(std::fs::read(other).unwrap(), b"kept");
     }
 
     /// Something else in the place of a segment's file is a fault of that file, and nobody waits for it.

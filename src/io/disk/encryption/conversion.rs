@@ -22,6 +22,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// # Errors
 /// When one cannot be written. Nothing is lost then.
 pub(crate) fn encrypt_segments(directory: &LogDirectory, cipher: &LogCipher, store: StoreId) -> io::Result<()> {
+    let mut has_begun = false;
     for (slot, bytes) in directory.slots()? {
         let path = directory.file_of(slot);
         let file = match regular_file::open_to_read(&path) {
@@ -33,7 +34,10 @@ pub(crate) fn encrypt_segments(directory: &LogDirectory, cipher: &LogCipher, sto
         if !is_plain(&file, bytes, store)? {
             continue;
         }
-        directory.remove_index(slot)?;
+        if !std::mem::replace(&mut has_begun, true) {
+            // Their subjects can be read.
+            directory.remove_indexes(|_| true)?;
+        }
         let mut name = path.clone().into_os_string();
         name.push(ON_ITS_WAY);
         let copy = regular_file::open(OpenOptions::new().write(true).create(true).truncate(true), 0, name.as_ref())?;

@@ -222,7 +222,17 @@ impl Decider<'_> {
         }
         let ((first, last), found, known) = (self.bounds_of(filter), Seqs::default(), Vec::new());
         let (filter, next, last) = (filter.into(), first.max(self.draft.first), last.min(upto));
-        self.draft.gathers.push(Gather { filter, purpose, next, upto, last, found, known, known_bytes: 0, is_wanted: true });
+        self.draft.gathers.push(Gather {
+            filter,
+            purpose,
+            next,
+            upto,
+            last,
+            found,
+            known,
+            known_bytes: 0,
+            is_wanted: true,
+        });
         None
     }
 
