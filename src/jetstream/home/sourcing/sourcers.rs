@@ -2,7 +2,7 @@
 //!
 //! A source that an update removes or changes is *retired*: its sourcer stays under its key, also across restarts, until it
 //! has deleted its consumers. It begins with that when all sources of the same origin have joined, since any of them may
-//! want what those consumers hold. So may a source of that name under another prefix, until it has once reached its origin.
+//! want what those consumers hold. So may a source of that name under another prefix, which may be the same stream.
 //! A source that comes back before takes its consumers and its position again.
 
 use std::borrow::Cow;
@@ -40,7 +40,7 @@ pub(in crate::jetstream::home) struct Sourcers {
     pub(in crate::jetstream::home) shared_subjects: HashSet<String>,
     /// By the full name of the stream that they copy.
     groups: HashMap<String, Group>,
-    /// By the plain name of the stream that they copy: the sourcers that are not retired and have never reached it.
+    /// By the plain name of the stream that they copy: the sourcers that are not retired and have yet to reach it.
     unreached: HashMap<String, HashSet<u64>>,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
@@ -164,13 +164,18 @@ impl Sourcers {
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
             // Nor can a new source tell its copies from those that an earlier Leat has made for its twin.
             let begins_anew = !is_found && (origin.consumer.is_some() && predecessor.is_none() || is_new && has_twin);
-            saved.position = match predecessor.filter(|old| old.origin.filters() == origin.filters()) {
-                Some(old) => old.position,
-                None if has_come_back => saved.position,
-                None if begins_anew => Position::default(),
-                None if is_new => saved.position,
-                None => unknown(),
+            let is_behind = |old: &Position| {
+                let is_of_it = old.identity.is_empty() || old.identity == saved.position.identity;
+                has_come_back && is_of_it && old.last < saved.position.last
             };
+            saved.position =
+                match predecessor.filter(|old| old.origin.filters() == origin.filters() && !is_behind(&old.position)) {
+                    Some(old) => old.position,
+                    None if has_come_back => saved.position,
+                    None if begins_anew => Position::default(),
+                    None if is_new => saved.position,
+                    None => unknown(),
+                };
             saved.position = self.restored.remove(&key).unwrap_or(saved.position);
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
@@ -211,15 +216,14 @@ impl Sourcers {
             let origin = sourcer.copier.origin();
             let group = self.groups.get_mut(&*origin.full_name()).expect("each sourcer has its group");
             group.unjoined -= usize::from(outcome.has_joined);
-            let mut concerned = if group.unjoined == 0 || outcome.needs_room { group.keys.clone() } else { Vec::new() };
+            let mut freed = if outcome.needs_room { group.keys.clone() } else { Vec::new() };
+            let mut concerned = if group.unjoined == 0 { group.keys.clone() } else { Vec::new() };
             let (name, unreached) = (origin.name.clone(), self.unreached.get_mut(&origin.name));
-            if outcome.has_joined && unreached.is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
+            if unreached.is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
                 concerned.extend(self.retired.iter().filter(|key| self.by_key[*key].copier.origin().name == name));
             }
-            for key in concerned {
-                let are_allowed = outcome.needs_room || self.may_delete(key);
-                self.allow_deletions(context, home, key, are_allowed);
-            }
+            freed.extend(concerned.into_iter().filter(|key| self.may_delete(*key)));
+            freed.into_iter().for_each(|key| self.allow_deletions(context, home, key, true));
         }
         outcome.skip_to
     }
@@ -283,13 +287,13 @@ impl Sourcers {
         }
     }
 
-    /// Gives up those of too many retired sourcers that are the least likely to have consumers: those that have never reached
+    /// Gives up those of too many retired sourcers that are the least likely to have consumers: those that know nothing of
     /// their origins, and the latest.
     fn limit_retired(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, owner: &Owner<'_>) {
         if self.retired.len() > RETIRED_MAX {
             let (count, name) = (self.retired.len() - RETIRED_MAX, &owner.config.name);
             tracing::warn!("JetStream stream {name:?} gives up deleting the consumers of {count} removed sources");
-            self.retired.sort_by_key(|key| !self.by_key[key].copier.has_reached_origin());
+            self.retired.sort_by_key(|key| !self.by_key[key].copier.knows_origin());
             for key in self.retired.split_off(RETIRED_MAX) {
                 self.remove(context, home, key);
             }
@@ -305,7 +309,7 @@ impl Sourcers {
             let group = self.groups.entry(copier.origin().full_name().into_owned()).or_default();
             group.keys.push(*key);
             group.unjoined += usize::from(copies && !copier.has_joined());
-            if copies && !copier.has_reached_origin() {
+            if copies && !copier.has_joined() {
                 self.unreached.entry(copier.origin().name.clone()).or_default().insert(*key);
             }
         }

@@ -224,8 +224,8 @@ impl Copier {
         self.has_joined
     }
 
-    /// Whether it has joined, also before a restart, or a source whose position it has taken over has.
-    pub(crate) fn has_reached_origin(&self) -> bool {
+    /// Whether it has joined, or has a position from an earlier join. That is no proof of a consumer.
+    pub(crate) fn knows_origin(&self) -> bool {
         self.has_joined || self.position.last > 0 || !self.position.identity.is_empty()
     }
 
