@@ -166,7 +166,9 @@ impl Sourcers {
             let begins_anew = !is_found && (origin.consumer.is_some() && predecessor.is_none() || is_new && has_twin);
             let is_behind = |old: &Position| {
                 let is_of_it = old.identity.is_empty() || old.identity == saved.position.identity;
-                has_come_back && is_of_it && old.last < saved.position.last
+                // Numbers do not tell that: an origin that was restored gives them again.
+                let is_earlier = if old.time > 0 { old.time < saved.position.time } else { old.last == 0 };
+                has_come_back && is_of_it && is_earlier
             };
             saved.position =
                 match predecessor.filter(|old| old.origin.filters() == origin.filters() && !is_behind(&old.position)) {
