@@ -164,20 +164,14 @@ impl Sourcers {
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
             // Nor can a new source tell its copies from those that an earlier Leat has made for its twin.
             let begins_anew = !is_found && (origin.consumer.is_some() && predecessor.is_none() || is_new && has_twin);
-            let is_behind = |old: &Position| {
-                let is_of_it = old.identity.is_empty() || old.identity == saved.position.identity;
-                // Numbers do not tell that: an origin that was restored gives them again.
-                let is_earlier = if old.time > 0 { old.time < saved.position.time } else { old.last == 0 };
-                has_come_back && is_of_it && is_earlier
+            // The predecessor counts even if it is behind: its origin may have been restored, and have given numbers again.
+            saved.position = match predecessor.filter(|old| old.origin.filters() == origin.filters()) {
+                Some(old) => old.position,
+                None if has_come_back => saved.position,
+                None if begins_anew => Position::default(),
+                None if is_new => saved.position,
+                None => unknown(),
             };
-            saved.position =
-                match predecessor.filter(|old| old.origin.filters() == origin.filters() && !is_behind(&old.position)) {
-                    Some(old) => old.position,
-                    None if has_come_back => saved.position,
-                    None if begins_anew => Position::default(),
-                    None if is_new => saved.position,
-                    None => unknown(),
-                };
             saved.position = self.restored.remove(&key).unwrap_or(saved.position);
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
