@@ -393,6 +393,8 @@ impl World {
 
     fn end_consumer(&mut self, index: usize, nth: usize) {
         let stream = &mut self.streams[index];
+        // The store applies the acknowledgements of a consumer before it ends.
+        stream.note_acknowledged();
         let consumer = stream.consumers.remove(nth);
         let ended = self.store.delete_consumer(&Clock::at(self.now), consumer.key, &mut self.face).expect("is there");
         stream.ended.push((consumer, ended));

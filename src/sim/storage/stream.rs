@@ -103,6 +103,15 @@ impl StreamUnderTest {
         }
     }
 
+    /// What no consumer needs any more goes, if the stream keeps nothing else.
+    pub(super) fn note_acknowledged(&mut self) {
+        for seq in std::mem::take(&mut self.acknowledged) {
+            if let Some(stored) = self.now.messages.get(&seq).filter(|stored| !self.needs(seq, stored)).cloned() {
+                self.did(Op::Acknowledged { seq, stored }, None);
+            }
+        }
+    }
+
     /// What a consumer has needed that has ended goes, if no other needs it.
     pub(super) fn interest_ended(&mut self) {
         if self.now.config.retention == Retention::Interest {

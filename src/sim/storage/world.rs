@@ -341,7 +341,7 @@ impl World {
         let is_allowed = self.disk.allows_compression || self.store.log().written().saved == 0;
         assert!(is_allowed, "{}: a compressed run in the earlier format", self.context);
         self.note_deliveries();
-        self.note_acknowledged();
+        self.streams.iter_mut().for_each(StreamUnderTest::note_acknowledged);
         next
     }
 
@@ -379,18 +379,6 @@ impl World {
             }
         }
         panic!("{}: the store does not come to rest", self.context);
-    }
-
-    /// What no consumer needs any more goes from streams that keep nothing else.
-    fn note_acknowledged(&mut self) {
-        for stream in &mut self.streams {
-            for seq in std::mem::take(&mut stream.acknowledged) {
-                if let Some(stored) = stream.now.messages.get(&seq).filter(|stored| !stream.needs(seq, stored)).cloned()
-                {
-                    stream.did(Op::Acknowledged { seq, stored }, None);
-                }
-            }
-        }
     }
 
     /// Whether a stream has done what its limits demand at this moment.
