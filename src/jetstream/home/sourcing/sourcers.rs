@@ -3,7 +3,7 @@
 //! A source that an update removes or changes is *retired*: its sourcer stays under its key, also across restarts, until it
 //! has deleted its consumers. It begins with that when all sources of the same origin have joined, since any of them may
 //! want what those consumers hold. So may a source of that name under another prefix, which may be the same stream.
-//! A source that comes back before takes its consumers and its position again.
+//! A source that comes back before takes its consumers again, and its position unless it replaces one with the same filters.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
