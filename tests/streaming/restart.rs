@@ -419,18 +419,26 @@ fn a_directory_of_the_reference_is_refused() {
 }
 
 /// A segment that is cut off or gone costs its own messages and no time: whoever replays the channel gets all others at
-/// once, and the log names the file and the channel.
+/// once, and the log names what is lost.
 #[test]
 fn a_replay_passes_by_a_damaged_segment() {
-    for damage in [|path: &Path| fs::remove_file(path).unwrap(), |path: &Path| truncate(path, 100)] {
+    for is_gone in [true, false] {
         let mut server = streaming_on_files(1).start();
         let mut stan = Stan::connect(&server, "c1");
         for _ in 0..60 {
             stan.publish("orders", vec![7; 100_000]);
         }
+        let segment = server.dir().join("store/log-000/00000001.segment");
+        if is_gone {
+            // A server that has the file open would go on reading it.
+            server.kill();
+            fs::remove_file(&segment).unwrap();
+        }
         // What was written lately is not in memory any more.
         server.restart_same_port();
-        damage(&server.dir().join("store/log-000/00000001.segment"));
+        if !is_gone {
+            truncate(&segment, 100);
+        }
         stan.reconnect(&server);
         let request = stan.wants("orders");
         let subscription = stan.subscribe(&request);
@@ -441,8 +449,12 @@ fn a_replay_passes_by_a_damaged_segment() {
             seqs.push(next.sequence);
         }
         assert!(seqs.is_sorted() && seqs[0] == 1 && (20..60).contains(&seqs.len()), "{seqs:?}");
-        server.await_stderr("00000001.segment");
-        server.await_stderr("(channel orders)");
+        if is_gone {
+            server.await_stderr("segments 2 to 2 are missing");
+        } else {
+            server.await_stderr("00000001.segment");
+            server.await_stderr("(channel orders)");
+        }
     }
 }
 
