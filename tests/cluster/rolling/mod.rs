@@ -8,7 +8,8 @@
 //! - *Expected* are all messages of the publisher; if that moves, all confirmed ones.
 //! - The subscriber gets all that are expected. If it moves, it may miss one unbroken run of them for each connection
 //!   that the publisher has.
-//! - It gets none twice, and those of each of the publisher's connections in order.
+//! - It gets those of each of the publisher's connections in order, and none twice. If it moves, it may get one unbroken
+//!   run of each connection again: what was still on a route to its new server.
 
 mod chatter;
 mod hosts;
@@ -94,14 +95,23 @@ impl Run {
                 let connections = 1 + usize::from(moves(publisher));
                 for subscriber in LIBRARIES {
                     let what = format!("{}, {:?} move: from {publisher} to {subscriber}", period.name, period.movers);
-                    let got = got(subscriber);
-                    assert!(is_in_order(&got, connections), "{what}: twice or out of order in {got:?}");
-                    let (gaps, allowed) = (gaps(&expected, &got), if moves(subscriber) { connections } else { 0 });
+                    let allowed = if moves(subscriber) { connections } else { 0 };
+                    let (got, again) = without_repetitions(got(subscriber));
+                    assert!(again.len() <= allowed, "{what}: these have come twice: {again:?}");
+                    assert!(is_in_order(&got, connections), "{what}: out of order in {got:?}");
+                    let gaps = gaps(&expected, &got);
                     assert!(gaps.len() <= allowed, "{what}: of {published:?} these are lost: {gaps:?}");
                 }
             }
         }
     }
+}
+
+/// The numbers as they have come first, and the unbroken runs of those that have come again.
+fn without_repetitions(got: Vec<u64>) -> (Vec<u64>, Vec<Vec<u64>>) {
+    let mut seen = HashSet::new();
+    let (first, again): (Vec<u64>, Vec<u64>) = got.into_iter().partition(|number| seen.insert(*number));
+    (first, again.chunk_by(|one, next| one + 1 == *next).map(<[u64]>::to_vec).collect())
 }
 
 /// The unbroken runs of expected numbers that have not come.
@@ -125,6 +135,7 @@ fn is_in_order(got: &[u64], connections: usize) -> bool {
 #[test]
 fn losses_repetitions_and_disorder_are_noticed() {
     assert_eq!(gaps(&[1, 2, 4, 5, 6], &[1, 3, 5]), [&[2, 4][..], &[6]]);
+    assert_eq!(without_repetitions(vec![1, 2, 3, 2, 3, 4, 1]), (vec![1, 2, 3, 4], vec![vec![2, 3], vec![1]]));
     assert!(is_in_order(&[1, 4, 2, 5, 3], 2));
     for (got, connections) in [(&[1, 3, 2][..], 1), (&[1, 1], 1), (&[1, 2, 1], 2), (&[2, 1, 4, 3], 2)] {
         assert!(!is_in_order(got, connections), "{got:?}");
