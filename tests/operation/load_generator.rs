@@ -140,9 +140,14 @@ fn every_scenario_of_an_aged_store_is_measured() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).expect("the report is JSON");
     let rows = report["rows"].as_array().expect("a list of rows");
-    for (figure, count) in
-        [("warm", 12), ("cold", 12), ("on disk", 7), ("longest start", 6), ("peak resident memory", 6)]
-    {
+    for (figure, count) in [
+        ("warm", 12),
+        ("CPU warm", 12),
+        ("cold", 12),
+        ("on disk", 8),
+        ("longest start", 7),
+        ("peak resident memory", 7),
+    ] {
         let is_measured = |row: &&Value| row["figure"] == figure && row["values"][0]["value"].as_f64() > Some(0.0);
         assert_eq!(rows.iter().filter(is_measured).count(), count, "{figure}: {report:#}");
     }

@@ -41,6 +41,8 @@ pub(crate) enum Scenario {
     Entities,
     /// A bucket of 1 M keys, overwritten at random: gets, watchers, a list of keys
     Bucket,
+    /// A bucket that is overwritten for long, which keeps cleaning busy
+    Churn,
     /// Small messages of one synchronous publisher
     Trickle,
     /// Log lines in a stream with `compression: s2`

@@ -1,12 +1,14 @@
 //! The stores and the work on them. Random choices have fixed seeds, so that every server gets the same requests.
 
 use std::iter;
+use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use serde_json::json;
 
 use super::args::Scenario;
 use super::client::{Client, Entry, Windows};
+use super::table::Row;
 use super::trial::Trial;
 use crate::failure::Outcome;
 use crate::results::report::number;
@@ -19,6 +21,7 @@ pub(super) async fn run(scenario: Scenario, trial: &mut Trial<'_>) -> Outcome<()
         Scenario::Interleaved => interleaved(trial).await,
         Scenario::Entities => entities(trial).await,
         Scenario::Bucket => bucket(trial).await,
+        Scenario::Churn => churn(trial).await,
         Scenario::Trickle => trickle(trial).await,
         Scenario::Compressed => compressed(trial).await,
         Scenario::Objects => objects(trial).await,
@@ -144,6 +147,32 @@ async fn bucket(trial: &mut Trial<'_>) -> Outcome<()> {
         .measure("list the keys of a prefix", async |client, _| client.list_subjects("K", "K.3.*", &listed).await)
         .await?;
     Ok(())
+}
+
+/// Overwrites at random leave some living values in every segment, which cleaning has to move. Larger scales only go on for
+/// longer.
+async fn churn(trial: &mut Trial<'_>) -> Outcome<()> {
+    let (keys, tenth) = (trial.lookups(500_000), trial.stored(500_000));
+    let key_of = |index: usize| if index < keys { index } else { Rng::with_seed(index as u64).usize(..keys) };
+    let entry = |index: usize| Entry { subject: format!("K.{}", key_of(index)), index, payload_bytes: 200 };
+    trial.client.create_stream("K", json!({"max_msgs_per_subject": 1, "allow_direct": true})).await?;
+    let name = format!("{} puts of 200 B to {} keys", grouped(10 * tenth), grouped(keys));
+    let mut slowest = Duration::ZERO;
+    let put = async |client: &mut Client| {
+        for first in (0..10).map(|part| part * tenth) {
+            let begin = Instant::now();
+            client.publish(first..first + tenth, PIPELINED, |index| entry(index).into_message(b"x")).await?;
+            slowest = slowest.max(begin.elapsed());
+        }
+        Ok(())
+    };
+    trial.change(&name, put).await?;
+    trial.rows.push(Row::time(&name, "slowest tenth", slowest));
+    trial.restart_cold().await?;
+    let mut last_index_of = vec![0; keys];
+    (0..10 * tenth).for_each(|index| last_index_of[key_of(index)] = index);
+    last_index_of.sort_unstable();
+    trial.client.consume("K", json!({}), last_index_of.into_iter().map(entry)).await
 }
 
 /// Each commit has one small message.

@@ -12,8 +12,8 @@ use crate::process::{Installation, Process};
 use crate::procfs::ProcessProbe;
 use crate::units::ServerUrl;
 
-/// The most repetitions of a work after its cold round.
-const WARM_ROUNDS_MAX: usize = 3;
+/// Repetitions of a work after its cold round.
+const WARM_ROUNDS: usize = 5;
 
 /// Longest wait for a server to fall quiet, up to scale 1.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ pub(super) struct Trial<'a> {
     process: Option<Process>,
     url: ServerUrl,
     pub(super) client: Client,
-    rows: Vec<Row>,
+    pub(super) rows: Vec<Row>,
     start_time_max: Duration,
     /// Of the processes that have ended.
     resident_bytes_max: u64,
@@ -36,6 +36,8 @@ pub(super) struct Trial<'a> {
 /// What one round of a work has cost.
 struct Cost {
     time: Duration,
+    /// Of the server.
+    cpu_time: Duration,
     read_bytes: u64,
     ping_time_max: Duration,
 }
@@ -79,6 +81,7 @@ impl<'a> Trial<'a> {
         until_quiet.is_lower_bound = !is_quiet;
         self.rows.extend([
             Row::time(name, "time", cost.time),
+            Row::time(name, "CPU", cost.cpu_time),
             Row::time(name, "longest PING", cost.ping_time_max),
             until_quiet,
             Row::bytes(name, "written", self.counter(Process::written_bytes)? - written_bytes),
@@ -96,22 +99,20 @@ impl<'a> Trial<'a> {
     ) -> Outcome<usize> {
         self.restart_cold().await?;
         let cold = self.cost(name, async |client| work(client, 0).await).await?;
-        let (mut round, mut ping_time_max) = (0, cold.ping_time_max);
-        let warm = loop {
-            round += 1;
-            let warm = self.cost(name, async |client| work(client, round).await).await?;
-            ping_time_max = ping_time_max.max(warm.ping_time_max);
-            if warm.read_bytes == 0 || round == WARM_ROUNDS_MAX {
-                break warm;
-            }
-        };
+        let mut warm = Vec::new();
+        for round in 1..=WARM_ROUNDS {
+            warm.push(self.cost(name, async |client| work(client, round).await).await?);
+        }
+        let ping_time_max = warm.iter().map(|cost| cost.ping_time_max).fold(cold.ping_time_max, Duration::max);
+        let mut median = |of: fn(&Cost) -> Duration| of(warm.select_nth_unstable_by_key(WARM_ROUNDS / 2, of).1);
         self.rows.extend([
-            Row::time(name, "warm", warm.time),
+            Row::time(name, "warm", median(|cost| cost.time)),
+            Row::time(name, "CPU warm", median(|cost| cost.cpu_time)),
             Row::time(name, "cold", cold.time),
             Row::bytes(name, "read cold", cold.read_bytes),
             Row::time(name, "longest PING", ping_time_max),
         ]);
-        Ok(round + 1)
+        Ok(WARM_ROUNDS + 1)
     }
 
     /// Restarts the server, and leaves nothing of its store in the page cache.
@@ -147,10 +148,15 @@ impl<'a> Trial<'a> {
 
     async fn cost(&mut self, name: &str, work: impl AsyncFnOnce(&mut Client) -> Outcome<()>) -> Outcome<Cost> {
         let pinger = Pinger::start(self.url.clone());
-        let (read_bytes, begin) = (self.counter(Process::read_bytes)?, Instant::now());
+        let probe = ProcessProbe::new(&[self.process().pid()])?;
+        let (read_bytes, cpu_ns, begin) = (self.counter(Process::read_bytes)?, probe.cpu_ns()?, Instant::now());
         work(&mut self.client).await.map_err(|failure| Failure::new(format!("{name}: {failure}")))?;
-        let time = begin.elapsed();
-        Ok(Cost { time, read_bytes: self.counter(Process::read_bytes)? - read_bytes, ping_time_max: pinger.finish()? })
+        Ok(Cost {
+            time: begin.elapsed(),
+            cpu_time: Duration::from_nanos(probe.cpu_ns()?.saturating_sub(cpu_ns)),
+            read_bytes: self.counter(Process::read_bytes)? - read_bytes,
+            ping_time_max: pinger.finish()?,
+        })
     }
 
     /// Waits until the server has done nothing for `quiet_time`. Returns how long it was busy, and whether that ended.
