@@ -43,6 +43,10 @@ pub(crate) struct Position {
     /// A durable consumer has begun behind this number. From there to `last` all is copied, but perhaps not acknowledged.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) floor: Option<u64>,
+    /// A hash of the start that the source had when it made its first copy; 0 for none. It is in the names of consumers.
+    #[prost(fixed32, tag = "6")]
+    #[serde(default)]
+    pub(crate) start: u32,
 }
 
 /// The positions of one stream in a backup, by the keys of its origins.

@@ -39,7 +39,7 @@ pub(super) fn search(
         }
         if let Some(position) = found {
             let floor = noted.floor.filter(|_| position.identity == noted.identity);
-            return Searched::Found(Position { floor, ..position });
+            return Searched::Found(Position { floor, start: noted.start, ..position });
         }
         seq = match context.store.stream(of).map(|stream| stream.prev(seq - 1)) {
             Some(Lookup::Found { seq: before, .. }) => before,

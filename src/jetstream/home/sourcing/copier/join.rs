@@ -204,6 +204,8 @@ impl Copier {
         if is_earlier_identity(&self.position.identity) && !self.is_described() {
             self.position.identity.clear();
         }
+        // An origin that is created again has put the position back to the start.
+        self.requests.name_consumers(&mut self.position);
         match (self.dialect, self.retention) {
             (Dialect::Identity | Dialect::Sourcing, _) => self.create(now, Kind::Sourcing, out),
             // An origin that exports nothing but its consumers takes no explicit acknowledgements either.

@@ -167,7 +167,8 @@ struct Probe {
 
 impl Copier {
     /// A copier that goes on from what is `saved`, once `after` is committed.
-    pub(crate) fn new(now: Tick, requests: Requests, saved: Saved, after: Pending, seed: u64) -> Self {
+    pub(crate) fn new(now: Tick, mut requests: Requests, mut saved: Saved, after: Pending, seed: u64) -> Self {
+        requests.name_consumers(&mut saved.position);
         Self {
             requests,
             position: saved.position,

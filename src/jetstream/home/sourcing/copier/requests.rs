@@ -69,6 +69,8 @@ pub(crate) struct Requests {
     is_mirror: bool,
     /// Tells the consumers of this copy from all others, and is the same after a restart.
     id: u64,
+    /// See [`Position::start`].
+    start: u32,
     /// Tells an operator at the origin whose consumer it is.
     metadata: Value,
 }
@@ -120,7 +122,27 @@ impl Requests {
         let kind = if is_mirror { "mirror" } else { "src" };
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
-        Self { origin: origin.clone(), is_mirror, id: owner.id(origin, key), metadata }
+        Self { origin: origin.clone(), is_mirror, id: owner.id(origin, key), start: 0, metadata }
+    }
+
+    /// Chooses the names of the consumers for a position. A durable consumer keeps its start, so a source that has copied
+    /// nothing needs another for each start that it is given. From its first copy on it stays with the one that it has.
+    pub(super) fn name_consumers(&mut self, at: &mut Position) {
+        if at.last == 0 && at.time <= 0 && !self.is_mirror {
+            let hash = |bytes: [u8; 8], seed| xxhash_rust::xxh3::xxh3_64_with_seed(&bytes, seed) as u32;
+            let start = match self.start(at) {
+                Start::First => 0,
+                Start::Seq(seq) => hash(seq.to_le_bytes(), 0),
+                Start::Time(time) => hash(time.to_le_bytes(), 1),
+            };
+            at.floor.take_if(|_| start != at.start);
+            at.start = start;
+        }
+        self.start = at.start;
+    }
+
+    fn id(&self) -> u64 {
+        self.id ^ u64::from(self.start)
     }
 
     pub(super) fn origin(&self) -> &StreamSource {
@@ -139,11 +161,11 @@ impl Requests {
 
     /// Whether the name of a consumer is one of its own, so that no other copier has used it.
     pub(super) fn has_named(&self, consumer: &str) -> bool {
-        consumer.contains(&format!("{:016x}", self.id))
+        consumer.contains(&format!("{:016x}", self.id()))
     }
 
     pub(super) fn sourcing_name(&self) -> String {
-        format!("JS_{}_{:016x}", if self.is_mirror { "MIRROR" } else { "SRC" }, self.id)
+        format!("JS_{}_{:016x}", if self.is_mirror { "MIRROR" } else { "SRC" }, self.id())
     }
 
     /// The name for the stream with this identity alone.
@@ -156,7 +178,7 @@ impl Requests {
         match kind {
             Kind::Sourcing => self.sourcing_name(),
             Kind::Ephemeral => format!("{}_{}", self.sourcing_name(), token(random)),
-            Kind::FlowAcks => format!("{COPIER}{:016x}", self.id),
+            Kind::FlowAcks => format!("{COPIER}{:016x}", self.id()),
             Kind::ExplicitAcks => self.sourcing_name() + "_ACK",
             Kind::Holder => self.sourcing_name() + "_HOLD",
         }
