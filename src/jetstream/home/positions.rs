@@ -47,6 +47,21 @@ pub(crate) struct Position {
     #[prost(fixed32, tag = "6")]
     #[serde(default)]
     pub(crate) start: u32,
+    /// The search is for the copies of a source that this one has replaced before it had found them.
+    #[prost(message, optional, tag = "7")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inherited: Option<InheritedSearch>,
+}
+
+/// Tells the copies of a replaced source.
+#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+pub(crate) struct InheritedSearch {
+    /// As their headers have them.
+    #[prost(string, tag = "1")]
+    pub(crate) destinations: String,
+    /// The last number of the stream when the source was replaced. Later copies with those destinations are another's.
+    #[prost(uint64, tag = "2")]
+    pub(crate) upto: u64,
 }
 
 /// The positions of one stream in a backup, by the keys of its origins.

@@ -141,14 +141,16 @@ impl SourceHeader {
     }
 
     /// The position that a message with these headers stands for; `None` if it has come from elsewhere.
-    pub(super) fn read(&self, headers: &[u8]) -> Option<Position> {
+    /// `destinations` stand in for those of the source.
+    pub(super) fn read(&self, headers: &[u8], destinations: Option<&str>) -> Option<Position> {
+        let destinations = destinations.unwrap_or(&self.destinations);
         let mut words = std::str::from_utf8(header_value(headers, "Nats-Stream-Source")?).ok()?.split(' ');
         // nats-server before 2.10 wrote two words.
         let (name, last) = (words.next()?, words.next()?.parse().ok()?);
-        let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(&self.destinations));
+        let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(destinations));
         let identity = words.nth(1).filter(|word| is_identity(word.as_bytes())).unwrap_or_default().to_owned();
-        let is_its = (name == self.source || Some(name) == self.stream.as_deref())
-            && way == (&*self.filters, &*self.destinations);
+        let is_its =
+            (name == self.source || Some(name) == self.stream.as_deref()) && way == (&*self.filters, destinations);
         is_its.then_some(Position { last, identity, ..Position::default() })
     }
 
@@ -173,7 +175,7 @@ mod tests {
         });
         let readers = |writer: &SourceHeader| {
             let block = format!("NATS/1.0\r\n{}\r\n", writer.line(b"s", 7, ""));
-            headers.each_ref().map(|reader| reader.read(block.as_bytes()).is_some())
+            headers.each_ref().map(|reader| reader.read(block.as_bytes(), None).is_some())
         };
         assert_eq!(readers(&headers[0]), [true, false, false]);
         assert_eq!(readers(&headers[2]), [true, false, true]);

@@ -26,13 +26,14 @@ pub(super) fn search(
     count: usize,
 ) -> Searched {
     let first = context.store.stream(of).map_or(1, |stream| stream.first_seq());
-    let mut seq = upto;
+    let destinations = noted.inherited.as_ref().map(|inherited| &*inherited.destinations);
+    let mut seq = noted.inherited.as_ref().map_or(upto, |inherited| inherited.upto.min(upto));
     for _ in 0..count {
         if seq < first || seq <= noted.searched.unwrap_or(0) {
-            return Searched::Found(Position { searched: None, ..noted.clone() });
+            return Searched::Found(Position { searched: None, inherited: None, ..noted.clone() });
         }
         let mut found = None;
-        match context.store.get(of, seq, |message| found = header.read(message.headers)) {
+        match context.store.get(of, seq, |message| found = header.read(message.headers, destinations)) {
             Ok(Got::Later) => break,
             Ok(Got::Unreadable(ReadError::Device(_))) => return Searched::Unreadable(seq),
             _ => {}

@@ -18,7 +18,7 @@ use crate::base::clock::Tick;
 use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::home::Context;
-use crate::jetstream::home::positions::{ArchivedPositions, Position};
+use crate::jetstream::home::positions::{ArchivedPositions, InheritedSearch, Position};
 use crate::storage::log::Pending;
 
 /// Sourcers that earlier updates of one stream have retired. They add up where origins are out of reach or do not export
@@ -60,6 +60,16 @@ struct Predecessor {
     key: u64,
     origin: StreamSource,
     position: Position,
+}
+
+impl Predecessor {
+    /// Where its successor goes on, in a stream that ends at `last`.
+    fn hand_over(mut self, last: u64) -> Position {
+        if self.position.searched.is_some() {
+            self.position.inherited.get_or_insert(InheritedSearch { destinations: self.origin.way().1, upto: last });
+        }
+        self.position
+    }
 }
 
 /// Why the sourcers of a stream are set up.
@@ -164,16 +174,16 @@ impl Sourcers {
             // The filters of a configured consumer are not known here, so the position of another says nothing about it.
             // Nor can a new source tell its copies from those that an earlier Leat has made for its twin.
             let begins_anew = !is_found && (origin.consumer.is_some() && predecessor.is_none() || is_new && has_twin);
+            let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             // The predecessor counts even if it is behind: its origin may have been restored, and have given numbers again.
             saved.position = match predecessor.filter(|old| old.origin.filters() == origin.filters()) {
-                Some(old) => old.position,
+                Some(old) => old.hand_over(last),
                 None if has_come_back => saved.position,
                 None if begins_anew => Position::default(),
                 None if is_new => saved.position,
                 None => unknown(),
             };
             saved.position = self.restored.remove(&key).unwrap_or(saved.position);
-            let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             if is_mirror {
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
                 saved.position = Position { last, time, searched: None, ..saved.position };
