@@ -234,7 +234,12 @@ impl Copy {
                     self.write(now);
                     self.written.consumers.insert(key, self.copiers[&key].consumers().to_vec());
                 }
-                Action::Joined | Action::NeedsRoom => {
+                Action::Joining => {
+                    for retired in self.copiers.keys().copied().filter(|other| *other != key).collect::<Vec<_>>() {
+                        self.act(now, retired, |copier, out| copier.ask_retention(now, out));
+                    }
+                }
+                Action::Joined => {
                     self.copiers.values_mut().for_each(|copier| copier.allow_deletions(now, true));
                 }
             }

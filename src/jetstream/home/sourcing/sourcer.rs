@@ -39,7 +39,7 @@ pub(super) struct Sourcer {
 pub(super) struct Outcome {
     pub(super) skip_to: Option<u64>,
     pub(super) has_joined: bool,
-    pub(super) needs_room: bool,
+    pub(super) is_joining: bool,
 }
 
 /// The key of the sourcer that has subscribed to each subject.
@@ -138,7 +138,7 @@ impl Sourcer {
                 Action::SaveConsumers => home.positions.set_consumers(context, of, self.key, self.copier.consumers()),
                 Action::SkipTo(seq) => outcome.skip_to = Some(seq),
                 Action::Joined => outcome.has_joined = true,
-                Action::NeedsRoom => outcome.needs_room = true,
+                Action::Joining => outcome.is_joining = true,
             }
         }
         if self.search.is_none() || self.armed.is_none() {

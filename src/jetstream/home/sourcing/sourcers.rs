@@ -3,6 +3,7 @@
 //! A source that an update removes or changes is *retired*: its sourcer stays under its key, also across restarts, until it
 //! has deleted its consumers. It begins with that when all sources of the same origin have joined, since any of them may
 //! want what those consumers hold. So may a source of that name under another prefix, which may be the same stream.
+//! Only at a work queue it does not wait for them.
 //! A source that comes back before takes its consumers again, and its position unless it replaces one with the same filters.
 
 use std::borrow::Cow;
@@ -218,18 +219,26 @@ impl Sourcers {
             self.retired.shift_remove(&key);
             self.remove(context, home, key);
             home.positions.forget(context, home.of, key);
-        } else if outcome.has_joined || outcome.needs_room {
+        } else if outcome.is_joining {
+            let name = sourcer.copier.origin().name.clone();
+            for key in &self.retired {
+                let old = self.by_key.get_mut(key).expect("each key has its sourcer");
+                if old.copier.origin().name == name {
+                    old.copier.ask_retention(context.now.tick(), &mut self.actions);
+                    old.carry_out(context, home, &mut self.routes, &mut self.actions);
+                }
+            }
+        } else if outcome.has_joined {
             let origin = sourcer.copier.origin();
             let group = self.groups.get_mut(&*origin.full_name()).expect("each sourcer has its group");
-            group.unjoined -= usize::from(outcome.has_joined);
-            let mut freed = if outcome.needs_room { group.keys.clone() } else { Vec::new() };
+            group.unjoined -= 1;
             let mut concerned = if group.unjoined == 0 { group.keys.clone() } else { Vec::new() };
             let (name, unreached) = (origin.name.clone(), self.unreached.get_mut(&origin.name));
             if unreached.is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
                 concerned.extend(self.retired.iter().filter(|key| self.by_key[*key].copier.origin().name == name));
             }
-            freed.extend(concerned.into_iter().filter(|key| self.may_delete(*key)));
-            freed.into_iter().for_each(|key| self.allow_deletions(context, home, key, true));
+            concerned.retain(|key| self.may_delete(*key));
+            concerned.into_iter().for_each(|key| self.allow_deletions(context, home, key, true));
         }
         outcome.skip_to
     }

@@ -72,6 +72,8 @@ struct Offer {
 
 impl Copier {
     pub(super) fn join(&mut self, now: Tick, out: &mut Vec<Action>) {
+        self.ask_retention(now, out);
+        out.push(Action::Joining);
         if let Some(consumer) = &self.origin().consumer {
             let request = self.requests.reset(&consumer.name).expecting(None, "");
             return self.ask(now, Step::Reset(consumer.deliver_subject.clone()), request, out);
@@ -224,7 +226,6 @@ impl Copier {
             (Dialect::Basic, Some(RetentionPolicy::WorkQueue)) => {
                 // Such a queue keeps its messages without consumers, and admits only one for each subject.
                 self.consumers.iter().for_each(|name| self.delete_consumer(name, Pending::NONE, out));
-                out.push(Action::NeedsRoom);
                 self.clear(now, out);
             }
         }

@@ -27,7 +27,7 @@ mod session;
 
 use self::answer::Answer;
 use self::join::{Asking, Dialect};
-use self::replaced::Deletion;
+use self::replaced::{Deletion, Inquiry};
 pub(crate) use self::requests::{Owner, Request, Requests};
 use self::session::Session;
 use crate::base::clock::Tick;
@@ -71,8 +71,8 @@ pub(crate) enum Action {
     SkipTo(u64),
     /// It has its first session, so a consumer holds its messages.
     Joined,
-    /// The origin is a work queue that admits no consumer beside those of retired copiers, and loses nothing without them.
-    NeedsRoom,
+    /// It begins to join. Retired copiers whose consumers may be in its way are to [`Copier::ask_retention`].
+    Joining,
 }
 
 /// A message on a subject that the copier has subscribed to, other than a delivery.
@@ -114,6 +114,7 @@ pub(crate) struct Copier {
     /// See [`Copier::allow_deletions`].
     may_delete: bool,
     deletion: Deletion,
+    inquiry: Inquiry,
     is_barred: bool,
     /// What commits the last copy.
     after: Pending,
@@ -177,6 +178,7 @@ impl Copier {
             has_joined: false,
             may_delete: false,
             deletion: Deletion::new(now),
+            inquiry: Inquiry::Open,
             is_barred: false,
             after,
             stage: Stage::Resting { since: now },
@@ -287,6 +289,9 @@ impl Copier {
             return self.take_status(now, mail, out);
         }
         let Some(answer) = Answer::parse(mail) else { return };
+        if matches!(&self.inquiry, Inquiry::Asked { inbox, .. } if inbox.as_bytes() == mail.subject) {
+            return self.take_retention(now, &answer, out);
+        }
         let is_probed = self.probe.as_ref().is_some_and(|probe| probe.inbox.as_bytes() == mail.subject);
         match &self.stage {
             Stage::Asking(_) if is_probed => self.request_lost(now, &answer, out),
@@ -312,6 +317,7 @@ impl Copier {
     pub(crate) fn suspend(&mut self, out: &mut Vec<Action>) -> Saved {
         self.leave(Tick::MAX, out);
         self.due = Tick::MAX;
+        self.end_inquiry(Inquiry::Open, out);
         self.delete_ephemeral(out);
         self.guess_consumers();
         Saved { position: self.position.clone(), consumers: self.consumers.clone() }

@@ -8,12 +8,17 @@
 //! | one that earlier software has left, perhaps for several sources | besides, once all sources of that origin have joined |
 //! | one of a retired copier, whose messages any other source may want | once all sources of that origin have joined |
 //!
+//! A work queue keeps its jobs without consumers, and at nats-server an old one does harm: 2.12 admits no other beside it,
+//! and 2.15 keeps the jobs that another acknowledges. So whoever has to wait for other sources asks for the retention, and at
+//! a work queue waits no longer.
+//!
 //! A deletion is repeated until it is answered.
 
 use super::answer::Answer;
 use super::requests::{HEARTBEAT_NS, Kind};
-use super::{Action, Copier, Stage, doubled};
+use super::{Action, Copier, RETRY_NS, Stage, doubled};
 use crate::base::clock::Tick;
+use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors;
 use crate::storage::log::Pending;
 
@@ -37,6 +42,15 @@ impl Deletion {
     }
 }
 
+/// The question whether the origin is a work queue. The origin need not export it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Inquiry {
+    Open,
+    Asked { inbox: String, at: Tick },
+    WorkQueue,
+    OtherRetention,
+}
+
 impl Copier {
     /// Says whether all sources of its origin have joined, so that it may delete what holds messages for any of them.
     pub(crate) fn allow_deletions(&mut self, now: Tick, are_allowed: bool) {
@@ -45,8 +59,43 @@ impl Copier {
             (self.deletion.due, self.deletion.tries) = (now, 0);
         }
         self.may_delete = are_allowed;
-        if are_allowed && self.replaced().is_some() {
+        if are_allowed && self.replaced().is_some() || self.is_finished() {
             self.due = self.due.min(now);
+        }
+    }
+
+    /// Asks whether the origin is a work queue, if consumers wait for other sources. The request goes out with that of a
+    /// copier that joins, so that the deletions are ahead of its first acknowledgement.
+    pub(crate) fn ask_retention(&mut self, now: Tick, out: &mut Vec<Action>) {
+        let is_retired = matches!(self.stage, Stage::Retired { .. });
+        if self.may_delete || !self.consumers.iter().any(|name| is_retired || !self.requests.has_named(name)) {
+            return;
+        }
+        let inbox = match &self.inquiry {
+            Inquiry::Open => self.new_inbox(out),
+            // Many sources may join at once.
+            Inquiry::Asked { inbox, at } if now - *at >= RETRY_NS => inbox.clone(),
+            Inquiry::Asked { .. } | Inquiry::WorkQueue | Inquiry::OtherRetention => return,
+        };
+        out.push(Action::Ask { request: self.requests.describe(), reply: inbox.clone() });
+        self.inquiry = Inquiry::Asked { inbox, at: now };
+    }
+
+    pub(super) fn take_retention(&mut self, now: Tick, answer: &Answer, out: &mut Vec<Action>) {
+        let inquiry = match answer.config.retention {
+            _ if answer.error().is_some() => Inquiry::Open,
+            RetentionPolicy::WorkQueue => Inquiry::WorkQueue,
+            RetentionPolicy::Limits | RetentionPolicy::Interest => Inquiry::OtherRetention,
+        };
+        self.end_inquiry(inquiry, out);
+        if self.replaced().is_some() {
+            self.due = self.due.min(now);
+        }
+    }
+
+    pub(super) fn end_inquiry(&mut self, outcome: Inquiry, out: &mut Vec<Action>) {
+        if let Inquiry::Asked { inbox, .. } = std::mem::replace(&mut self.inquiry, outcome) {
+            out.push(Action::Unsubscribe(inbox));
         }
     }
 
@@ -58,9 +107,11 @@ impl Copier {
         out.push(Action::SaveConsumers);
     }
 
-    /// Whether it is retired and has no consumer left.
+    /// Whether it is retired and has no consumer left. At a work queue its position stays until the others have joined: if
+    /// it comes back instead, that tells which of the jobs are copied.
     pub(crate) fn is_finished(&self) -> bool {
-        matches!(self.stage, Stage::Retired { .. }) && self.consumers.is_empty()
+        let keeps_position = self.inquiry == Inquiry::WorkQueue && !self.may_delete;
+        matches!(self.stage, Stage::Retired { .. }) && self.consumers.is_empty() && !keeps_position
     }
 
     /// Ends with its stream. Nothing remains that could repeat the deletions, which are sent when `after` is committed.
@@ -131,6 +182,9 @@ impl Copier {
             return;
         };
         self.consumers.retain(|known| known != name);
+        if matches!(self.inquiry, Inquiry::Asked { .. }) {
+            self.end_inquiry(Inquiry::Open, out);
+        }
         self.end_deletion(now, out);
         out.push(Action::SaveConsumers);
         self.due = now;
@@ -144,9 +198,10 @@ impl Copier {
 
     /// The first consumer on the list that may be deleted now.
     fn replaced(&self) -> Option<&String> {
+        let may_delete = self.may_delete || self.inquiry == Inquiry::WorkQueue;
         self.consumers.iter().find(|name| match &self.stage {
-            Stage::Copying(session) => !session.is_with(name) && (self.may_delete || self.requests.has_named(name)),
-            Stage::Retired { .. } => self.may_delete,
+            Stage::Copying(session) => !session.is_with(name) && (may_delete || self.requests.has_named(name)),
+            Stage::Retired { .. } => may_delete,
             Stage::Resting { .. } | Stage::Asking(_) => false,
         })
     }
