@@ -35,7 +35,7 @@ pub(in crate::jetstream::home) struct Sourcers {
     /// In the order of their retirement.
     retired: IndexSet<u64, RandomState>,
     pub(super) routes: Routes,
-    /// The positions from a backup, until the sourcers begin: a stream in memory has no notes.
+    /// The positions from a backup or from before a suspension, until the sourcers begin: a stream in memory has no notes.
     pub(super) restored: ArchivedPositions,
     /// The deliver subjects that another stream has too.
     pub(in crate::jetstream::home) shared_subjects: HashSet<String>,
@@ -253,6 +253,7 @@ impl Sourcers {
 
     /// Ends all sourcers of a stream that stays. Their origins go on holding messages for it.
     pub(super) fn suspend_all(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>) {
+        self.restored.extend(self.keys.iter().map(|key| (*key, self.by_key[key].copier.position().clone())));
         for key in self.take_keys() {
             self.remove(context, home, key);
         }
