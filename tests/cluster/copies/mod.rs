@@ -6,6 +6,7 @@
 //! way is a test of its own, which is ignored.
 
 mod backups;
+mod changes;
 mod exports;
 mod fleets;
 mod outages;
