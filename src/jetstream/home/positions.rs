@@ -47,7 +47,7 @@ pub(crate) struct Position {
     #[prost(fixed32, tag = "6")]
     #[serde(default)]
     pub(crate) start: u32,
-    /// The search is for the copies of a source that this one has replaced before it had found them.
+    /// The search is also for the copies of a source that this one has replaced before it had found them.
     #[prost(message, optional, tag = "7")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited: Option<InheritedSearch>,

@@ -127,8 +127,12 @@ fn a_source_that_comes_back_while_it_is_retired_goes_on_where_it_was() {
         }
         pair.copier.api.expect("STREAM.PURGE.C", &Value::Null);
         pair.origin.publish(&numbered("O", 3..=4));
+        pair.disconnect();
         pair.copier.restart(libc::SIGKILL);
+        // A source with the same filter that never joins has no position to hand on.
+        update(&mut pair.copier, &[renaming("a")]);
         update(&mut pair.copier, &[external("O", &Value::Null)]);
+        pair.reconnect();
         pair.copier.await_subjects("C", &numbered("O", 3..=4));
         pair.origin.await_messages("O", if retention == "limits" { 4 } else { 0 });
     });

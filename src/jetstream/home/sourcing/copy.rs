@@ -141,16 +141,16 @@ impl SourceHeader {
     }
 
     /// The position that a message with these headers stands for; `None` if it has come from elsewhere.
-    /// `destinations` stand in for those of the source.
-    pub(super) fn read(&self, headers: &[u8], destinations: Option<&str>) -> Option<Position> {
-        let destinations = destinations.unwrap_or(&self.destinations);
+    /// Copies with the `inherited` destinations count too.
+    pub(super) fn read(&self, headers: &[u8], inherited: Option<&str>) -> Option<Position> {
         let mut words = std::str::from_utf8(header_value(headers, "Nats-Stream-Source")?).ok()?.split(' ');
         // nats-server before 2.10 wrote two words.
         let (name, last) = (words.next()?, words.next()?.parse().ok()?);
-        let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(destinations));
+        let way = (words.next().unwrap_or(&self.filters), words.next().unwrap_or(&self.destinations));
         let identity = words.nth(1).filter(|word| is_identity(word.as_bytes())).unwrap_or_default().to_owned();
-        let is_its =
-            (name == self.source || Some(name) == self.stream.as_deref()) && way == (&*self.filters, destinations);
+        let is_its = (name == self.source || Some(name) == self.stream.as_deref())
+            && way.0 == self.filters
+            && (way.1 == self.destinations || Some(way.1) == inherited);
         is_its.then_some(Position { last, identity, ..Position::default() })
     }
 

@@ -26,14 +26,15 @@ pub(super) fn search(
     count: usize,
 ) -> Searched {
     let first = context.store.stream(of).map_or(1, |stream| stream.first_seq());
-    let destinations = noted.inherited.as_ref().map(|inherited| &*inherited.destinations);
-    let mut seq = noted.inherited.as_ref().map_or(upto, |inherited| inherited.upto.min(upto));
+    let mut seq = upto;
     for _ in 0..count {
         if seq < first || seq <= noted.searched.unwrap_or(0) {
             return Searched::Found(Position { searched: None, inherited: None, ..noted.clone() });
         }
+        let inherited =
+            noted.inherited.as_ref().filter(|search| seq <= search.upto).map(|search| &*search.destinations);
         let mut found = None;
-        match context.store.get(of, seq, |message| found = header.read(message.headers, destinations)) {
+        match context.store.get(of, seq, |message| found = header.read(message.headers, inherited)) {
             Ok(Got::Later) => break,
             Ok(Got::Unreadable(ReadError::Device(_))) => return Searched::Unreadable(seq),
             _ => {}

@@ -4,7 +4,8 @@
 //! has deleted its consumers. It begins with that when all sources of the same origin have joined, since any of them may
 //! want what those consumers hold. So may a source of that name under another prefix, which may be the same stream.
 //! Only at a work queue it does not wait for them.
-//! A source that comes back before takes its consumers again, and its position unless it replaces one with the same filters.
+//! A source that comes back before takes its consumers again, and its position unless it replaces one with the same filters
+//! that has a position.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -61,6 +62,8 @@ struct Predecessor {
     key: u64,
     origin: StreamSource,
     position: Position,
+    /// It has neither reached its origin nor taken the place of another, so its position says nothing.
+    is_blank: bool,
 }
 
 impl Predecessor {
@@ -155,7 +158,9 @@ impl Sourcers {
         for key in std::mem::replace(&mut self.keys, keys) {
             let old = &self.by_key[&key].copier;
             if origins.get(&key).is_none_or(|origin| old.origin() != *origin || old.is_barred() != is_barred(origin)) {
-                leaving.push_back(Predecessor { key, origin: old.origin().clone(), position: old.position().clone() });
+                let (origin, position) = (old.origin().clone(), old.position().clone());
+                let is_blank = !old.knows_origin() && position.inherited.is_none();
+                leaving.push_back(Predecessor { key, origin, position, is_blank });
                 self.retire(context, home, key, after);
             }
         }
@@ -178,6 +183,7 @@ impl Sourcers {
             let (last, is_mirror) = (context.draft(home.of).last_seq(), owner.config.mirror.is_some());
             // The predecessor counts even if it is behind: its origin may have been restored, and have given numbers again.
             saved.position = match predecessor.filter(|old| old.origin.filters() == origin.filters()) {
+                Some(old) if old.is_blank && has_come_back => saved.position,
                 Some(old) => old.hand_over(last),
                 None if has_come_back => saved.position,
                 None if begins_anew => Position::default(),
