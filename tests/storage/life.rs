@@ -49,10 +49,13 @@ impl Life {
         Self::open(&dir, options, journal)
     }
 
-    /// One turn, and the acknowledgements that come of it.
+    /// One turn, and the acknowledgements that come of it. Without any, it waits for the next turn.
     pub(crate) fn turn(&mut self) {
         let next = self.engine.turn(&mut self.face).unwrap();
-        let told = self.face.proof.iter().flat_map(|proof| self.waiting.release(proof).collect::<Vec<_>>());
+        let told = self.face.proof.map_or(Vec::new(), |proof| self.waiting.release(&proof).collect());
+        if told.is_empty() {
+            self.engine.wait(next, Some(Duration::from_millis(20))).unwrap();
+        }
         for told in told {
             match told {
                 Told::Stored(name, seq) => {
@@ -62,7 +65,6 @@ impl Life {
                 Told::Purged(below) => self.journal.purged = below,
             }
         }
-        self.engine.wait(next, Some(Duration::from_millis(20))).unwrap();
     }
 
     /// Takes turns until `done`.
