@@ -107,6 +107,7 @@ impl World {
             if !is_sure {
                 expected.surely.clear();
             }
+            expected.surely.retain(|seq| !self.unreadable.contains(&(own, *seq)));
             let is_new = stream.created != Pending::NONE;
             let created = if is_new { flush_of(&face, stream.created) } else { Some(0) };
             stream.created = Pending::NONE;
@@ -133,11 +134,17 @@ impl World {
                     .flatten(),
             );
             let upto = stream.payloads.last_key_value().map_or(0, |(seq, _)| *seq).max(last) + 1;
-            let mut served = BTreeMap::new();
+            let mut kept = BTreeMap::new();
             let mut missing = Vec::new();
             for seq in 1..=upto {
                 let Some((subject, payload)) = self.get(stream.of, seq) else {
                     missing.extend(expected.surely.contains(&seq).then_some(seq));
+                    // Nothing has removed it, and a later read may succeed: an index verifies less than a whole run.
+                    let is_live = self.store.stream(own).is_some_and(|of| of.is_live(seq));
+                    if let Some(stored) = history.get(&seq).filter(|_| is_live && expected.perhaps.contains(&seq)) {
+                        self.unreadable.insert((own, seq));
+                        kept.insert(seq, stored.clone());
+                    }
                     continue;
                 };
                 assert!(
@@ -154,7 +161,7 @@ impl World {
                 let again = Stored { time: 0, subject, headers: 0, payload: payload.len(), expires: None, id: None };
                 let stored = history.get(&seq).unwrap_or(&again);
                 assert!(stored.subject == again.subject, "{}: another subject of {seq}", self.context);
-                served.insert(seq, stored.clone());
+                kept.insert(seq, stored.clone());
             }
             self.turn();
             let is_told = is_damaged || face.notices.iter().chain(&self.face.notices).any(is_damage);
@@ -166,7 +173,7 @@ impl World {
                 let lost = lost.map(|seq| (expected.stored.get(&seq).copied().unwrap_or(0), seq, "is lost"));
                 silent.extend(lost);
             }
-            stream.now.messages = served;
+            stream.now.messages = kept;
             stream.now.last = last;
             stream.payloads.retain(|seq, _| *seq <= last);
             stream.base = stream.now.clone();

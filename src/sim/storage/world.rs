@@ -46,6 +46,8 @@ pub(super) struct World {
     pub(super) is_torn: bool,
     /// Streams that have lost messages.
     pub(super) has_lost: BTreeSet<Incarnation>,
+    /// Messages that could not be read after damage, and that their streams still had.
+    pub(super) unreadable: BTreeSet<(Incarnation, u64)>,
     /// Publishes that were refused for want of space.
     pub(super) refused: u64,
     /// Publishes that were recognised as duplicates, and messages that a consumer got again.
@@ -80,6 +82,7 @@ impl World {
             compresses: seed % 2 == 1,
             is_torn: false,
             has_lost: BTreeSet::new(),
+            unreadable: BTreeSet::new(),
             refused: 0,
             repeated: (0, 0),
             context: format!("seed {seed}"),
