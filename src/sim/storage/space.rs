@@ -346,8 +346,7 @@ fn a_crash_while_an_idle_log_tidies_up_loses_nothing() {
             filler.world.restart(false);
         }
         let bytes = filler.come_to_rest();
-        // One large file may have become the open segment.
-        assert!(bytes <= 24 * MIB, "seed {seed}: {bytes} bytes");
+        assert!(bytes <= 16 * MIB, "seed {seed}: {bytes} bytes");
         filler.world.restart(false);
         assert!((1..=40).all(|seq| filler.world.get(kept, seq).is_some_and(|(_, it)| it == [7; 64 << 10])), "{seed}");
     }

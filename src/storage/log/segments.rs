@@ -248,7 +248,7 @@ impl Segments {
 
     /// Whether spare files are still being exchanged.
     pub(super) fn is_shrinking(&self) -> bool {
-        self.is_preparing() || self.wants_small_file()
+        self.is_preparing() || !self.erasing.is_empty() || self.wants_small_file()
     }
 
     /// A file that holds another segment than this one, or none.

@@ -57,6 +57,9 @@ enum Step {
     Checkpoint(u8),
     /// One is asked for, and so many more may follow.
     AwaitCheckpoint(u8),
+    /// Recycled files are being overwritten and removed. Cleaning looks again after that: while large ones are spare, it
+    /// leaves a large file alone that is half empty.
+    AwaitFiles(u8),
 }
 
 impl Idleness {
@@ -140,7 +143,9 @@ impl Log {
                 self.segments.shrink();
                 Some(Step::Seal)
             }
-            Step::Seal if self.segments.is_shrinking() => return false,
+            Step::Seal | Step::AwaitFiles(_) if self.segments.is_shrinking() => return false,
+            Step::AwaitFiles(left) => Some(Step::Checkpoint(left)),
+            Step::Checkpoint(left) if self.segments.is_shrinking() => Some(Step::AwaitFiles(left)),
             Step::Seal => {
                 if self.is_worth_sealing() {
                     self.seal(now);
