@@ -32,6 +32,18 @@ fn long_text(of: Incarnation, seq: u64) -> Vec<u8> {
     format!("message {seq:06} of stream {:06}.", of.get()).repeat(500).into_bytes()
 }
 
+/// Shrinks to a quarter.
+fn diluted(of: Incarnation, seq: u64) -> Vec<u8> {
+    let mut payload = noise(of, seq);
+    payload[7_500..].fill(0);
+    payload
+}
+
+/// Each second one does not shrink, and the others to nearly nothing.
+fn uneven(of: Incarnation, seq: u64) -> Vec<u8> {
+    if seq.is_multiple_of(2) { noise(of, seq) } else { vec![0; 30_000] }
+}
+
 fn noise(_: Incarnation, seq: u64) -> Vec<u8> {
     let mut payload = vec![0; 30_000];
     fastrand::Rng::with_seed(seq).fill(&mut payload);
@@ -126,6 +138,11 @@ impl Mixed {
     fn live_bytes(&self) -> u64 {
         self.world.store.log().segments().map(|segment| segment.live).sum()
     }
+
+    /// Bytes that are written in the segments in use.
+    fn used_bytes(&self) -> u64 {
+        self.world.store.log().segments().map(|segment| u64::from(segment.end)).sum()
+    }
 }
 
 #[test]
@@ -186,6 +203,41 @@ fn compressed_messages_count_with_their_size_on_disk() {
         mixed.restart(false);
     }
     assert_eq!(mixed.missing(), 0);
+}
+
+/// The limit counts plain bytes, and the log those on disk.
+#[test]
+fn a_compressed_ring_keeps_its_size_and_comes_to_rest() {
+    const RING: u64 = 12 << 20;
+    let mut mixed = Mixed::new(1, 1, 1, diluted);
+    let config = Config { max_bytes: Some(RING), ..Config::default() };
+    mixed.world.store.update_stream(&Clock::at(mixed.world.now), mixed.streams[0], config, b"meta").unwrap();
+    for _ in 0..5 {
+        mixed.fill(200);
+        mixed.come_to_rest();
+        assert!(mixed.used_bytes() < RING * 3 / 4, "{} bytes", mixed.used_bytes());
+    }
+    let written = mixed.world.store.log().written();
+    assert!(written.moved < written.fresh / 2, "{written:?}");
+}
+
+/// What a removal frees is estimated from its plain size: rightly, too high, and too low.
+#[test]
+fn removals_of_compressed_messages_give_space_back() {
+    for (payload, kept) in [(diluted as fn(_, _) -> _, 1), (uneven, 0), (uneven, 1)] {
+        let mut mixed = Mixed::new(1, 1, 1, payload);
+        mixed.fill(360);
+        mixed.come_to_rest();
+        let before = mixed.used_bytes();
+        let (now, of) = (Clock::at(mixed.world.now), mixed.streams[0]);
+        for seq in (1..=360).filter(|seq| seq % 6 != kept) {
+            mixed.world.store.remove(&now, of, seq).unwrap();
+            mixed.removed.insert((of, seq));
+        }
+        mixed.come_to_rest();
+        assert!(mixed.used_bytes() < before * 2 / 3, "{} of {before} bytes", mixed.used_bytes());
+        assert_eq!(mixed.missing(), 0);
+    }
 }
 
 /// The message is in the window, and has not been appended yet.
