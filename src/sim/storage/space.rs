@@ -52,13 +52,17 @@ impl Filler {
 
     /// Publishes 64 KiB to each of these, and lets the disk and the cleaner work for a moment.
     fn publish_large(&mut self, to: impl IntoIterator<Item = (Incarnation, u64)>) {
+        self.send_large(to);
+        self.settle();
+    }
+
+    fn send_large(&mut self, to: impl IntoIterator<Item = (Incarnation, u64)>) {
         for (of, subject) in to {
             let subject = subject.to_string();
             let message = Inbound { subject: subject.as_bytes(), payload: &[7; 64 << 10], ..Default::default() };
             let outcome = self.world.store.publish(&Clock::at(self.world.now), of, &message);
             assert!(outcome.is_ok(), "{outcome:?}: {:?}", self.world.store.log().segments().collect::<Vec<_>>());
         }
-        self.settle();
     }
 
     /// Lets time pass until the store has neither a request nor a timer. Returns the bytes of its files.
@@ -401,4 +405,26 @@ fn files_stay_near_the_quota_while_keys_are_overwritten() {
         assert!(filler.file_bytes() <= QUOTA * 3 / 2, "{} bytes", filler.file_bytes());
     }
     filler.come_to_rest();
+}
+
+/// The publisher has 2 MiB on their way whenever it is let in, as a client has in its socket.
+#[test]
+fn publishers_that_outrun_cleaning_wait_for_it() {
+    const QUOTA: u64 = 24 * MIB;
+    let mut filler = Filler::with_large_segments(1 << 40, 1);
+    filler.world.options.log.quota = QUOTA;
+    filler.world.restart(true);
+    let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
+    let mut rng = fastrand::Rng::with_seed(1);
+    for _ in 0..50 {
+        let is_let_in = (0..2_000).any(|_| {
+            filler.world.step();
+            filler.world.store.has_room()
+        });
+        assert!(is_let_in, "{:?}", filler.world.store.log());
+        filler.send_large([(); 32].map(|()| (keys, rng.u64(..QUOTA * 4 / 5 >> 16))));
+        assert!(filler.file_bytes() <= 2 * QUOTA, "{} bytes", filler.file_bytes());
+    }
+    filler.come_to_rest();
+    assert!(filler.world.store.has_room());
 }

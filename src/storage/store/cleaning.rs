@@ -41,6 +41,8 @@ pub(super) struct Cleaner {
     /// Optional work is put off until then.
     resume_at: Option<Tick>,
     work: Option<Work>,
+    /// Its last step was of a segment that has to be cleaned.
+    is_reclaiming: bool,
     /// Runs whose copies are not flushed yet.
     copies: Vec<(Pending, Incarnation, RangeInclusive<u64>)>,
     survey: Survey,
@@ -98,6 +100,7 @@ impl Cleaner {
             not_before: Tick::MIN,
             resume_at: None,
             work: None,
+            is_reclaiming: false,
             copies: Vec::new(),
             survey: Survey::default(),
             meter: Meter::default(),
@@ -174,6 +177,9 @@ impl Store {
             }
             self.clean_step(now);
         }
+        // Nobody is left waiting for a read that keeps failing.
+        let goes_on = self.stopping == Stopping::No && self.next_retry().is_none();
+        self.log.pace_publishers(now, self.cleaner.is_reclaiming && goes_on);
     }
 
     fn clean_step(&mut self, now: &Clock) {
@@ -181,7 +187,7 @@ impl Store {
         if !self.cleaner.awake || now.tick() < self.cleaner.not_before || self.stopping != Stopping::No {
             return;
         }
-        self.cleaner.resume_at = None;
+        (self.cleaner.resume_at, self.cleaner.is_reclaiming) = (None, false);
         let load = self.cleaner.meter.load(now, &self.log);
         let Some(mut work) = self.next_work(now, load) else { return };
         // Copies take space before they give any back.
@@ -189,6 +195,7 @@ impl Store {
             // Another segment may need less, or nothing at all.
             return;
         }
+        self.cleaner.is_reclaiming = !work.is_optional;
         let bytes = match work.phase {
             Phase::Sample | Phase::Gather => self.gather_runs(&mut work),
             Phase::Append => self.append_runs(now, &mut work),
@@ -239,7 +246,7 @@ impl Store {
 
     fn retire(&mut self, work: &mut Work, load: Load) {
         if !self.is_committed(work.moved) {
-            if load == Load::Idle {
+            if load == Load::Idle || self.log.awaits_cleaning() {
                 // There is no commit to ride along with.
                 self.log.expedite(work.moved);
             }
@@ -253,6 +260,7 @@ impl Store {
         }
         self.leases.revoke(work.segment);
         self.log.retire(work.segment);
+        self.log.note_cleaned(Candidate { segment: work.segment, live: work.live });
         // That takes the disk once more, which a log cannot spare that has to keep up.
         if !work.moved.is_none() && (work.is_optional || load == Load::Idle) {
             self.log.erase_originals(work.segment);

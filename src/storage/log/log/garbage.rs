@@ -12,12 +12,17 @@
 //! A store may stay beyond its quota or nearly full for ever. So until it is full, eager cleaning writes no more than a
 //! multiple of what users write, and ends when they do.
 //!
+//! Publishers can outrun cleaning at any pace. So while the files exceed the quota by a half, and cleaning has a segment
+//! to work on, they write less than it gains, and wait for it.
+//!
 //! A busy log leaves a segment alone whose messages are being removed one after the other, as by the limit of a stream.
 //! It is about to be empty, and copies of its messages would be garbage among new ones for as long as those live.
 
 use super::Log;
 use super::idle::GAIN_BYTES;
-use crate::storage::log::clean::is_retired;
+use crate::base::clock::Clock;
+use crate::storage::log::clean::{Candidate, is_retired};
+use crate::storage::log::format::run::{Kind, Urgency};
 use crate::storage::log::ids::SegmentNo;
 use crate::storage::log::segments::Segment;
 
@@ -43,6 +48,9 @@ const FILES_PER_VOLUME: u64 = 64;
 const CREDIT_PER_BYTE: u64 = 8;
 const CREDIT_MAX: u64 = 64 << 20;
 
+/// Most bytes that publishers may be ahead of cleaning or behind it, which bounds their wait.
+const ALLOWANCE_MAX: i64 = 16 << 20;
+
 /// What the files of the logs take, as of the last turn.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
@@ -52,12 +60,17 @@ pub(super) struct Usage {
     volume: u64,
     /// Bytes that eager cleaning may still write.
     credit: u64,
+    /// Bytes that users may still write while the files are far beyond the quota. Negative when they are ahead of cleaning.
+    allowance: i64,
+    /// Publishers wait for cleaning.
+    awaits_cleaning: bool,
 }
 
 impl Usage {
     /// A commit had so many bytes of users, and so many in all.
     pub(super) fn wrote(&mut self, of_users: u64, all: u64) {
         self.credit = (self.credit + (CREDIT_PER_BYTE + 1) * of_users).saturating_sub(all).min(CREDIT_MAX);
+        self.allowance = (self.allowance - of_users as i64).max(-ALLOWANCE_MAX);
     }
 }
 
@@ -88,10 +101,33 @@ impl Log {
         self.parts(0) > PARTS
     }
 
-    /// Whether cleaning is at work, and the files are a quarter beyond the quota all the same. It empties about one segment
-    /// for each commit, so publishers would outrun it with commits of any size.
-    pub(super) fn lags_behind_quota(&self) -> bool {
-        self.usage.all / 5 > self.options.quota / 4 && !self.retired.is_empty()
+    /// Cleaning has emptied a segment. Users may write three quarters of the gain, so that the files shrink.
+    pub(crate) fn note_cleaned(&mut self, Candidate { segment, live }: Candidate) {
+        let gain = u64::from(self.segment_end(segment).unwrap_or(0)).saturating_sub(live);
+        self.usage.allowance = (self.usage.allowance + (gain / 4 * 3) as i64).min(ALLOWANCE_MAX);
+    }
+
+    /// Decides whether publishers wait for cleaning. They do only while it `is_reclaiming`: nothing else ends their wait.
+    pub(crate) fn pace_publishers(&mut self, now: &Clock, is_reclaiming: bool) {
+        if self.usage.all / 3 <= self.options.quota / 2 {
+            self.usage.allowance = 0;
+        }
+        // A full log refuses them instead.
+        let waits = is_reclaiming && self.usage.allowance < 0 && !self.is_full();
+        if std::mem::replace(&mut self.usage.awaits_cleaning, waits) && !waits {
+            // Whoever waits for room looks again after a flush.
+            self.control(now, None, Kind::Mark, &[], Urgency::Now);
+        }
+    }
+
+    /// Whether publishers wait for cleaning.
+    pub(crate) fn awaits_cleaning(&self) -> bool {
+        self.usage.awaits_cleaning
+    }
+
+    /// Most unflushed bytes that are in proportion to the quota.
+    pub(super) fn unflushed_within_quota(&self) -> usize {
+        usize::try_from(self.options.quota / PARTS_OF_VOLUME).unwrap_or(usize::MAX)
     }
 
     /// Whether so many bytes of retired files are worth hurrying checkpoints for. Those are garbage among the messages

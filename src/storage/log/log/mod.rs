@@ -73,7 +73,7 @@ pub struct Options {
     /// Most bytes that the files of the log may take.
     pub bytes_max: u64,
     /// Bytes that the files of all logs of its file system should stay near. Nothing is refused for it: beyond it the log
-    /// cleans more eagerly.
+    /// cleans more eagerly, and then has publishers wait for that.
     pub quota: u64,
     /// Appended but not flushed: above this [`Log::has_room`] says no.
     pub unflushed_max: usize,
@@ -368,9 +368,9 @@ impl Log {
     /// taken. Where space is short it says no before messages are refused: the flush may bring space back.
     #[must_use]
     pub(crate) fn has_room(&self) -> bool {
-        // The open batch alone is smaller than either, so a commit is coming whenever this says no.
-        let most = if self.lags_behind_quota() { BATCH_BYTES } else { (self.room / 4).max(2 * BATCH_BYTES) };
-        self.unflushed() < self.options.unflushed_max.min(most)
+        // A commit is coming whenever this says no: the open batch alone is smaller, and a wait for cleaning ends with one.
+        let most = (self.room / 4).min(self.unflushed_within_quota()).max(2 * BATCH_BYTES);
+        self.unflushed() < self.options.unflushed_max.min(most) && !self.awaits_cleaning()
     }
 
     pub(crate) fn unflushed(&self) -> usize {
