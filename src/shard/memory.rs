@@ -5,7 +5,7 @@
 //!
 //! | Use | May take | Then |
 //! |---|---|---|
-//! | [`Use::Connections`] | what the next three leave of 7/8, at least 1/8 | from half of that, stall gates and pacing begin earlier; above it the longest queues are cut off |
+//! | [`Use::Connections`] | what the next three leave of 7/8, at least 1/8 | large messages wait to be read beyond a quarter of that (`connection/admission.rs`); from half of it, stall gates and pacing begin earlier; above it the longest queues are cut off |
 //! | [`Use::Unflushed`] | 1/16 | publishers are suspended (`service/backpressure.rs`); refused only if all of the limit is used |
 //! | [`Use::Batches`] | 1/4 | further messages of atomic batches are refused, and batch gets that would wait behind others |
 //! | [`Use::Streams`] | 3/4; down to 1/8 beside much that no figure covers; 7/8 for rings | publishes that add to memory streams are refused |
@@ -142,6 +142,11 @@ impl Budget {
         self.committed().min(self.resident.load(Relaxed)) >= self.limit
     }
 
+    /// Whether publishes that wait for the disk take far more than their share.
+    pub(super) fn is_disk_behind(&self) -> bool {
+        self.used(Use::Unflushed) > self.limit / 8
+    }
+
     pub(crate) fn has_room_for_batches(&self) -> bool {
         self.used(Use::Batches) < self.limit / 4 && !self.is_exhausted()
     }
@@ -161,6 +166,11 @@ impl Budget {
     /// Bytes that all caches may have together.
     pub(crate) fn room_for_caches(&self) -> usize {
         self.target().saturating_sub(self.committed() + self.unaccounted.load(Relaxed)).max(self.limit / 16)
+    }
+
+    /// Bytes that all large messages which have arrived in part may reserve.
+    pub(super) fn room_for_input(&self) -> usize {
+        self.room_for_connections() / 4
     }
 
     fn room_for_connections(&self) -> usize {

@@ -83,6 +83,7 @@ use foldhash::fast::RandomState;
 
 pub use turn::Next;
 
+use self::connection::admission::Admission;
 use self::connection::buffers::Buffers;
 use self::connection::conn::{Conn, Sub};
 use self::connection::timers::Timers;
@@ -346,6 +347,7 @@ pub struct Shard {
     /// What clients are told of those.
     cluster: Arc<ClusterNotice>,
     local: Local,
+    admission: Admission,
     /// Connections that may have something to read or room to write.
     ready: Vec<ConnSlot>,
     /// Empty between turns: the list that is worked off while the next one fills.
@@ -423,6 +425,7 @@ impl Shard {
             siblings,
             accounts,
             neighbours: Neighbours::default(),
+            admission: Admission::default(),
             cluster: Arc::default(),
             local,
             ready: Vec::new(),

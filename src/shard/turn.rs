@@ -97,7 +97,8 @@ impl Shard {
 
     fn next_deadline(&self) -> Option<u64> {
         let trim = self.keeps_buffers().then_some(self.busy_at + TRIM_AFTER);
-        [self.timers.next(), trim, self.service_due_at(), self.replies_due_at()].into_iter().flatten().min()
+        let admission = self.admission.deadline();
+        [self.timers.next(), trim, admission, self.service_due_at(), self.replies_due_at()].into_iter().flatten().min()
     }
 
     /// Whether there may be buffers for reuse. Timers write too, without making the shard busy.
@@ -363,6 +364,9 @@ impl Shard {
                     self.timer_fired(io, slot, timer);
                 }
             }
+        }
+        if self.admission.deadline().is_some_and(|at| at <= self.now) {
+            self.tend_admission(io);
         }
         self.forget_old_replies();
         if self.keeps_buffers() && self.now >= self.busy_at + TRIM_AFTER {

@@ -193,15 +193,39 @@ fn publishes_that_free_as_much_as_they_add_are_taken_beyond_the_share() {
 }
 
 #[test]
-fn publishers_in_the_middle_of_large_messages_are_no_slow_consumers() {
+fn publishers_in_the_middle_of_large_messages_wait_for_each_other() {
+    const PUBLISHERS: u64 = 70;
     let (server, _, _config) = start(&[]);
-    let mut publishers: Vec<_> = (0..70).map(|_| server.client()).collect();
-    let most = format!("PUB a 1000000\r\n{}", "x".repeat(999_999));
-    publishers.iter_mut().for_each(|publisher| publisher.send(&most));
-    wait_until("all of that has arrived", PATIENCE, || used(&server, "connections") > LIMIT);
-    for publisher in &mut publishers {
-        publisher.send("x\r\n");
-        publisher.fence();
-    }
-    assert_eq!(server.get_json("/varz")["slow_consumers"], 0);
+    let most = &format!("PUB a 1000000\r\n{}", "x".repeat(999_999));
+    let may_finish = &std::sync::RwLock::new(());
+    std::thread::scope(|scope| {
+        let _not_yet = may_finish.write();
+        for mut publisher in (0..PUBLISHERS).map(|_| server.client()) {
+            scope.spawn(move || {
+                publisher.send(most);
+                drop(may_finish.read());
+                publisher.send("x\r\n");
+                publisher.fence();
+            });
+        }
+        let waiting = || server.get_json("/varz")["stalled_clients"].as_u64().expect("a figure");
+        wait_until("those wait that do not fit", PATIENCE, || waiting() >= PUBLISHERS - LIMIT / 4 / MIB);
+        assert!(used(&server, "connections") < LIMIT / 3);
+    });
+    let varz = server.get_json("/varz");
+    assert_eq!((&varz["in_msgs"], &varz["slow_consumers"]), (&json!(PUBLISHERS), &json!(0)));
+}
+
+#[test]
+fn a_publisher_that_stops_in_a_message_is_closed_when_another_waits_for_it() {
+    let config = Config::new("write_deadline: 1s, max_payload: 16MB, leat { memory_limit: 64MB }");
+    let server = config.server().shards(1).monitor().start();
+    let (mut stuck, mut gone, mut other) = (server.client().ignoring_pings(), server.client(), server.client());
+    stuck.send("PUB a 16000000\r\nx");
+    wait_until("it has begun", PATIENCE, || used(&server, "connections") > 0);
+    gone.send("PUB a 100000\r\nx");
+    drop(gone);
+    other.publish("a", vec![b'x'; 100_000]);
+    other.fence();
+    assert!(String::from_utf8_lossy(&stuck.read_to_end()).contains("-ERR 'Stale Connection'"));
 }

@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | `stage` is `Undecided` | stops | | with the verdict about the login (`finish_logins`) |
 //! | `held` | stops | stops | when the spill lists that hold its messages are empty (`settle`) |
-//! | `suspensions` | stops | | when each service that has asked for it has room again (`Signal::Resume`) |
+//! | `suspensions` | stops | | when each service that has asked for it has room again (`Signal::Resume`), and its large message is admitted (`admission.rs`) |
 //! | `stall` | stops for this turn | | with the turn, which makes a pause of it (`pause_stalled`) |
 //! | `stalled_until` | stops | | at that time (`Timer::StallEnd`) |
 //! | `gated_until` | 16 KiB a millisecond | | at that time |
@@ -26,6 +26,7 @@ use bytes::BytesMut;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
+use super::admission::Reservation;
 use super::outbound::Outbound;
 use super::pacing::Lag;
 use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence};
@@ -180,7 +181,7 @@ pub(crate) struct Conn {
     pub(crate) fed: SiblingMask,
     /// Siblings whose spill list holds something of this connection: not read.
     pub(crate) held: SiblingMask,
-    /// How often services have asked that it is not read.
+    /// For how many reasons it is not read: services that have asked for it, a large message that waits for room.
     pub(crate) suspensions: u32,
     /// Milliseconds that the stall gates of its subscribers ask it to wait, gathered during one read.
     pub(crate) stall: u8,
@@ -193,6 +194,7 @@ pub(crate) struct Conn {
     /// The next read is likely to begin a large message.
     pub(crate) expects_block: bool,
     pub(crate) input: Input,
+    pub(crate) reservation: Reservation,
     pub(crate) out: Outbound,
     /// Bytes of `input` and `out` that count against the memory budget.
     pub(crate) charged: usize,
@@ -253,6 +255,7 @@ impl Conn {
             read_bytes: u32::MAX,
             expects_block: false,
             input: Input::Empty,
+            reservation: Reservation::default(),
             out: Outbound::default(),
             charged: 0,
             lag: Lag::default(),

@@ -23,7 +23,7 @@ const READ_BYTES: usize = 64 << 10;
 const BLOCK_READ_BYTES: usize = 256 << 10;
 /// A command of more bytes than this gets a block of its own when it does not arrive at once.
 const BLOCK_BYTES_MIN: usize = if cfg!(test) { 256 } else { 16 << 10 };
-/// First read of a connection whose last message was large: enough for the line, little to copy.
+/// First read of what is likely to be a large message: enough for the line, little to copy and to keep.
 const LINE_READ_BYTES: usize = if cfg!(test) { 64 } else { 4 << 10 };
 /// Largest block kept for reuse.
 const SPARE_BLOCK_BYTES_MAX: usize = 1 << 20;
@@ -124,7 +124,8 @@ impl Shard {
     /// Reads into the shard's buffer behind the bytes kept from last time. `true` if there may be more to read.
     fn read<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut kept: Vec<u8>) -> bool {
         let conn = &mut self.local.conns[slot];
-        let wish = if conn.expects_block { LINE_READ_BYTES } else { READ_BYTES.min(conn.read_bytes as usize) };
+        let is_short = conn.expects_block || self.admission.is_crowded() && conn.neighbour.is_none();
+        let wish = if is_short { LINE_READ_BYTES } else { READ_BYTES.min(conn.read_bytes as usize) };
         let mut buffer = std::mem::take(&mut self.read_buffer);
         let room = kept.len() + wish;
         if buffer.len() < room {
@@ -198,6 +199,7 @@ impl Shard {
             }
             return more;
         }
+        self.release_input(slot);
         block.truncate(want);
         let whole = block.freeze();
         self.run_shared(io, slot, &whole);
@@ -396,10 +398,11 @@ impl Shard {
                 _ => None,
             }
         };
-        conn.input = match missing {
+        self.local.conns[slot].input = match missing {
             Some(More::Payload { command_bytes, .. }) if command_bytes > BLOCK_BYTES_MIN => {
                 conn.expects_block = true;
-                let mut block = self.spare_block.take().unwrap_or_default();
+                let is_admitted = self.reserve_input(slot, command_bytes);
+                let mut block = self.spare_block.take_if(|_| is_admitted).unwrap_or_default();
                 if block.len() < rest.len() {
                     block.resize(rest.len(), 0);
                 }

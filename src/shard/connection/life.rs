@@ -280,6 +280,7 @@ impl Shard {
             conn.dirty = true;
             self.local.dirty.push(slot);
         }
+        self.release_input(slot);
         self.local.check_lag(slot);
         self.local.charge(slot);
         self.remove_all_subs(slot);

@@ -5,8 +5,8 @@
 //! Output to a connection waits in its outbound buffer: chunks from the shard's pool, and references to large bodies
 //! that all receivers share. A connection with nothing to write owns no buffer. What bounds it:
 //!
-//! - What it has asked of a service, as with pull requests and gets, is sent at the pace at which it reads
-//!   (`pacing.rs`).
+//! - What it has asked of a service, as with pull requests, batch gets and push consumers, is sent at the pace at which
+//!   it reads (`pacing.rs`).
 //! - Above three quarters of `max_pending` the *stall gate* rises: publishers that feed this connection, on whichever
 //!   shard, are paused for some milliseconds and then read little by little until the gate is down. (With
 //!   `--no_fast_producer_stall` the message is dropped for this subscriber instead.)
@@ -15,6 +15,7 @@
 //! - All connections together keep to the budget of the process ([`crate::shard::memory`]).
 //! - Where one read causes much output, as in a large fan-out, the next reads of that connection are made smaller.
 
+pub(crate) mod admission;
 pub(crate) mod buffers;
 pub(crate) mod commands;
 pub(crate) mod conn;

@@ -1,0 +1,153 @@
+//! Bounds the sum of the large messages that have arrived in part.
+//!
+//! A client *reserves* the size of such a message before the rest of it is read. Where the shard has no room for that,
+//! the client is suspended, and the rest stays in its socket until those ahead of it have finished. One message is
+//! always admitted, whatever its size. Other servers reserve nothing: they carry the traffic of many clients.
+//!
+//! A log suspends a publisher only when its message has come, so very many publishers would add one each. Large
+//! messages therefore also wait while far too much is unflushed; not beyond the write deadline, as a disk may fail.
+
+use std::collections::VecDeque;
+
+use super::conn::{Conn, Input};
+use crate::shard::Shard;
+use crate::shard::io::Io;
+use crate::shard::slots::ConnSlot;
+use crate::wire::errors::CloseReason;
+
+/// More clients than this that wait are a crowd.
+const CROWD: usize = 64;
+/// Looks for stuck clients in the time of one write deadline.
+const CHECKS_PER_DEADLINE: u64 = 10;
+/// Time between looks whether the disk has caught up, nanoseconds.
+const RETRY_NS: u64 = 2_000_000;
+
+/// The large messages that one shard is reading, and those that wait.
+#[derive(Debug, Default)]
+pub(crate) struct Admission {
+    /// The sum of all reservations.
+    reserved: usize,
+    /// Connections with their ids, oldest first. Some may have been closed.
+    waiting: VecDeque<(ConnSlot, u64)>,
+    /// When to look for stuck clients, nanoseconds; `None` while nobody waits.
+    check_at: Option<u64>,
+    /// When to look again whether the first one still has to wait for the disk.
+    retry_at: Option<u64>,
+}
+
+/// What a connection has of that.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reservation {
+    /// Zero while it waits, or reads no large message.
+    bytes: usize,
+    /// When the message began, nanoseconds.
+    since: u64,
+}
+
+impl Admission {
+    /// Whether so many wait that it matters how much each has been read before.
+    #[inline]
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.waiting.len() > CROWD
+    }
+
+    /// When [`Shard::tend_admission`] has something to do.
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        self.retry_at.or(self.check_at)
+    }
+
+    /// Makes a reservation if it fits into `room`.
+    fn admit(&mut self, conn: &mut Conn, bytes: usize, room: usize) -> bool {
+        let fits = self.reserved == 0 || self.reserved + bytes <= room;
+        if fits {
+            conn.reservation.bytes = bytes;
+            self.reserved += bytes;
+        }
+        fits
+    }
+}
+
+impl Shard {
+    /// A connection has begun a message of so many bytes. Returns `false` if it is suspended for want of room.
+    pub(super) fn reserve_input(&mut self, slot: ConnSlot, bytes: usize) -> bool {
+        let (room, awaits_disk) = (self.room_for_input(), self.config.budget.is_disk_behind());
+        let (admission, conn) = (&mut self.admission, &mut self.local.conns[slot]);
+        conn.reservation.since = self.now;
+        let is_next = admission.waiting.is_empty() && !awaits_disk;
+        if conn.neighbour.is_some() || is_next && admission.admit(conn, bytes, room) {
+            return true;
+        }
+        conn.suspensions += 1;
+        self.local.counters.stalled_clients += 1;
+        admission.waiting.push_back((slot, conn.cid));
+        admission.check_at.get_or_insert(self.now + self.config.write_deadline / CHECKS_PER_DEADLINE);
+        if awaits_disk {
+            admission.retry_at.get_or_insert(self.now + RETRY_NS);
+        }
+        false
+    }
+
+    /// A connection has finished its message, or is being closed.
+    pub(super) fn release_input(&mut self, slot: ConnSlot) {
+        let Some(conn) = self.local.conns.get_mut(slot) else { return };
+        self.admission.reserved -= std::mem::take(&mut conn.reservation.bytes);
+        self.admit_waiting();
+    }
+
+    /// Lets those that wait go on, as far as there is room.
+    fn admit_waiting(&mut self) {
+        self.admission.retry_at = None;
+        while let Some(&(slot, cid)) = self.admission.waiting.front() {
+            let room = self.room_for_input();
+            if let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid)
+                && let Input::Block { want, .. } = conn.input
+            {
+                if self.config.budget.is_disk_behind() && self.now - conn.reservation.since < self.config.write_deadline
+                {
+                    self.admission.retry_at = Some(self.now + RETRY_NS);
+                    return;
+                }
+                if !self.admission.admit(conn, want, room) {
+                    return;
+                }
+                conn.suspensions -= 1;
+                conn.last_input = self.now;
+                self.make_ready(slot);
+            }
+            self.admission.waiting.pop_front();
+        }
+        self.admission.check_at = None;
+    }
+
+    fn room_for_input(&self) -> usize {
+        self.config.budget.room_for_input() / usize::from(self.config.shards)
+    }
+
+    /// Does what is due while clients wait.
+    pub(crate) fn tend_admission<I: Io>(&mut self, io: &mut I) {
+        if self.admission.check_at.is_some_and(|at| at <= self.now) {
+            self.close_stuck_senders(io);
+        }
+        self.admit_waiting();
+    }
+
+    /// Closes the clients that others wait for in vain: their message is older than the write deadline, and they have
+    /// stopped sending it.
+    fn close_stuck_senders<I: Io>(&mut self, io: &mut I) {
+        let (now, deadline) = (self.now, self.config.write_deadline);
+        let interval = deadline / CHECKS_PER_DEADLINE;
+        self.admission.check_at = Some(now + interval);
+        let is_stuck = |conn: &Conn| {
+            let is_unread = conn.ready || conn.suspensions != 0 || !conn.held.is_empty() || conn.stalled_until != 0;
+            let Reservation { bytes, since } = conn.reservation;
+            bytes != 0 && !is_unread && now - since >= deadline && now - conn.last_input >= interval
+        };
+        let stuck = self.local.conns.iter().filter(|(_, conn)| is_stuck(conn));
+        for slot in stuck.map(|(slot, _)| slot).collect::<Vec<_>>() {
+            let label = self.local.conns[slot].label();
+            tracing::warn!("{label} - Stopped in the middle of a message while others wait for memory");
+            self.local.counters.stale_connections += 1;
+            self.close(io, slot, CloseReason::StaleConnection);
+        }
+    }
+}
