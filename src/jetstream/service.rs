@@ -464,7 +464,7 @@ impl JetStream {
             Call::StreamInfo(stream) => home.asked_for_info(context, asker, stream, payload),
             Call::PurgeStream(stream) => home.asked_to_purge(context, asker, stream, payload),
             Call::SnapshotStream(stream) => home.asked_for_snapshot(context, asker, stream, payload),
-            Call::GetMessage(stream) => home.asked_for_message(context, asker, stream, payload),
+            Call::GetMessage(stream) => home.asked_for_message(context, source.cid, asker, stream, payload),
             Call::DeleteMessage(stream) => home.asked_to_delete(context, &asker, stream, payload),
             Call::DirectGet { stream, subject: of } => match home.direct_stream(account, stream, false) {
                 Some(stream) => home.asked_directly(context, source.cid, asker, stream, of, payload),

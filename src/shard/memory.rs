@@ -168,6 +168,11 @@ impl Budget {
         self.target().saturating_sub(self.committed() + self.unaccounted.load(Relaxed)).max(self.limit / 16)
     }
 
+    /// Whether connections can take `bytes` more without getting short of memory.
+    pub(crate) fn has_room_for_output(&self, bytes: usize) -> bool {
+        self.used(Use::Connections) + bytes <= self.room_for_connections() / 2
+    }
+
     /// Bytes that all large messages which have arrived in part may reserve.
     pub(super) fn room_for_input(&self) -> usize {
         self.room_for_connections() / 4

@@ -19,6 +19,8 @@ use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 /// A request for a message.
 #[derive(Debug)]
 pub(super) struct Get {
+    /// Id of the connection that it has come from.
+    client: u64,
     asker: Asker,
     of: Incarnation,
     which: Which,
@@ -77,6 +79,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_message(
         &mut self,
         context: &mut Context<'_>,
+        client: u64,
         asker: Asker,
         stream: &str,
         body: &[u8],
@@ -92,7 +95,7 @@ impl Home {
                     (Some(_), None) => errors::BAD_REQUEST,
                     (Some(of), Some(which)) => {
                         let form = Form::Json { without_headers: request.no_hdr };
-                        return self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
+                        return self.get(context, Get { client, barrier: Barrier::default(), asker, of, which, form });
                     }
                 }
             }
@@ -142,11 +145,14 @@ impl Home {
         };
         let Some(which) = which else { return say(context.out, "408 Bad Request") };
         let form = Form::Direct { without_headers: request.no_hdr };
-        self.get(context, Get { barrier: Barrier::default(), asker, of, which, form });
+        self.get(context, Get { client, barrier: Barrier::default(), asker, of, which, form });
     }
 
     /// Looks for a message, and answers if nothing has to be read for that.
     pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
+        if self.leader.pacing.refuses_get(get.client, context.out.bytes(), &context.server.budget) {
+            return self.refuse_get(context, &get, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
+        }
         let store = &mut context.store;
         if !store.is_current(get.of, &mut get.barrier) {
             return self.leader.tasks.push(Task::Get(get));
@@ -194,18 +200,18 @@ impl Home {
     }
 
     fn read_failed(&mut self, context: &mut Context<'_>, get: &Get, error: ReadError) {
-        match get.form {
-            Form::Json { .. } => self.leader.answers.refuse(context, &get.asker, &error.into()),
-            Form::Direct { .. } => status(context.out, get.asker.account, &get.asker.reply, &status_of(error), ""),
-        }
+        self.refuse_get(context, get, &error.into(), &status_of(error));
     }
 
     fn got_nothing(&mut self, context: &mut Context<'_>, get: &Get) {
+        self.refuse_get(context, get, &errors::NO_MESSAGE, "404 Message Not Found");
+    }
+
+    /// Answers with `error`, or a direct get with the status `line`.
+    fn refuse_get(&mut self, context: &mut Context<'_>, get: &Get, error: &ApiError, line: &str) {
         match get.form {
-            Form::Json { .. } => self.leader.answers.refuse(context, &get.asker, &errors::NO_MESSAGE),
-            Form::Direct { .. } => {
-                status(context.out, get.asker.account, &get.asker.reply, "404 Message Not Found", "");
-            }
+            Form::Json { .. } => self.leader.answers.refuse(context, &get.asker, error),
+            Form::Direct { .. } => status(context.out, get.asker.account, &get.asker.reply, line, ""),
         }
     }
 

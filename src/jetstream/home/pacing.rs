@@ -4,15 +4,20 @@
 //! consumers pass over its pull requests. Batch gets also wait when those of one turn have sent enough; clients then
 //! take turns. A client is named by the id of the connection that its request has come from.
 //!
-//! Gets of single messages are not paced: they must not see what their client writes after them.
+//! A push consumer waits as a whole while a connection that gets its messages is behind, and so does a consumer whose
+//! replies leave by a gateway.
+//!
+//! Gets of single messages are not paced: they must not see what their client writes after them. Where their answers
+//! pile up beyond the budget, they are refused.
 
 use std::collections::{HashMap, VecDeque};
 
 use foldhash::fast::RandomState;
 
 use super::batches::Batch;
-use super::{Context, Home, Task};
-use crate::shard::service::{LagState, Surroundings};
+use super::{Context, Home, Leader, Task};
+use crate::shard::memory::Budget;
+use crate::shard::service::{LagState, Surroundings, TURN_BYTES};
 use crate::storage::consumer::RequestId;
 use crate::storage::store::ConsumerKey;
 
@@ -22,9 +27,9 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Who waits for what in one home.
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
-    /// The clients that are behind, each with the consumers that pass over its requests.
+    /// The clients that are behind, each with the consumers that pass over its requests or wait for it.
     behind: HashMap<u64, Vec<ConsumerKey>, RandomState>,
-    /// Consumers that have yet to learn which of their requests to pass over.
+    /// Consumers that have yet to learn which of their requests to pass over, or that they may go on.
     outdated: Vec<ConsumerKey>,
     queues: HashMap<u64, Queue, RandomState>,
     /// What all queues take.
@@ -45,12 +50,17 @@ struct Queue {
     is_scheduled: bool,
 }
 
+/// The connections that are known to get the messages of a consumer, because they have fallen behind with them.
+#[derive(Debug, Default)]
+pub(super) struct Receivers {
+    clients: Vec<u64>,
+    /// The consumer is listed in [`Pacing::behind`] for one of them.
+    waits: bool,
+}
+
 impl Pacing {
-    fn set_lag(&mut self, client: u64, lag: LagState) {
-        if lag == LagState::Behind {
-            self.behind.entry(client).or_default();
-            return;
-        }
+    /// A client has caught up, or gone.
+    fn end_lag(&mut self, client: u64, lag: LagState) {
         self.outdated.extend(self.behind.remove(&client).into_iter().flatten());
         if lag == LagState::Closed {
             self.bytes -= self.queues.remove(&client).map_or(0, |queue| queue.bytes);
@@ -71,6 +81,26 @@ impl Pacing {
         }
         self.outdated.push(consumer);
         true
+    }
+
+    /// Whether a consumer delivers nothing now. If so, it is woken when its receiver has caught up.
+    #[inline]
+    pub(super) fn holds(&mut self, receivers: &mut Receivers, consumer: ConsumerKey) -> bool {
+        for client in &receivers.clients {
+            if let Some(consumers) = self.behind.get_mut(client) {
+                if !std::mem::replace(&mut receivers.waits, true) {
+                    consumers.push(consumer);
+                }
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether a get of this client is refused, with `out_bytes` of this turn's answers yet to be sent.
+    #[inline]
+    pub(super) fn refuses_get(&self, client: u64, out_bytes: usize, budget: &Budget) -> bool {
+        (out_bytes > TURN_BYTES || self.behind.contains_key(&client)) && !budget.has_room_for_output(out_bytes)
     }
 
     /// Whether there is something to do in the next turn.
@@ -100,7 +130,17 @@ impl Pacing {
 
 impl Home {
     pub(in crate::jetstream) fn set_lag(&mut self, client: u64, lag: LagState) {
-        self.leader.pacing.set_lag(client, lag);
+        let Leader { pacing, flows, .. } = &mut self.leader;
+        match lag {
+            LagState::Behind => _ = pacing.behind.entry(client).or_default(),
+            LagState::Receives(flow) => {
+                let Some(entry) = flows.get(&flow).and_then(|key| self.consumers.get_mut(key)) else { return };
+                let clients = &mut entry.receivers.clients;
+                clients.retain(|known| *known != client && pacing.behind.contains_key(known));
+                clients.push(client);
+            }
+            LagState::CaughtUp | LagState::Closed => pacing.end_lag(client, lag),
+        }
     }
 
     /// Takes a batch get whose messages are held, and sends what may be sent now.
@@ -123,7 +163,8 @@ impl Home {
     pub(super) fn pace(&mut self, context: &mut Context<'_>) {
         let Pacing { behind, outdated, .. } = &mut self.leader.pacing;
         for key in outdated.drain(..) {
-            let Some(entry) = self.consumers.get(&key) else { continue };
+            let Some(entry) = self.consumers.get_mut(&key) else { continue };
+            entry.receivers.waits = false;
             for inbox in entry.requests.values() {
                 if let Some(consumers) = behind.get_mut(&inbox.client).filter(|consumers| !consumers.contains(&key)) {
                     consumers.push(key);

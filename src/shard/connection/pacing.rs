@@ -3,13 +3,18 @@
 //! A connection *falls behind* when a reply of a service finds more than [`PACE_BYTES`] queued for it. That service is
 //! told, and keeps back what the connection has asked for. The connection has *caught up* when its socket has taken
 //! most of what was queued then. What is queued later does not count, so that other traffic cannot starve the replies.
+//!
+//! A service knows who has asked, but not who receives what nobody has asked for, nor by which gateway a reply leaves.
+//! For such messages it is also told their flow.
 
 use super::conn::Conn;
+use crate::base::subject::has_wildcard;
 use crate::shard::Local;
 use crate::shard::links::masks::ShardMask;
 use crate::shard::service::signals::{Signal, Signals};
 use crate::shard::service::{Purpose, Source};
 use crate::shard::slots::ConnSlot;
+use crate::shard::snapshot::ConnKind;
 
 /// Enough to keep a socket busy until the service has heard that more is wanted.
 const PACE_BYTES: usize = 1 << 20;
@@ -36,14 +41,24 @@ impl Conn {
         self.lag.ever_told != ShardMask::default() && self.out.pending() <= 4 * PACE_BYTES
     }
 
-    /// A message from `origin` has found more than `pace_bytes` queued.
+    /// A message from `origin` has found more than `pace_bytes` queued. A client gets it by a subscription to `pattern`.
     #[cold]
-    pub(crate) fn fall_behind(&mut self, origin: Source, pace_bytes: usize, signals: &mut Signals) {
+    pub(crate) fn fall_behind(&mut self, origin: Source, pattern: &[u8], pace_bytes: usize, signals: &mut Signals) {
+        let paces_flow = match origin.purpose() {
+            Some(Purpose::Reply) => origin.cid != 0 && self.role() == ConnKind::Gateway,
+            // A wildcard subscriber only looks on, and must not hold up the client that the flow is for.
+            Some(Purpose::Publication) if origin.cid != 0 && !has_wildcard(pattern) => true,
+            _ => return,
+        };
         let told = self.lag.told.with(origin.shard);
-        if origin.purpose() == Some(Purpose::Reply) && told != self.lag.told {
+        if told != self.lag.told {
             let goal = self.written + self.out.pending().saturating_sub(pace_bytes / 2) as u64;
             self.lag = Lag { told, ever_told: self.lag.ever_told.with(origin.shard), goal };
             signals.push((origin.shard, Signal::Behind(self.cid)));
+        }
+        let signal = (origin.shard, Signal::Receives { cid: self.cid, flow: origin.cid });
+        if paces_flow && signals.last() != Some(&signal) {
+            signals.push(signal);
         }
     }
 }

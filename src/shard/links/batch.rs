@@ -388,8 +388,9 @@ impl Batch {
     }
 
     pub(crate) fn push_signal(&mut self, signal: Signal) {
-        let (kind, conn, cid) = signal.encode();
+        let (kind, conn, cid, flow) = signal.encode();
         Header::without_account(6, kind, Origin { shard: 0, conn, cid }).write(&mut self.bytes);
+        self.bytes.extend_from_slice(&flow.to_le_bytes());
     }
 
     /// Adds that a request found no taker here, which may have others elsewhere.
@@ -498,7 +499,7 @@ impl<'a> Iterator for Items<'a> {
             5 => {
                 BatchItem::Relay { origin, said: self.blocks.next().expect("a block was pushed with each shared item") }
             }
-            6 => BatchItem::Signal(Signal::decode(header.flags, origin.conn, origin.cid)),
+            6 => BatchItem::Signal(Signal::decode(header.flags, origin.conn, origin.cid, number(self.take(8)))),
             _ => BatchItem::Refusal { share: Share::read(self.take(SHARE_BYTES)) },
         })
     }

@@ -519,7 +519,7 @@ impl Local {
         }
         let pending = conn.out.pending();
         if pending > self.pace_bytes {
-            conn.fall_behind(publisher.origin, self.pace_bytes, &mut self.signals);
+            conn.fall_behind(publisher.origin, &sub.subject, self.pace_bytes, &mut self.signals);
             if pending > self.gate_bytes {
                 if self.drops_at_gate {
                     return false;
@@ -569,7 +569,7 @@ impl Local {
         if pending <= self.pace_bytes {
             return;
         }
-        self.conns[slot].fall_behind(publisher.origin, self.pace_bytes, &mut self.signals);
+        self.conns[slot].fall_behind(publisher.origin, b"", self.pace_bytes, &mut self.signals);
         if pending > self.gate_bytes && !self.drops_at_gate {
             slow_down(&mut self.stalls, publisher, pending >= self.pending_max);
         }

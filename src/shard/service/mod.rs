@@ -180,7 +180,9 @@ pub trait Interest {
 pub enum LagState {
     /// What it has asked for should wait.
     Behind,
-    /// That may go on.
+    /// It is behind, and gets the messages of this [flow](Letter::flow): they should wait too.
+    Receives(u64),
+    /// What has waited may go on.
     CaughtUp,
     /// It was behind at some time, and will read nothing more.
     Closed,

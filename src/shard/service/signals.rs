@@ -9,7 +9,9 @@ use crate::shard::slots::ConnSlot;
 pub(crate) enum Signal {
     /// To a service: keep back what this connection has asked for (`shard/connection/pacing.rs`).
     Behind(u64),
-    /// To a service: go on with that.
+    /// To a service: this connection, which is behind, gets the messages of this flow.
+    Receives { cid: u64, flow: u64 },
+    /// To a service: go on with what was kept back.
     CaughtUp(u64),
     /// To a service: forget it.
     Closed(u64),
@@ -25,19 +27,20 @@ pub(crate) enum Signal {
 pub(crate) type Signals = Vec<(u16, Signal)>;
 
 impl Signal {
-    /// Its kind, and the slot and the id of its connection, as a batch has them.
-    pub(crate) fn encode(self) -> (u8, ConnSlot, u64) {
+    /// Its kind, the slot and the id of its connection, and its flow, as a batch has them.
+    pub(crate) fn encode(self) -> (u8, ConnSlot, u64, u64) {
         match self {
-            Self::Behind(cid) => (0, ConnSlot::SERVICE, cid),
-            Self::CaughtUp(cid) => (1, ConnSlot::SERVICE, cid),
-            Self::Suspend(slot, cid) => (2, slot, cid),
-            Self::Resume(slot, cid) => (3, slot, cid),
-            Self::Pressure => (4, ConnSlot::SERVICE, 0),
-            Self::Closed(cid) => (5, ConnSlot::SERVICE, cid),
+            Self::Behind(cid) => (0, ConnSlot::SERVICE, cid, 0),
+            Self::CaughtUp(cid) => (1, ConnSlot::SERVICE, cid, 0),
+            Self::Suspend(slot, cid) => (2, slot, cid, 0),
+            Self::Resume(slot, cid) => (3, slot, cid, 0),
+            Self::Pressure => (4, ConnSlot::SERVICE, 0, 0),
+            Self::Closed(cid) => (5, ConnSlot::SERVICE, cid, 0),
+            Self::Receives { cid, flow } => (6, ConnSlot::SERVICE, cid, flow),
         }
     }
 
-    pub(crate) fn decode(kind: u8, slot: ConnSlot, cid: u64) -> Self {
+    pub(crate) fn decode(kind: u8, slot: ConnSlot, cid: u64, flow: u64) -> Self {
         match kind {
             0 => Self::Behind(cid),
             1 => Self::CaughtUp(cid),
@@ -45,6 +48,7 @@ impl Signal {
             3 => Self::Resume(slot, cid),
             4 => Self::Pressure,
             5 => Self::Closed(cid),
+            6 => Self::Receives { cid, flow },
             _ => unreachable!("no signal is of kind {kind}"),
         }
     }
@@ -83,6 +87,7 @@ impl Shard {
             // The system account replies too, and is not paced.
             _ if !self.local.hosts_service => {}
             Signal::Behind(cid) => self.local.intake.push_lag(cid, LagState::Behind),
+            Signal::Receives { cid, flow } => self.local.intake.push_lag(cid, LagState::Receives(flow)),
             Signal::CaughtUp(cid) => self.local.intake.push_lag(cid, LagState::CaughtUp),
             Signal::Closed(cid) => self.local.intake.push_lag(cid, LagState::Closed),
             Signal::Pressure => self.local.intake.push_turn(),

@@ -55,7 +55,7 @@ impl Outlet<'_> {
         let turn = self.home.leader.turn;
         let Some(entry) = self.home.consumers.get_mut(&consumer) else { return Takes::Later };
         entry.held_until.take_if(|until| *until <= self.now.tick());
-        if entry.held_until.is_some() {
+        if entry.held_until.is_some() || self.home.leader.pacing.holds(&mut entry.receivers, consumer) {
             return Takes::Later;
         }
         match to {

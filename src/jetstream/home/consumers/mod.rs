@@ -32,6 +32,7 @@ use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageR
 use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::{Applied, Operation, Outcome};
+use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::shard::service::Letter;
@@ -60,6 +61,7 @@ pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) flow: u64,
     /// Its receiver has much waiting: nothing is sent before.
     pub(super) held_until: Option<Tick>,
+    pub(super) receivers: Receivers,
     /// Where messages go that nobody asks for.
     pub(super) push: Option<Box<Push>>,
     /// Who has asked for messages, by the engine's number.
@@ -101,6 +103,7 @@ impl ConsumerEntry {
             ack_head: format!("$JS.ACK.{}.{name}.", stream.name).into_bytes().into(),
             flow,
             held_until: None,
+            receivers: Receivers::default(),
             push,
             requests: BTreeMap::new(),
             pin: None,
