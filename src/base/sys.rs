@@ -295,6 +295,13 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     Some(statm.split_ascii_whitespace().nth(1)?.parse::<u64>().ok()? * page_bytes())
 }
 
+/// The same without pages of files, such as the program's code, which the kernel can drop.
+pub(crate) fn anonymous_bytes() -> Option<u64> {
+    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let pages = |field| statm.split_ascii_whitespace().nth(field)?.parse::<u64>().ok();
+    Some(pages(1)?.saturating_sub(pages(2)?) * page_bytes())
+}
+
 /// Bytes of memory that the machine has.
 pub(crate) fn physical_memory() -> Option<u64> {
     Some(sysconf(libc::_SC_PHYS_PAGES)? * page_bytes())

@@ -45,7 +45,7 @@ pub trait Io {
     fn file(&mut self, log: LogId, request: Request);
     /// Adds what has become of such requests since the last call.
     fn file_answers(&mut self, answers: &mut Vec<Answer>);
-    /// Resident size of the process, if that can be known.
+    /// Resident size of the process without pages of files, if that can be known.
     fn resident_bytes(&mut self) -> Option<usize> {
         None
     }

@@ -10,16 +10,17 @@
 //! | [`Use::Batches`] | 1/4 | further messages of atomic batches are refused, and batch gets that would wait behind others |
 //! | [`Use::Streams`] | 3/4; down to 1/8 beside much that no figure covers; 7/8 for rings | publishes that add to memory streams are refused |
 //! | [`Use::Caches`] | what all others leave of 7/8, at least 1/16 | they shrink (`server/persistence/cache_size.rs`) |
+//! | what no figure covers | 3/4; down to 1/4 beside memory streams | new subjects, message ids and streams are refused, and consumers hold fewer messages; 1/8 later new consumers are refused |
 //!
 //! The resident size, which working shards sample, corrects these figures in both directions. A body that many
 //! connections share counts for each of them, so nobody is cut off or refused while the process is in fact smaller. And
-//! what no figure covers (indexes, consumers, subscriptions, the allocator's waste) is taken from caches and memory
-//! streams.
+//! what no figure covers (indexes, consumers, subscriptions, the allocator's waste) is measured as the rest of it, and
+//! taken from caches and memory streams before its own growth is refused.
 
 use std::cmp::Reverse;
 use std::ops::{AddAssign, Index, IndexMut};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use super::connection::conn::Input;
 use super::connection::pacing::pace_bytes;
@@ -31,11 +32,15 @@ use crate::wire::errors::CloseReason;
 
 /// A shard tells the budget of a figure when that has changed by so much, or has become zero.
 const STEP_BYTES: usize = 256 << 10;
-/// Time between samples of the resident size, nanoseconds: with more than half of the limit in use, and with less.
+/// Time between samples of the resident size, nanoseconds: with half of the limit in use, and with far less.
 const SAMPLE_NS: u64 = 20_000_000;
 const RARE_SAMPLE_NS: u64 = 500_000_000;
-/// Least time between two requests that the allocator give back what was freed, which take milliseconds.
+/// Least time between two requests that the allocator give back what was freed, unless the process has grown: in
+/// nanoseconds, and as a multiple of what the last one took.
 const TRIM_NS: u64 = 1_000_000_000;
+const TRIM_PAUSE_FACTOR: u64 = 100;
+/// What a busy process takes for buffers that no figure covers, about.
+const BUFFER_BYTES: usize = 16 << 20;
 /// Pacing and stall gates begin here while connections are short of memory.
 const TIGHT_PACE_BYTES: usize = 64 << 10;
 const TIGHT_GATE_BYTES: usize = 1 << 20;
@@ -95,6 +100,8 @@ pub struct Budget {
     resident: AtomicUsize,
     /// What the resident size has beyond all figures.
     unaccounted: AtomicUsize,
+    /// That has used up its share.
+    is_outgrown: AtomicBool,
     /// Nanoseconds of the shared clock.
     next_sample: AtomicU64,
     next_trim: AtomicU64,
@@ -114,6 +121,7 @@ impl Budget {
             used: Default::default(),
             resident: AtomicUsize::new(usize::MAX),
             unaccounted: AtomicUsize::new(0),
+            is_outgrown: AtomicBool::new(false),
             next_sample: AtomicU64::new(limit.map_or(u64::MAX, |_| 0)),
             next_trim: AtomicU64::new(0),
         }
@@ -153,7 +161,8 @@ impl Budget {
 
     pub(crate) fn has_room_for_streams(&self) -> bool {
         let streams = self.used(Use::Streams);
-        let left = self.limit.saturating_sub(self.unaccounted.load(Relaxed));
+        // They stop short of the limit, so that full ones leave indexes and consumers room to grow.
+        let left = self.target().saturating_sub(self.unaccounted.load(Relaxed));
         streams < left.clamp(self.limit / 8, self.limit / 4 * 3) && !self.is_exhausted()
     }
 
@@ -183,33 +192,77 @@ impl Budget {
         self.target().saturating_sub(others).max(self.limit / 8)
     }
 
-    /// Samples the resident size if that is due, and no other shard does it. Returns whether caches have less room now.
+    /// Whether indexes may grow, and streams be made.
+    #[inline]
+    pub(crate) fn has_room_to_grow(&self) -> bool {
+        !self.is_outgrown.load(Relaxed)
+    }
+
+    /// Whether consumers may be made. They get more than indexes, because reading takes one.
+    pub(crate) fn has_room_for_consumers(&self) -> bool {
+        self.unaccounted.load(Relaxed) < self.room_for_unaccounted() + self.limit / 8
+    }
+
+    fn room_for_unaccounted(&self) -> usize {
+        let left = self.limit.saturating_sub(self.used(Use::Streams));
+        left.max(self.limit / 4 + BUFFER_BYTES).min(self.limit / 4 * 3)
+    }
+
+    /// Samples the resident size if that is due, and no other shard does it. Returns whether services have to know:
+    /// caches have too little room now, or indexes have room again, or none.
     fn sample<I: Io>(&self, io: &mut I, now: u64) -> bool {
         let due = self.next_sample.load(Relaxed);
         if now < due || self.next_sample.compare_exchange(due, now + RARE_SAMPLE_NS, Relaxed, Relaxed).is_err() {
             return false;
         }
         let Some(mut resident) = io.resident_bytes() else { return false };
-        let trims = resident > self.limit && now >= self.next_trim.load(Relaxed);
-        if trims {
-            self.next_trim.store(now + TRIM_NS, Relaxed);
+        let beyond_figures = |resident: usize| resident.saturating_sub(self.committed() + self.used(Use::Caches));
+        let known = self.unaccounted.load(Relaxed);
+        let has_jumped = resident > self.limit / 2 && beyond_figures(resident) > known + self.limit / 16;
+        let is_short = resident > self.limit || !self.has_room_to_grow();
+        // What was freed stays resident until it is trimmed. Counted, it would shrink the caches again and again.
+        let unaccounted = if has_jumped || is_short && now >= self.next_trim.load(Relaxed) {
+            let began = io.now();
             io.release_freed_memory();
+            self.next_trim.store(now + TRIM_NS.max((io.now() - began) * TRIM_PAUSE_FACTOR), Relaxed);
             resident = io.resident_bytes().unwrap_or(resident);
-        }
+            beyond_figures(resident)
+        } else {
+            beyond_figures(resident).min(known)
+        };
         self.resident.store(resident, Relaxed);
+        self.unaccounted.store(unaccounted, Relaxed);
         self.hurry_sample(now);
-        let unaccounted = resident.saturating_sub(self.committed() + self.used(Use::Caches));
-        // What a cache has freed stays resident until it is trimmed. Counted, it would shrink the cache again and again.
-        if trims {
-            return self.unaccounted.swap(unaccounted, Relaxed) < unaccounted;
-        }
-        self.unaccounted.fetch_min(unaccounted, Relaxed);
-        false
+        self.review_growth(unaccounted) || unaccounted > known && self.has_excess_caches()
     }
 
+    /// Stops growth, or allows it again. Returns whether that has changed.
+    fn review_growth(&self, unaccounted: usize) -> bool {
+        let is_outgrown = unaccounted >= self.room_for_unaccounted();
+        if self.is_outgrown.swap(is_outgrown, Relaxed) == is_outgrown {
+            return false;
+        }
+        if is_outgrown {
+            tracing::warn!(
+                "Indexes, consumers and subscriptions take {unaccounted} bytes of the memory_limit of {}: \
+                 new subjects, message ids and streams are refused",
+                self.limit
+            );
+        } else {
+            tracing::info!("New subjects, message ids and streams are taken again");
+        }
+        true
+    }
+
+    fn has_excess_caches(&self) -> bool {
+        self.used(Use::Caches) > self.room_for_caches()
+    }
+
+    /// Has the next sample taken before half of the limit can be in use, at a byte per nanosecond.
     fn hurry_sample(&self, now: u64) {
-        if self.committed().max(self.resident.load(Relaxed)) > self.limit / 2 && self.limit < usize::MAX {
-            self.next_sample.fetch_min(now + SAMPLE_NS, Relaxed);
+        if self.limit < usize::MAX {
+            let left = (self.limit / 2).saturating_sub(self.committed().max(self.resident.load(Relaxed)));
+            self.next_sample.fetch_min(now + (left as u64).clamp(SAMPLE_NS, RARE_SAMPLE_NS), Relaxed);
         }
     }
 }
@@ -247,6 +300,10 @@ impl Meter {
 }
 
 impl Local {
+    fn signal_pressure(&mut self, shards: u16) {
+        self.signals.extend((0..shards).map(|shard| (shard, Signal::Pressure)));
+    }
+
     /// Charges a connection for its buffers, after a read or a write. One that is being closed is let off.
     #[inline]
     pub(super) fn charge(&mut self, slot: ConnSlot) {
@@ -262,17 +319,24 @@ impl Local {
 }
 
 impl Shard {
+    /// The budget's part of the beginning of a turn: no request is refused by a sample from before the shard slept.
+    pub(super) fn refresh_budget<I: Io>(&mut self, io: &mut I) {
+        if !self.config.budget.has_room_to_grow() && self.config.budget.sample(io, self.now) {
+            self.local.signal_pressure(self.config.shards);
+        }
+    }
+
     /// The budget's part of the end of a turn.
     pub(super) fn keep_to_budget<I: Io>(&mut self, io: &mut I) {
         let budget = &*self.config.budget;
         let has_grown = self.local.meter.tell(budget);
-        let has_less_room = budget.sample(io, self.now);
+        let has_news = budget.sample(io, self.now);
         if has_grown {
             budget.hurry_sample(self.now);
         }
         // Only growth wakes the others: shards that woke each other for what they cannot give back would never rest.
-        if (has_grown || has_less_room) && budget.used(Use::Caches) > budget.room_for_caches() {
-            self.local.signals.extend((0..self.config.shards).map(|shard| (shard, Signal::Pressure)));
+        if has_news || has_grown && budget.has_excess_caches() {
+            self.local.signal_pressure(self.config.shards);
         }
         let (used, room) = (budget.used(Use::Connections), budget.room_for_connections());
         let resident = budget.resident.load(Relaxed);

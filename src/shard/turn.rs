@@ -56,6 +56,7 @@ impl Shard {
         let had_work = !self.ready.is_empty();
         self.begin_service_turn(io);
         self.run_timers(io);
+        self.refresh_budget(io);
         let looked = self.look(io);
         self.finish_logins(io);
         let mut serving = std::mem::take(&mut self.serving);

@@ -242,3 +242,43 @@ fn gets_whose_answers_would_not_fit_are_refused() {
     assert_eq!(api.expect("STREAM.MSG.GET.S", &json!({"seq": 1}))["message"]["seq"], 1);
     assert_eq!(server.get_json("/varz")["slow_consumers"], 0);
 }
+
+/// Long keys, so that few of them fill the memory.
+#[test]
+fn indexes_stop_growing_at_their_share_until_a_purge() {
+    let key = |number: usize| format!("k.{number}.{}", "x".repeat(30_000));
+    let config = Config::new(&format!("{CONFIG}, max_control_line: 32768"));
+    let server = config.server().shards(2).start();
+    let mut api = JsApi::new(server.requester());
+    api.expect("STREAM.CREATE.K", &json!({"name": "K", "subjects": ["k.>"], "max_msgs_per_subject": 1}));
+    api.expect("STREAM.CREATE.S", &json!({"name": "S"}));
+    let with_id = |api: &mut JsApi, id: usize| api.ask_with("S", &[&format!("Nats-Msg-Id: {id}")], "");
+    (0..5000).for_each(|id| api.send_with("S", "", &[&format!("Nats-Msg-Id: {id}")], ""));
+    assert_eq!(with_id(&mut api, 5000)["seq"], 5001);
+    let unlimited = json!({"max_ack_pending": -1, "ack_wait": 3_600_000_000_000u64, "deliver_subject": "to"});
+    assert_eq!(api.create_consumer("S", "C", &unlimited)["error"], Value::Null);
+
+    let mut numbers = 0..;
+    // A checkpoint takes memory for a moment, so the first refusal may not last.
+    let mut is_refused = |api: &mut JsApi| {
+        numbers.by_ref().take(19).for_each(|number| api.0.publish(&key(number), "v"));
+        api.ask(&key(numbers.next().unwrap()), "v")["error"]["err_code"] == INSUFFICIENT_RESOURCES
+    };
+    wait_until("new keys are refused", PATIENCE, || is_refused(&mut api));
+    server.await_stderr("new subjects, message ids and streams are refused");
+    assert!(api.messages("K") * 30_000 < LIMIT);
+    assert_eq!(api.refusal("STREAM.CREATE.T", &json!({"name": "T"})).0, INSUFFICIENT_RESOURCES);
+    assert_eq!(error_of(&with_id(&mut api, 5001)), INSUFFICIENT_RESOURCES);
+    assert_eq!(with_id(&mut api, 7)["duplicate"], true);
+    assert_eq!(api.ask(&key(0), "w")["error"], Value::Null);
+    assert_eq!(api.expect("STREAM.MSG.GET.K", &json!({"last_by_subj": key(0)}))["message"]["data"], "dw==");
+    let mut reader = server.requester();
+    reader.subscribe("to", "1");
+    reader.next_msgs(1000);
+    assert!(api.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"].as_u64() < Some(2100));
+
+    api.expect("STREAM.PURGE.K", &Value::Null);
+    wait_until("ids are taken again", PATIENCE, || with_id(&mut api, 5001)["error"] == Value::Null);
+    reader.next_msgs(4002);
+    api.expect("STREAM.CREATE.T", &json!({"name": "T"}));
+}

@@ -455,7 +455,7 @@ impl Io for Sockets {
     }
 
     fn resident_bytes(&mut self) -> Option<usize> {
-        usize::try_from(crate::base::sys::resident_bytes()?).ok()
+        usize::try_from(crate::base::sys::anonymous_bytes()?).ok()
     }
 
     fn release_freed_memory(&mut self) {

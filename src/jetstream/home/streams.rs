@@ -105,7 +105,8 @@ impl Home {
         let name = name.to_owned();
         match command {
             Command::Create { asker, config, creation } | Command::Restore { asker, config, creation }
-                if config.storage != StorageType::Memory && !context.store.has_room_to_grow() =>
+                if config.storage != StorageType::Memory && !context.store.has_room_to_grow()
+                    || !context.server.budget.has_room_to_grow() =>
             {
                 self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
                 catalog::abandon(context.out, &asker, &name, creation);

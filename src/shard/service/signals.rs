@@ -19,7 +19,7 @@ pub(crate) enum Signal {
     Suspend(ConnSlot, u64),
     /// Undoes one [`Signal::Suspend`].
     Resume(ConnSlot, u64),
-    /// To a service: caches have more than the budget leaves them.
+    /// To a service: the budget leaves caches less than they have, or has stopped or allowed growth.
     Pressure,
 }
 

@@ -195,6 +195,11 @@ impl Store {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).frees_as_much(message))
     }
 
+    /// Whether storing a message would make the indexes of its stream take more memory.
+    pub(crate) fn grows_indexes(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> bool {
+        self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).grows_indexes(now, message))
+    }
+
     /// The bytes at which a stream discards its oldest messages, if it does.
     pub(crate) fn ring_bytes(&self, of: Incarnation) -> Option<u64> {
         let config = self.streams.get(&of)?.draft.config();

@@ -288,6 +288,8 @@ pub struct Store {
     leases: reads::views::Leases,
     /// Consumers may not deliver at present.
     withholds: bool,
+    /// While memory is short: the consumers that hold too many messages to get new ones.
+    awaiting_memory: Option<BTreeSet<ConsumerKey>>,
     /// Whoever was told to ask again may get further now.
     has_found: bool,
     access: Access,
@@ -341,6 +343,7 @@ impl Store {
             scratch: Vec::new(),
             leases: reads::views::Leases::default(),
             withholds: false,
+            awaiting_memory: None,
             has_found: false,
             access: Access::ReadWrite,
             latest_time: None,

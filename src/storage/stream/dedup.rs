@@ -63,6 +63,8 @@ pub(super) struct Dedup {
     base: u64,
     /// Ids remembered.
     len: u64,
+    /// The most that `parts` have held.
+    peak: u64,
     keys: [u64; 2],
 }
 
@@ -70,7 +72,7 @@ impl Dedup {
     pub(super) fn new() -> Self {
         let random = RandomState::default();
         let keys = [random.hash_one(1_u8), random.hash_one(2_u8)];
-        Self { parts: Vec::new(), buckets: VecDeque::new(), base: 0, len: 0, keys }
+        Self { parts: Vec::new(), buckets: VecDeque::new(), base: 0, len: 0, peak: 0, keys }
     }
 
     /// Whether nothing is remembered.
@@ -93,6 +95,12 @@ impl Dedup {
         let seq = self.find(id)?;
         let oldest = self.buckets.iter().find(|bucket| now.tick_of(bucket.last) + window > now.tick())?;
         (seq >= oldest.first_seq).then_some(seq)
+    }
+
+    /// Whether one more id takes the place of one that has left the window, or is one of the first few.
+    pub(super) fn has_spare_room(&self, now: &Clock, window: i64) -> bool {
+        let gone = self.buckets.iter().take_while(|bucket| now.tick_of(bucket.last) + window <= now.tick());
+        self.len - gone.map(|bucket| bucket.count).sum::<u64>() < self.peak.max(SPREAD_AT as u64)
     }
 
     /// Remembers the id of a message, which is newer than all others. `max` is how many may be remembered.
@@ -133,11 +141,12 @@ impl Dedup {
         }
         if self.buckets.is_empty() {
             self.parts = Vec::new();
-            self.len = 0;
+            (self.len, self.peak) = (0, 0);
         }
     }
 
     fn store(&mut self, id: u128, seq: u64) {
+        self.peak = self.peak.max(self.len);
         if self.parts.is_empty() {
             self.parts = vec![IdArray::default()];
             self.base = seq - 1;

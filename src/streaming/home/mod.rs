@@ -377,6 +377,9 @@ impl Home {
         if !self.is_memory && !context.store.has_room_to_grow() {
             return Err(NoChannel::Refused(errors::NO_SPACE.to_owned()));
         }
+        if !context.budget.has_room_to_grow() {
+            return Err(NoChannel::Refused(errors::NO_MEMORY.to_owned()));
+        }
         if !context.shared.add_channel(context.options) {
             tracing::error!("STREAM: Creating channel {name:?} failed: {}", errors::TOO_MANY_CHANNELS);
             return Err(NoChannel::Refused(errors::TOO_MANY_CHANNELS.to_owned()));

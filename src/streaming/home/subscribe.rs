@@ -129,6 +129,9 @@ impl Home {
         if !has_room && !self.is_memory {
             return refused(&request, errors::NO_SPACE.to_owned());
         }
+        if known.is_none() && !context.budget.has_room_for_consumers() {
+            return refused(&request, errors::NO_MEMORY.to_owned());
+        }
         let stream = *stream;
         if let Some(key) = known {
             self.add_member(context, key, &request, reply, Pending::NONE, None);

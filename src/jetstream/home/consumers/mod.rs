@@ -302,7 +302,7 @@ impl Home {
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
         let is_in_memory = || context.draft(creation.of).config().is_memory() || creation.config.engine().memory;
-        if !context.store.has_room_to_grow() && !is_in_memory() {
+        if !context.store.has_room_to_grow() && !is_in_memory() || !context.server.budget.has_room_for_consumers() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = origin(context, &mut creation) else {

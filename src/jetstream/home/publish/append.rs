@@ -69,6 +69,9 @@ impl Home {
         if entry.charge.is_memory() && !matches!(origin, Origin::Gap) && !has_memory_for(context, of, all) {
             return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
         }
+        if !context.server.budget.has_room_to_grow() && grows_indexes(context, of, all) {
+            return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
+        }
         if let Some(quota) = entry.charge.quota(context.server).filter(|_| !matches!(origin, Origin::Gap)) {
             self.check_quota(context, of, &quota, all).map_err(Rejection::Quota)?;
             entry = self.streams.get_mut(&of).expect("checking deletes nothing");
@@ -137,6 +140,11 @@ fn has_memory_for(context: &mut Context<'_>, of: Incarnation, messages: &[Inboun
     budget.has_room_for_streams()
         || context.store.ring_bytes(of).is_some_and(|max| budget.has_room_for_ring(max))
         || matches!(messages, [one] if context.store.frees_as_much(of, one))
+}
+
+#[cold]
+fn grows_indexes(context: &mut Context<'_>, of: Incarnation, messages: &[Inbound<'_>]) -> bool {
+    messages.iter().any(|message| context.store.grows_indexes(context.now, of, message))
 }
 
 /// For each message the one before it on its subject; 0 if there is none.

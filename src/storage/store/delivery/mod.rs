@@ -18,6 +18,8 @@ use crate::storage::stream::{Block, Inbound, Lookup, Retention};
 const SLICE: u32 = 1024;
 /// So many bytes cost as much as another delivery.
 const COST_BYTES: u32 = 8 << 10;
+/// While memory is short, a consumer gets no new messages if so many wait for their acknowledgement.
+const SHORT_ACK_PENDING: u64 = 1000;
 
 #[cfg(test)]
 thread_local! {
@@ -98,6 +100,7 @@ impl Store {
             return self.tell(now, key, outlet);
         }
         let mut budget = SLICE;
+        let is_short = self.awaiting_memory.is_some();
         loop {
             if budget == 0 {
                 self.wake(Wake::Consumer(key));
@@ -110,6 +113,10 @@ impl Store {
                 Want::Again { seq, to } | Want::This { seq, to } => (seq, to, false),
                 Want::New { from, to } => (from, to, true),
             };
+            if is_short && is_new && entry.info().num_ack_pending >= SHORT_ACK_PENDING {
+                self.awaiting_memory.get_or_insert_default().insert(key);
+                break self.keep_selected(key, None);
+            }
             match outlet.takes(key, to) {
                 Takes::Now => {}
                 Takes::Later => break self.keep_selected(key, None),
@@ -161,6 +168,15 @@ impl Store {
             }
         }
         self.tell(now, key, outlet);
+    }
+
+    /// Limits what consumers hold while memory is short, and lets them go on afterwards.
+    pub(crate) fn set_short_of_memory(&mut self, is_short: bool) {
+        if is_short {
+            self.awaiting_memory.get_or_insert_default();
+        } else {
+            self.awaiting_memory.take().into_iter().flatten().for_each(|key| self.wake_consumer(key));
+        }
     }
 
     fn hand_out(

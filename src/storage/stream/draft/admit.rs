@@ -296,6 +296,27 @@ impl Decider<'_> {
         size <= freed.max(MARKER_BYTES)
     }
 
+    /// Whether storing a message would make the indexes take more memory: for its id, its subject or its time to live.
+    /// What takes the place of one that has gone does not count, nor do the first few.
+    pub(crate) fn grows_indexes(&mut self, now: &Clock, message: &Inbound<'_>) -> bool {
+        let window = self.draft.config.duplicate_window;
+        if let Some(id) = message.id.filter(|_| window > 0) {
+            if self.original(now, id).is_some() {
+                return false;
+            }
+            if self.stream.dedup.as_ref().is_some_and(|dedup| !dedup.has_spare_room(now, window)) {
+                return true;
+            }
+        }
+        if message.unwanted || message.rollup == Rollup::Stream {
+            return false;
+        }
+        if self.count_on(message.subject) == 0 && !self.stream.subjects.has_spare_room() {
+            return true;
+        }
+        message.expires.is_some() && message.rollup == Rollup::Nothing && !self.is_subject_full(message.subject, None)
+    }
+
     fn is_subject_full(&mut self, subject: &[u8], ahead: Option<&Ahead<'_>>) -> bool {
         let Some(max) = self.draft.config.max_per_subject else { return false };
         self.count_on(subject) + ahead.and_then(|ahead| ahead.subjects.get(subject)).map_or(0, |(count, _)| *count)

@@ -151,6 +151,11 @@ impl Subjects {
         self.texts.has_room() && self.len < u64::from(u32::MAX >> 1)
     }
 
+    /// Whether one more subject takes the slot of one that has gone, or is one of the first few.
+    pub(crate) fn has_spare_room(&self) -> bool {
+        self.free != FREE || self.len < 16
+    }
+
     pub(crate) fn get(&self, id: SubjectId) -> Subject {
         let slot = &self.slots[id as usize];
         Subject {
