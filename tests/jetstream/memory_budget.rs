@@ -282,3 +282,17 @@ fn indexes_stop_growing_at_their_share_until_a_purge() {
     reader.next_msgs(4002);
     api.expect("STREAM.CREATE.T", &json!({"name": "T"}));
 }
+
+#[test]
+fn gets_that_need_more_reads_than_the_cache_holds_take_turns() {
+    const MESSAGES: usize = 150;
+    let (_server, mut api, _config) = start(&["--cache_size", "2MiB"]);
+    api.expect("STREAM.CREATE.S", &json!({"name": "S", "allow_direct": true}));
+    (1..=MESSAGES).for_each(|seq| api.0.publish("S", vec![b'x'; 100_000 + seq]));
+    assert_eq!(api.messages("S"), MESSAGES as u64);
+    let get = |number| format!("PUB $JS.API.DIRECT.GET.S _JS 11\r\n{{\"seq\":{:3}}}\r\n", number * 7 % MESSAGES + 1);
+    api.0.send((0..MESSAGES).map(get).collect::<String>());
+    let mut sizes: Vec<_> = api.0.next_msgs(MESSAGES).iter().map(|one| one.payload.len()).collect();
+    sizes.sort_unstable();
+    assert!(sizes.into_iter().eq(100_001..=100_000 + MESSAGES));
+}

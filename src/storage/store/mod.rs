@@ -286,6 +286,7 @@ pub struct Store {
     scratch: Vec<u8>,
     /// The segments that readers hold.
     leases: reads::views::Leases,
+    get_reads: reads::views::GetReads,
     /// Consumers may not deliver at present.
     withholds: bool,
     /// While memory is short: the consumers that hold too many messages to get new ones.
@@ -342,6 +343,7 @@ impl Store {
             proof: None,
             scratch: Vec::new(),
             leases: reads::views::Leases::default(),
+            get_reads: reads::views::GetReads::default(),
             withholds: false,
             awaiting_memory: None,
             has_found: false,

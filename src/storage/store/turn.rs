@@ -125,6 +125,7 @@ impl Store {
 
     /// Takes note of how a request ended.
     pub fn completed(&mut self, now: &Clock, id: RequestId, outcome: Outcome, outlet: &mut impl Outlet) {
+        self.has_found |= self.get_reads.ended(id);
         if self.cleaner.completed(now, id, &outcome) {
             return;
         }

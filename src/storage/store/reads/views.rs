@@ -3,15 +3,41 @@
 //! A [`Barrier`] holds a reader back until what its client may know of is committed. A [`Hold`] keeps messages readable
 //! that are removed while a reader needs several turns for them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::cache::DecodedRun;
 use super::{Fetched, Pattern};
-use crate::storage::log::{Incarnation, Message, Pending, SegmentNo};
+use crate::storage::log::{Incarnation, Message, Pending, Request, RequestId, SegmentNo};
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
 use crate::storage::stream::{Durability, Extent, Lookup, State};
+
+/// Gets may have reads of half as many bytes under way as the cache holds, and at least of so many.
+const GET_READS_BYTES_MIN: usize = 4 << 20;
+
+/// The reads that gets have begun and that are under way.
+#[derive(Debug, Default)]
+pub(in crate::storage::store) struct GetReads {
+    sizes: BTreeMap<RequestId, u32>,
+    bytes: usize,
+}
+
+impl GetReads {
+    fn begun(&mut self, requests: &[Request]) {
+        for request in requests {
+            if let Request::Read { id, bytes, .. } = *request {
+                self.sizes.insert(id, bytes);
+                self.bytes += bytes as usize;
+            }
+        }
+    }
+
+    /// Returns whether the request was one of them.
+    pub(in crate::storage::store) fn ended(&mut self, id: RequestId) -> bool {
+        self.sizes.remove(&id).inspect(|bytes| self.bytes -= *bytes as usize).is_some()
+    }
+}
 
 /// What one reader waits for. It is fixed when the reader first asks, so that steady traffic cannot put it off.
 #[derive(Clone, Copy, Debug, Default)]
@@ -154,7 +180,16 @@ impl Store {
             return Ok(if stream.was_damaged(seq) { Got::Unreadable(ReadError::Damaged(seq)) } else { Got::Nothing });
         };
         let pattern = Pattern::of_step(self.slot(of).map_or(u64::MAX, |slot| slot.got.abs_diff(seq)));
+        // Each read has a buffer, and more than the cache can keep would have to be read again.
+        if self.get_reads.bytes >= GET_READS_BYTES_MIN.max(self.cache.figures().limit / 2)
+            && block.position.is_some_and(|position| !self.cache.holds(position))
+            && self.cache.run(of, seq).is_none()
+        {
+            return Ok(Got::Later);
+        }
+        let asked = self.requests.len();
         let fetched = self.fetch_as(pattern, of, seq, block.position, None, Wake::Stream(of));
+        self.get_reads.begun(&self.requests[asked..]);
         if let (Fetched::Run(_), Some(slot)) = (&fetched, self.streams.get_mut(&of)) {
             slot.got = seq;
         }
