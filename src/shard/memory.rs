@@ -203,6 +203,10 @@ impl Budget {
         self.unaccounted.load(Relaxed) < self.room_for_unaccounted() + self.limit / 8
     }
 
+    fn is_nearly_outgrown(&self) -> bool {
+        self.unaccounted.load(Relaxed) >= self.room_for_unaccounted() / 4 * 3
+    }
+
     fn room_for_unaccounted(&self) -> usize {
         let left = self.limit.saturating_sub(self.used(Use::Streams));
         left.max(self.limit / 4 + BUFFER_BYTES).min(self.limit / 4 * 3)
@@ -275,6 +279,8 @@ pub(super) struct Meter {
     pub(super) service: Figures,
     /// What the budget has of this shard.
     told: Figures,
+    /// When it may free its spare buffers again, nanoseconds.
+    next_release: u64,
 }
 
 impl Meter {
@@ -319,8 +325,15 @@ impl Local {
 }
 
 impl Shard {
-    /// The budget's part of the beginning of a turn: no request is refused by a sample from before the shard slept.
+    /// The budget's part of the beginning of a turn.
     pub(super) fn refresh_budget<I: Io>(&mut self, io: &mut I) {
+        // No figure covers buffers that are kept for reuse, and a shard that never rests would keep them for ever.
+        if self.config.budget.is_nearly_outgrown() && self.now >= self.local.meter.next_release {
+            self.local.meter.next_release = self.now + TRIM_NS;
+            self.local.buffers.trim();
+            self.trim_service();
+        }
+        // No request is to be refused by a sample from before the shard slept.
         if !self.config.budget.has_room_to_grow() && self.config.budget.sample(io, self.now) {
             self.local.signal_pressure(self.config.shards);
         }

@@ -292,7 +292,7 @@ impl Shard {
         hosted.deadline.map(Tick::nanos).filter(|at| *at > self.now || !hosted.wants_room)
     }
 
-    /// Frees the buffers of a shard that rests.
+    /// Frees the buffers of a shard that rests, or is short of memory.
     pub(crate) fn trim_service(&mut self) {
         if let Some(hosted) = &mut self.service {
             self.local.intake.trim();
