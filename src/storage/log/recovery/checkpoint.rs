@@ -109,12 +109,12 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         let content = self.checkpoint_at(position).map_err(|reason| (position, reason))?;
         let mut total = 0;
         // Snapshots lie one behind the other: many in each batch.
-        let (mut at, mut batch) = (None, HashMap::new());
+        let (mut at, mut batch, mut read) = (None, HashMap::new(), None);
         for (stream, chunks) in &content.snapshots {
             let mut parts = Chunks::default();
             for chunk in chunks {
                 if at != Some(*chunk) {
-                    batch = self.chunks_at(*chunk).map_err(|reason| (*chunk, reason))?;
+                    batch = self.chunks_at(*chunk, &mut read).map_err(|reason| (*chunk, reason))?;
                     at = Some(*chunk);
                 }
                 for chunk_of in batch.remove(stream).unwrap_or_default() {
@@ -130,11 +130,20 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         Ok((content, total))
     }
 
-    /// The chunks of snapshots that lie in one batch, in order. A damaged one is empty.
-    fn chunks_at(&mut self, at: Position) -> Result<HashMap<Incarnation, Vec<Vec<u8>>>, &'static str> {
-        let bytes = self.batch_at(at)?;
+    /// The chunks of snapshots that lie in one batch, in order. A damaged one is empty. `read` is the last read and where
+    /// it began: it often holds the next batches too.
+    fn chunks_at(
+        &mut self,
+        at: Position,
+        read: &mut Option<(Position, AlignedBuf)>,
+    ) -> Result<HashMap<Incarnation, Vec<Vec<u8>>>, &'static str> {
         let expect = Expect { log: self.log, store_tag: self.store.tag(), position: at, next: None };
-        let batch = parse(&bytes, &expect).map_err(|_| SNAPSHOT_DAMAGED)?;
+        let held = read.as_ref().filter(|(from, _)| from.segment() == at.segment());
+        let held = held.and_then(|(from, bytes)| bytes.get(at.offset().checked_sub(from.offset())? as usize..));
+        let batch = match held.and_then(|bytes| parse(bytes, &expect).ok()) {
+            Some(batch) => batch,
+            None => parse(&read.insert((at, self.batch_at(at)?)).1, &expect).map_err(|_| SNAPSHOT_DAMAGED)?,
+        };
         let mut chunks = HashMap::<_, Vec<_>>::new();
         for run in batch.runs().filter(|run| run.entry.kind == Kind::Snapshot) {
             let Some(stream) = run.entry.stream else { continue };
