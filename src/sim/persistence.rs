@@ -127,7 +127,8 @@ fn assert_sound(opened: &Opened) {
 fn options_of_store() -> store::Options {
     let sizes = crate::storage::log::segments::Sizes { min: 1 << 20, max: 2 << 20 };
     let log = crate::storage::log::Options { sizes, ..Default::default() };
-    store::Options { log, ..Default::default() }
+    // Snapshots take many turns, as those of large streams do.
+    store::Options { log, snapshot_step_bytes: 60, ..Default::default() }
 }
 
 impl World {

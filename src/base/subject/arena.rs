@@ -27,6 +27,10 @@ impl<V> Arena<V> {
         self.chunks.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.len())
+    }
+
     /// Returns the position of the value.
     pub(crate) fn push(&mut self, value: V) -> usize {
         let is_full = self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK);

@@ -109,6 +109,42 @@ impl<V: Hashed> Table<V> {
     }
 }
 
+/// Makes a table of values that are all different. It fills one part after the other, each within the processor's cache.
+pub(crate) struct Loader<V> {
+    parts: Vec<Vec<V>>,
+}
+
+impl<V: Hashed> Loader<V> {
+    /// For about so many values.
+    pub(crate) fn new(count: usize) -> Self {
+        let parts = if count > SPREAD_AT { SEGMENTS } else { 1 };
+        let share = count / parts;
+        Self { parts: (0..parts).map(|_| Vec::with_capacity(share + share / 16)).collect() }
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, value: V) {
+        let part = segment_of(value.hash(), self.parts.len());
+        self.parts[part].push(value);
+    }
+
+    pub(crate) fn finish(self) -> Table<V> {
+        let len = self.parts.iter().map(Vec::len).sum();
+        if len == 0 {
+            return Table::new();
+        }
+        let mut segments = Vec::with_capacity(self.parts.len());
+        for values in self.parts {
+            let mut segment = HashTable::with_capacity(values.len());
+            for value in values {
+                segment.insert_unique(value.hash(), value, V::hash);
+            }
+            segments.push(segment);
+        }
+        Table { segments, len }
+    }
+}
+
 /// The hash of a key.
 pub(crate) fn hash_of(bytes: &[u8], hasher: &RandomState) -> u64 {
     let mut state = hasher.build_hasher();

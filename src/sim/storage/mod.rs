@@ -7,7 +7,8 @@
 //! told. Every opening is done twice, and must find the same. After a crash all segments are cleaned, and another crash
 //! follows. Some lives end with an election instead, which drops what is not committed from the running streams and holds
 //! the rest against a second copy. `losses` has single cases of torn batches, shortened files and lost configurations,
-//! `sorting` of cleaning for order and compression, `space` of full disks, and `indexes` of the indexes of segments.
+//! `sorting` of cleaning for order and compression, `space` of full disks, `snapshots` of streams that change while
+//! their snapshot is taken, and `indexes` of the indexes of segments.
 //!
 //! What they check after each crash:
 //!
@@ -29,6 +30,7 @@ mod indexes;
 mod log;
 mod losses;
 mod retention;
+mod snapshots;
 mod sorting;
 mod space;
 mod store;

@@ -297,6 +297,8 @@ fn damage_while_it_sorts_and_compresses_is_told() {
         assert!(mixed.world.store.log().written().saved > 0);
         mixed.world.disk.rot(6);
         let missing = mixed.missing();
+        // What the last read has found is told with the next turn.
+        mixed.world.turn();
         let is_told = mixed.world.face.notices.iter().any(|notice| matches!(notice, Notice::Damaged { .. }));
         assert!(missing == 0 || is_told, "seed {seed}: {missing} messages are lost in silence");
     }

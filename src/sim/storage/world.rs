@@ -67,7 +67,10 @@ impl World {
         let log = crate::storage::log::Options { sizes: Sizes { min: 1 << 20, max: 2 << 20 }, ..Default::default() };
         let cache_bytes = [100_000, 64 << 20][rng.usize(..2)];
         let indexing = if seed % 4 == 3 { Indexing::default() } else { Indexing { interval_ns: 5 * MS, bytes_min: 1 } };
-        let options = Options { log, cache_bytes, cleaning_bytes_per_second: 1 << 30, indexing };
+        // With two of three seeds a snapshot takes a turn for each subject, or for a few.
+        let steps = [1, 60].get((seed % 3) as usize).filter(|_| shape != Shape::Bare);
+        let snapshot_step_bytes = steps.copied().unwrap_or(Options::default().snapshot_step_bytes);
+        let options = Options { log, cache_bytes, cleaning_bytes_per_second: 1 << 30, indexing, snapshot_step_bytes };
         let mut disk = Disk::new(seed);
         disk.faults = faults;
         let mut world = Self {

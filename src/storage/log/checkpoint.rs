@@ -1,8 +1,8 @@
 //! Checkpoints: snapshots of everything that control records have built up, so that opening a log reads only what came
 //! after them.
 //!
-//! A checkpoint is written while work goes on. Each stream's snapshot is taken and its first chunk appended in one step,
-//! at its own place in the log. It holds the stream's committed state, and consumers and values with all that was appended
+//! A checkpoint is written while work goes on. Each stream's state is fixed and the first chunk of its snapshot appended in
+//! one step, at its own place in the log. It holds the stream's committed state, and consumers and values with all that was appended
 //! before that place. When all of them are
 //! flushed, its end tells where they are, and from where recovery walks through the log: from the first batch that was
 //! not flushed when the checkpoint began, as snapshots may not know the entries of such batches. When
@@ -120,17 +120,67 @@ pub(super) fn segment_numbers(mut content: &[u8]) -> Option<Vec<SegmentNo>> {
     Some(numbers)
 }
 
-/// The chunks of a snapshot, or of an end: for each its number, the number of chunks, and its share.
-pub(crate) fn chunks(snapshot: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    let count = snapshot.len().div_ceil(CHUNK_BYTES).max(1);
-    (0..count).map(move |index| {
-        let share = &snapshot[index * CHUNK_BYTES..snapshot.len().min((index + 1) * CHUNK_BYTES)];
+/// Cuts a snapshot, or an end, into chunks while it is being encoded: for each its number, the number of chunks, and its
+/// share. The first chunk takes what there is, so that it never has to wait; the others come when they are full.
+#[derive(Debug)]
+pub(crate) struct Cutter {
+    encoded: Vec<u8>,
+    /// Bytes of `encoded` that are in chunks already.
+    cut: usize,
+    /// Bytes of the whole that are not.
+    left: usize,
+    index: usize,
+    count: usize,
+}
+
+impl Cutter {
+    /// For what begins with `encoded`, and has `more` bytes behind that.
+    pub(crate) fn new(encoded: Vec<u8>, more: usize) -> Self {
+        Self { left: encoded.len() + more, encoded, cut: 0, index: 0, count: 1 }
+    }
+
+    /// Where further bytes go; `None` while there are enough for a chunk.
+    pub(crate) fn input(&mut self) -> Option<&mut Vec<u8>> {
+        if self.encoded.len() - self.cut >= CHUNK_BYTES {
+            return None;
+        }
+        self.encoded.drain(..std::mem::take(&mut self.cut));
+        Some(&mut self.encoded)
+    }
+
+    /// Bytes that are in no chunk yet, encoded or not.
+    pub(crate) fn bytes_left(&self) -> usize {
+        self.left
+    }
+
+    /// Whether all of those are encoded.
+    pub(crate) fn has_all(&self) -> bool {
+        self.encoded.len() - self.cut == self.left
+    }
+
+    /// The next chunk, if it is encoded.
+    pub(crate) fn next_chunk(&mut self) -> Option<Vec<u8>> {
+        let ready = &self.encoded[self.cut..];
+        let wanted = if self.index == 0 { ready.len() } else { self.left };
+        let share = ready.get(..wanted.min(CHUNK_BYTES)).filter(|_| self.index < self.count)?;
+        self.left -= share.len();
+        self.cut += share.len();
+        if self.index == 0 {
+            self.count += self.left.div_ceil(CHUNK_BYTES);
+        }
         let mut chunk = Vec::with_capacity(share.len() + 8);
-        varint::put(&mut chunk, index as u64);
-        varint::put(&mut chunk, count as u64);
+        varint::put(&mut chunk, self.index as u64);
+        varint::put(&mut chunk, self.count as u64);
         chunk.extend_from_slice(share);
-        chunk
-    })
+        self.index += 1;
+        Some(chunk)
+    }
+}
+
+/// The chunks of something that is encoded whole.
+pub(crate) fn chunks(whole: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let mut cutter = Cutter::new(whole.to_vec(), 0);
+    std::iter::from_fn(move || cutter.next_chunk())
 }
 
 /// What a chunk of a snapshot or an end says: its number, the number of chunks, and its share. `None` if it is not one.

@@ -58,11 +58,11 @@ impl Log {
         self.note_checkpoint();
     }
 
-    /// Appends a chunk of a snapshot, see [`snapshot_chunks`]. The first one comes at once, since its place
+    /// Appends a chunk of a snapshot, see [`Cutter`]. The first one comes at once, since its place
     /// tells which records came before the snapshot. The others come behind it, before those of any other
     /// snapshot; what happens to the incarnation meanwhile is replayed.
     ///
-    /// [`snapshot_chunks`]: crate::storage::log::snapshot_chunks
+    /// [`Cutter`]: crate::storage::log::Cutter
     pub(crate) fn snapshot(&mut self, now: &Clock, of: Incarnation, chunk: &[u8]) -> Pending {
         self.control(now, Some(of), Kind::Snapshot, chunk, Urgency::RideAlong)
     }

@@ -132,7 +132,7 @@ pub mod recovery;
 pub(crate) mod request;
 pub mod segments;
 
-pub(crate) use self::checkpoint::chunks as snapshot_chunks;
+pub(crate) use self::checkpoint::Cutter;
 pub use self::format::batch::{
     BATCH_BYTES_MAX, BATCH_HEAD_BYTES, Batch, Expect, Head, Next, Run, Summary, parse, parse_index,
 };

@@ -78,6 +78,7 @@ impl Store {
         }
         // The log uses their files again only when what was appended before is flushed.
         slot.stream.occupied().for_each(|(segment, bytes)| self.log.dead(segment, bytes));
+        self.keep_for_snapshot(slot.stream);
         Ok(self.log.control(now, Some(of), Kind::StreamEnd, &[], Urgency::Now))
     }
 

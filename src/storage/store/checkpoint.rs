@@ -1,13 +1,18 @@
 //! Checkpoints, and a clean stop, which ends with one.
+//!
+//! A snapshot holds its stream as that was when its first chunk was appended. The subjects are encoded over many turns
+//! ([`Options::snapshot_step_bytes`](super::Options::snapshot_step_bytes)), no faster than the disk takes them; all else
+//! in the first one.
 
 use std::collections::VecDeque;
 
 use super::{Access, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
-use crate::storage::log::{Incarnation, Kind, Pending, Urgency, snapshot_chunks};
+use crate::storage::log::{Cutter, Incarnation, Kind, Pending, Urgency};
+use crate::storage::stream::Stream;
 
-/// Bytes of snapshots that one turn appends. More come when the disk has begun to take them: what is published meanwhile
+/// Bytes of snapshots that are appended in a row. More come when the disk has begun to take them: what is published meanwhile
 /// waits behind them.
 const SNAPSHOT_SLICE: usize = 256 << 10;
 
@@ -25,13 +30,24 @@ pub(super) const OF_SET: u8 = 2;
 pub(super) struct Snapshots {
     /// What is left to take snapshots of.
     left: VecDeque<Incarnation>,
-    /// Chunks of the last one that are still to be appended.
-    chunks: VecDeque<Vec<u8>>,
-    of: Option<Incarnation>,
+    current: Option<Snapshot>,
     /// The beginning of the last slice: the next one comes when that is flushed.
     after: Pending,
+    /// Bytes of that slice so far.
+    slice_bytes: usize,
     /// It is that of a clean stop: it holds what consumers had to say then.
     is_last: bool,
+}
+
+/// A snapshot that is being appended.
+#[derive(Debug)]
+struct Snapshot {
+    of: Incarnation,
+    cutter: Cutter,
+    /// What follows the subjects of a stream, until those are encoded.
+    behind: Option<Vec<u8>>,
+    /// The stream, if it was deleted meanwhile: a checkpoint with half a snapshot could not be read.
+    deleted: Option<Stream>,
 }
 
 /// How far a clean stop has come.
@@ -71,16 +87,19 @@ impl Store {
             }
             self.log.begin_checkpoint();
             let left = self.checkpointed().collect();
-            self.checkpoint =
-                Some(Snapshots { left, chunks: VecDeque::new(), of: None, after: Pending::NONE, is_last });
+            self.checkpoint = Some(Snapshots { left, current: None, after: Pending::NONE, slice_bytes: 0, is_last });
         }
         if !self.checkpoint_goes_on() {
             return self.expedite_for_stop();
         }
-        if let Some(snapshots) = self.checkpoint.as_ref().filter(|snapshots| !snapshots.after.is_none()) {
-            let chunks = snapshots.chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
-            let left = self.log.snapshot_bytes_left().max(chunks);
+        if let Some(snapshots) = self.checkpoint.as_mut().filter(|snapshots| snapshots.slice_bytes >= SNAPSHOT_SLICE) {
+            snapshots.slice_bytes = 0;
+            let own = snapshots.current.as_ref().map_or(0, |current| current.cutter.bytes_left());
+            let left = self.log.snapshot_bytes_left().max(own as u64);
             if !self.log.has_space_for_snapshots(left) {
+                if let Some(slot) = snapshots.current.as_ref().and_then(|current| self.streams.get_mut(&current.of)) {
+                    slot.stream.abandon_snapshot();
+                }
                 self.log.abandon_checkpoint(left);
                 self.checkpoint = None;
                 // A stop goes on with the next turn.
@@ -88,33 +107,8 @@ impl Store {
                 return;
             }
         }
-        let is_patient = !self.hurries_checkpoint();
-        let mut bytes = 0;
-        let mut snapshot = Vec::new();
-        loop {
-            let Some(snapshots) = &mut self.checkpoint else { return };
-            while let Some((of, chunk)) = snapshots.of.zip(snapshots.chunks.pop_front()) {
-                let pending = self.log.snapshot(now, of, &chunk);
-                if bytes == 0 {
-                    snapshots.after = pending;
-                }
-                bytes += chunk.len();
-                if bytes >= SNAPSHOT_SLICE && is_patient {
-                    return self.expedite_for_stop();
-                }
-            }
-            if let Some(of) = snapshots.of.take() {
-                self.checkpoint_candidates(now, of);
-                continue;
-            }
-            let Some(of) = snapshots.left.pop_front() else { break };
-            if self.snapshot(of, &mut snapshot).is_none() {
-                // It has ended meanwhile.
-                continue;
-            }
-            if let Some(snapshots) = &mut self.checkpoint {
-                (snapshots.of, snapshots.chunks) = (Some(of), snapshot_chunks(&snapshot).collect());
-            }
+        if !self.append_snapshots(now) {
+            return self.expedite_for_stop();
         }
         let is_last = self.checkpoint.take().is_some_and(|snapshots| snapshots.is_last);
         let urgency = if self.stopping == Stopping::No { Urgency::RideAlong } else { Urgency::Now };
@@ -123,6 +117,70 @@ impl Store {
         }
         self.log.end_checkpoint(now, urgency);
         self.cleaner.awake = true;
+    }
+
+    /// Does a turn's share of the snapshots. Returns whether all are appended.
+    fn append_snapshots(&mut self, now: &Clock) -> bool {
+        let is_patient = !self.hurries_checkpoint();
+        let mut budget = self.snapshot_step_bytes;
+        loop {
+            if budget == 0 {
+                if is_patient {
+                    return false;
+                }
+                budget = self.snapshot_step_bytes;
+            }
+            let snapshots = self.checkpoint.as_mut().expect("a checkpoint is under way");
+            let Some(current) = &mut snapshots.current else {
+                let Some(of) = snapshots.left.pop_front() else { return true };
+                // It may have ended meanwhile.
+                let snapshot = self.frame_snapshot(of);
+                if let Some(slot) = self.streams.get_mut(&of) {
+                    slot.stream.begin_snapshot();
+                }
+                self.checkpoint.as_mut().expect("a checkpoint is under way").current = snapshot;
+                continue;
+            };
+            let of = current.of;
+            if let Some((behind, out)) = current.behind.as_mut().zip(current.cutter.input()) {
+                let stream = self.streams.get_mut(&of).map(|slot| &mut slot.stream).or(current.deleted.as_mut());
+                if stream.expect("a deleted stream stays for its snapshot").continue_snapshot(out, &mut budget) {
+                    out.append(behind);
+                    (current.behind, current.deleted) = (None, None);
+                    assert!(current.cutter.has_all(), "the snapshot of {of:?} has another size than it has announced");
+                }
+            }
+            while let Some(chunk) = current.cutter.next_chunk() {
+                let pending = self.log.snapshot(now, of, &chunk);
+                if snapshots.slice_bytes == 0 {
+                    snapshots.after = pending;
+                }
+                snapshots.slice_bytes += chunk.len();
+                if snapshots.slice_bytes >= SNAPSHOT_SLICE && is_patient {
+                    return false;
+                }
+            }
+            if current.behind.is_none() {
+                snapshots.current = None;
+                self.checkpoint_candidates(now, of);
+            }
+        }
+    }
+
+    /// Takes a stream that was deleted, in case its snapshot still needs it.
+    pub(super) fn keep_for_snapshot(&mut self, stream: Stream) {
+        let current = self.checkpoint.as_mut().and_then(|snapshots| snapshots.current.as_mut());
+        if let Some(current) = current.filter(|current| current.of == stream.incarnation() && current.behind.is_some())
+        {
+            current.deleted = Some(stream);
+        }
+    }
+
+    /// The stream whose subjects are being encoded.
+    #[cfg(test)]
+    pub(crate) fn snapshot_under_way(&self) -> Option<Incarnation> {
+        let current = self.checkpoint.as_ref()?.current.as_ref()?;
+        current.behind.is_some().then_some(current.of)
     }
 
     fn mark_stop(&mut self, now: &Clock) {
@@ -142,8 +200,8 @@ impl Store {
     /// Whether a checkpoint has something to append now.
     pub(super) fn checkpoint_goes_on(&self) -> bool {
         let Some(snapshots) = &self.checkpoint else { return false };
-        let is_taken = snapshots.after.is_none() || self.proof.is_some_and(|proof| proof.covers(snapshots.after));
-        is_taken || self.hurries_checkpoint()
+        let is_taken = self.proof.is_some_and(|proof| proof.covers(snapshots.after));
+        snapshots.slice_bytes < SNAPSHOT_SLICE || is_taken || self.hurries_checkpoint()
     }
 
     /// The streams and sets that a checkpoint holds.
@@ -160,8 +218,9 @@ impl Store {
     }
 
     fn measure_checkpoint(&mut self) -> u64 {
-        let (all, mut snapshot) = (self.checkpointed().collect::<Vec<_>>(), Vec::new());
-        let bytes = all.into_iter().filter_map(|of| self.snapshot(of, &mut snapshot)).sum::<usize>() as u64;
+        let all = self.checkpointed().collect::<Vec<_>>();
+        let snapshots = all.into_iter().filter_map(|of| self.frame_snapshot(of));
+        let bytes = snapshots.map(|snapshot| snapshot.cutter.bytes_left() as u64).sum();
         self.log.set_checkpoint_size(bytes);
         bytes
     }
@@ -183,38 +242,32 @@ impl Store {
         self.stopping != Stopping::No && self.log.can_spare_checkpoint()
     }
 
-    /// Puts the snapshot of a stream or a set into `out`, and returns its size. `None` if there is no such thing.
-    fn snapshot(&mut self, of: Incarnation, out: &mut Vec<u8>) -> Option<usize> {
-        out.clear();
+    /// The snapshot of a set, or that of a stream without its subjects: configuration, the stream's own, and each
+    /// consumer's. `None` if there is no such thing.
+    fn frame_snapshot(&mut self, of: Incarnation) -> Option<Snapshot> {
         if self.key_values.contains(of) {
-            out.push(OF_SET);
-            self.key_values.snapshot(of, out);
-        } else {
-            self.snapshot_stream(of, out)?;
+            let mut whole = vec![OF_SET];
+            self.key_values.snapshot(of, &mut whole);
+            return Some(Snapshot { of, cutter: Cutter::new(whole, 0), behind: None, deleted: None });
         }
-        Some(out.len())
-    }
-
-    /// A stream with its consumers: configuration, the stream's own, and each consumer's.
-    fn snapshot_stream(&mut self, of: Incarnation, out: &mut Vec<u8>) -> Option<()> {
-        out.push(OF_STREAM);
         let StreamSlot { stream, meta, consumers, next_consumer, .. } = self.streams.get_mut(&of)?.as_mut();
-        put_part(out, &encode_meta(stream.config(), meta));
-        let mut part = Vec::new();
-        stream.snapshot(&mut part);
-        put_part(out, &part);
-        varint::put(out, (*next_consumer).into());
+        let (mut before, mut part, mut behind) = (vec![OF_STREAM], Vec::new(), Vec::new());
+        put_part(&mut before, &encode_meta(stream.config(), meta));
+        let subjects = stream.frame_snapshot(&mut part, &mut behind);
+        varint::put(&mut before, (part.len() + subjects + behind.len()) as u64);
+        before.extend_from_slice(&part);
+        varint::put(&mut behind, (*next_consumer).into());
         for (number, entry) in consumers {
             if entry.consumer.config().memory {
                 continue;
             }
-            varint::put(out, (*number).into());
-            put_part(out, &entry.meta);
+            varint::put(&mut behind, (*number).into());
+            put_part(&mut behind, &entry.meta);
             part.clear();
             entry.consumer.snapshot(&mut part);
-            put_part(out, &part);
+            put_part(&mut behind, &part);
         }
-        Some(())
+        Some(Snapshot { of, cutter: Cutter::new(before, subjects + behind.len()), behind: Some(behind), deleted: None })
     }
 
     /// Begins a clean stop: appends what consumers have to say and a last checkpoint, so that opening takes no time.

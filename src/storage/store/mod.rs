@@ -97,6 +97,8 @@ pub struct Options {
     pub cleaning_bytes_per_second: u64,
     /// When segments get their indexes.
     pub indexing: Indexing,
+    /// About so many bytes of subjects are encoded for a checkpoint in one turn.
+    pub snapshot_step_bytes: usize,
 }
 
 impl Default for Options {
@@ -106,6 +108,7 @@ impl Default for Options {
             cache_bytes: 64 << 20,
             cleaning_bytes_per_second: 64 << 20,
             indexing: Indexing::default(),
+            snapshot_step_bytes: 256 << 10,
         }
     }
 }
@@ -275,6 +278,8 @@ pub struct Store {
     shrunk: Vec<Incarnation>,
     /// The checkpoint that is being written.
     checkpoint: Option<Snapshots>,
+    /// See [`Options::snapshot_step_bytes`].
+    snapshot_step_bytes: usize,
     /// Earliest time at which a checkpoint that does not fit is measured again.
     next_measurement: Tick,
     stopping: Stopping,
@@ -336,6 +341,7 @@ impl Store {
             removed: Removed::default(),
             shrunk: Vec::new(),
             checkpoint: None,
+            snapshot_step_bytes: options.snapshot_step_bytes.max(1),
             next_measurement: Tick::MIN,
             stopping: Stopping::No,
             was_damaged: false,

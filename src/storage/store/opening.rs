@@ -81,6 +81,7 @@ impl Store {
             let Some(own) = self.streams.remove(of) else { continue };
             assert_eq!(own.stream.facts(), second.stream.facts(), "{of:?} and a copy that has got only its entries");
             second.stream = own.stream;
+            second.stream.abandon_snapshot();
         }
         for (of, own) in self.streams.iter().filter(|(_, own)| !own.stream.config().is_memory()) {
             assert!(

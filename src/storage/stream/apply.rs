@@ -192,7 +192,7 @@ impl Stream {
         for seqs in [&mut self.damaged, &mut self.owed, &mut self.exempt, &mut self.unmarked] {
             *seqs = Seqs::default();
         }
-        self.subjects = Subjects::new();
+        self.subjects.clear();
         self.expiry.clear();
         self.index.clear();
         self.pieces.clear();

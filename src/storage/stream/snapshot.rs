@@ -1,22 +1,28 @@
 //! A stream as bytes, and back: what a checkpoint holds of it.
 //!
 //! The snapshot is that of the committed state. Entries that were not committed when it was taken are found by replay,
-//! which begins early enough (see [`Stream::snapshot`]). Released versions took it of all that was decided, which replay
+//! which begins early enough (see [`Stream::frame_snapshot`]). Released versions took it of all that was decided, which replay
 //! handles alike.
 //!
 //! Layout: version, configuration (JSON, with its length), then varints and the parts in the order of
-//! [`Stream::snapshot`]. It lies in runs that have their own checksums. The last parts are there only after damage:
+//! [`Stream::frame_snapshot`]. It lies in runs that have their own checksums. The last parts are there only after damage:
 //! the numbers of damaged messages, and whether the bytes of lost ones still count. Without the latter they do.
+//!
+//! The subjects may be millions, so they are encoded in steps (`index/subjects/capture.rs`), and come in any order.
 
+use super::index::subjects::{Restoring, Subject};
 use super::*;
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
 
 const VERSION: u64 = 1;
 
 impl Stream {
-    /// Appends a snapshot to `out`. Replay must begin with the batch of the oldest entry that is not committed yet, or
-    /// earlier: what the snapshot knows already is recognised.
-    pub(crate) fn snapshot(&self, out: &mut Vec<u8>) {
+    /// Appends what a snapshot has before its subjects to `out`, and what it has behind them to `behind`. Returns the
+    /// bytes of the subjects, which [`Stream::begin_snapshot`] and [`Stream::continue_snapshot`] yield.
+    ///
+    /// Replay must begin with the batch of the oldest entry that is not committed yet, or earlier: what the snapshot
+    /// knows already is recognised.
+    pub(crate) fn frame_snapshot(&self, out: &mut Vec<u8>, behind: &mut Vec<u8>) -> usize {
         put(out, VERSION);
         put_bytes(out, &serde_json::to_vec(&*self.config).expect("a configuration is plain data"));
         for number in [self.first, self.last, self.messages, self.bytes, self.placed, self.lost] {
@@ -45,12 +51,39 @@ impl Stream {
                 put(out, u64::from(piece.bytes));
             }
         }
-        self.encode_subjects(out);
-        self.encode_head(out);
+        put(out, self.subjects.len());
+        self.encode_head(behind);
         if !self.damaged.is_empty() || self.lost > 0 || self.counts_lost_bytes {
-            self.damaged.encode(out);
-            put(out, self.counts_lost_bytes.into());
+            self.damaged.encode(behind);
+            put(behind, self.counts_lost_bytes.into());
         }
+        self.subjects.encoded_bytes()
+    }
+
+    /// Fixes the subjects as they are now for [`Stream::continue_snapshot`], whatever happens to the stream afterwards.
+    pub(crate) fn begin_snapshot(&mut self) {
+        self.subjects.begin_capture();
+    }
+
+    /// Appends more of the subjects to `out`, until `budget` is used up. Returns whether that was the rest.
+    pub(crate) fn continue_snapshot(&mut self, out: &mut Vec<u8>, budget: &mut usize) -> bool {
+        self.subjects.encode_captured(out, budget)
+    }
+
+    /// The rest of the subjects is not wanted.
+    pub(crate) fn abandon_snapshot(&mut self) {
+        self.subjects.abandon_capture();
+    }
+
+    /// Appends a whole snapshot to `out`.
+    #[cfg(test)]
+    pub(crate) fn snapshot(&mut self, out: &mut Vec<u8>) {
+        let (mut behind, mut budget) = (Vec::new(), usize::MAX);
+        let end = self.frame_snapshot(out, &mut behind) + out.len();
+        self.begin_snapshot();
+        assert!(self.continue_snapshot(out, &mut budget));
+        assert_eq!(out.len(), end);
+        out.append(&mut behind);
     }
 
     /// The stream of a snapshot.
@@ -115,30 +148,10 @@ impl Stream {
         Ok(stream)
     }
 
-    fn encode_subjects(&self, out: &mut Vec<u8>) {
-        put(out, self.subjects.len());
-        self.subjects.visit_all(|id, subject| {
-            put_bytes(out, self.subjects.text(id));
-            put(out, subject.count);
-            put(out, subject.last);
-            put(out, subject.last.saturating_sub(subject.first));
-            put(out, u64::from(subject.is_exact));
-            put(out, u64::from(subject.size));
-            let older = self.subjects.view(id).older();
-            put(out, older.clone().count() as u64);
-            let mut before = 0;
-            for kept in older {
-                put(out, kept.seq - before);
-                put(out, u64::from(kept.size));
-                put(out, u64::from(kept.record));
-                before = kept.seq;
-            }
-        });
-    }
-
     fn decode_subjects(&mut self, reader: &mut Reader<'_>) -> Result<(), Flaw> {
-        let mut counted = 0_u64;
-        for _ in 0..reader.count()? {
+        let (subjects, mut counted) = (reader.count()?, 0_u64);
+        let mut restoring = Restoring::new(subjects);
+        for _ in 0..subjects {
             let text = self.config.accounting.subject_of(reader.bytes()?);
             let (count, last) = (reader.number()?, reader.number()?);
             let first = last.checked_sub(reader.number()?).ok_or(Flaw("subject's first message"))?;
@@ -155,16 +168,13 @@ impl Stream {
                 && last <= self.last
                 && older.back().is_none_or(|kept| kept.seq < last)
                 && (older.len() as u64) < count
-                && text.len() <= SUBJECT_BYTES_MAX
-                && self.subjects.find(text).is_none()
-                && self.subjects.has_room();
-            if !is_sound {
+                && text.len() <= SUBJECT_BYTES_MAX;
+            if !is_sound || !restoring.add(text, Subject { count, first, last, is_exact, size }, older) {
                 return Err(Flaw("subject"));
             }
             counted = counted.checked_add(count).ok_or(Flaw("number of messages"))?;
-            let bounds = super::index::subjects::Subject { count, first, last, is_exact, size };
-            self.subjects.restore(text, bounds, older);
         }
+        self.subjects = restoring.finish();
         if counted != self.messages + self.owed.len() + self.lost {
             return Err(Flaw("messages of the subjects"));
         }

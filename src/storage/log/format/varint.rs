@@ -30,10 +30,13 @@ pub(crate) const fn encoded_bytes(value: u64) -> usize {
 }
 
 /// Appends `value` to `out`.
-pub(crate) fn put(out: &mut Vec<u8>, value: u64) {
-    let mut bytes = [0; VARINT_BYTES_MAX];
-    let end = put_at(&mut bytes, 0, value);
-    out.extend_from_slice(&bytes[..end]);
+#[inline]
+pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
 }
 
 /// Appends a number that may be negative to `out`.

@@ -89,11 +89,9 @@ impl Decider<'_> {
         let Some(max) = self.draft.config.max_per_subject else { return };
         self.follow_subjects();
         let Draft { overlay, crowded, .. } = self.draft;
-        overlay.visit(&self.stream.subjects, b">", |subject, _, view| {
-            if view.subject.count > max {
-                crowded.insert(subject.into(), 0);
-            }
-            true
+        let Stream { subjects, messages, owed, lost, .. } = &*self.stream;
+        overlay.visit_crowded(subjects, messages + owed.len() + lost, max, |subject| {
+            crowded.insert(subject.into(), 0);
         });
     }
 

@@ -117,6 +117,15 @@ impl Overlay {
         }
     }
 
+    /// Visits the subjects that will have more than `max` messages. Those of the stream have `counted` together.
+    pub(super) fn visit_crowded(&self, subjects: &Subjects, counted: u64, max: u64, mut each: impl FnMut(&[u8])) {
+        self.touched.iter().filter(|touched| touched.subject.count > max).for_each(|touched| each(&touched.text));
+        // Each subject has a message, so a bucket without history needs no look at its keys.
+        if !self.hides_stream && counted >= subjects.len().saturating_add(max) {
+            subjects.with_more_than(max).filter(|text| self.touched(text).is_none()).for_each(each);
+        }
+    }
+
     /// Visits the subjects that `filter` matches, in no order, until `each` says `false`. Those that the stream has come
     /// with their id there.
     pub(super) fn visit(

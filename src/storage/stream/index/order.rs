@@ -26,6 +26,10 @@ pub(crate) struct Order {
     free: u32,
 }
 
+/// The nodes from the root down to the last subject, while [`Order::append`] is all that has changed a tree.
+#[derive(Default)]
+pub(crate) struct Edge(Vec<u32>);
+
 impl Order {
     pub(crate) fn new() -> Self {
         Self { nodes: Arena::new(), root: NOTHING, free: NOTHING }
@@ -37,12 +41,7 @@ impl Order {
             self.root = id | LEAF;
             return;
         }
-        let mut near = self.root;
-        while near & LEAF == 0 {
-            let node = self.nodes[near as usize];
-            near = node.sides[bit_of(text, node.bit)];
-        }
-        let bit = parting(text, text_of(near & !LEAF));
+        let bit = parting(text, text_of(self.nearest(text)));
         let side = bit_of(text, bit);
 
         // The new node goes above the first one that parts later.
@@ -57,6 +56,30 @@ impl Order {
         sides[side] = id | LEAF;
         let new = self.allocate(Node { bit, sides });
         self.link(above, new);
+    }
+
+    /// Adds a subject behind all others, the last of which has the text `before`. Returns `false`, and changes nothing,
+    /// if it does not belong there.
+    #[inline]
+    pub(crate) fn append(&mut self, Edge(edge): &mut Edge, id: u32, text: &[u8], before: Option<&[u8]>) -> bool {
+        let Some(before) = before else {
+            self.root = id | LEAF;
+            return true;
+        };
+        let bit = parting(text, before);
+        if bit_of(text, bit) == 0 {
+            return false;
+        }
+        let mut below = None;
+        while let Some(node) = edge.pop_if(|node| self.nodes[*node as usize].bit > bit) {
+            below = Some(node);
+        }
+        let above = edge.last().copied();
+        let below = below.unwrap_or_else(|| above.map_or(self.root, |node| self.nodes[node as usize].sides[1]));
+        let new = self.allocate(Node { bit, sides: [below, id | LEAF] });
+        self.link(above.map(|node| (node, 1)), new);
+        edge.push(new);
+        true
     }
 
     /// Removes a subject that is there.
@@ -79,12 +102,7 @@ impl Order {
     }
 
     /// Visits all subjects that begin with `prefix`, in order, until `each` says `false`.
-    pub(crate) fn visit<'t>(
-        &self,
-        prefix: &[u8],
-        text_of: impl Fn(u32) -> &'t [u8],
-        mut each: impl FnMut(u32) -> bool,
-    ) {
+    pub(crate) fn visit<'t>(&self, prefix: &[u8], text_of: impl Fn(u32) -> &'t [u8], each: impl FnMut(u32) -> bool) {
         if self.root == NOTHING {
             return;
         }
@@ -101,7 +119,50 @@ impl Order {
         if !text_of(any & !LEAF).starts_with(prefix) {
             return;
         }
-        let mut open = vec![at];
+        self.visit_below(vec![at], each);
+    }
+
+    /// Visits the subjects behind the text `after`, which need not be among them, in order, until `each` says `false`.
+    pub(crate) fn visit_after<'t>(
+        &self,
+        after: Option<&[u8]>,
+        text_of: impl Fn(u32) -> &'t [u8],
+        each: impl FnMut(u32) -> bool,
+    ) {
+        if self.root == NOTHING {
+            return;
+        }
+        let Some(after) = after else { return self.visit_below(vec![self.root], each) };
+        let near = text_of(self.nearest(after));
+        let bit = (near != after).then(|| parting(after, near));
+        let (mut open, mut at) = (Vec::new(), self.root);
+        while at & LEAF == 0 && bit.is_none_or(|bit| self.nodes[at as usize].bit < bit) {
+            let node = self.nodes[at as usize];
+            let side = bit_of(after, node.bit);
+            if side == 0 {
+                open.push(node.sides[1]);
+            }
+            at = node.sides[side];
+        }
+        // All subjects below `at` are on the same side of the text.
+        if bit.is_some_and(|bit| bit_of(after, bit) == 0) {
+            open.push(at);
+        }
+        self.visit_below(open, each);
+    }
+
+    /// A subject that has the longest beginning in common with `text`, in a tree that is not empty.
+    fn nearest(&self, text: &[u8]) -> u32 {
+        let mut near = self.root;
+        while near & LEAF == 0 {
+            let node = self.nodes[near as usize];
+            near = node.sides[bit_of(text, node.bit)];
+        }
+        near & !LEAF
+    }
+
+    /// Visits what is below the nodes and leaves of `open`, from its last to its first.
+    fn visit_below(&self, mut open: Vec<u32>, mut each: impl FnMut(u32) -> bool) {
         while let Some(at) = open.pop() {
             if at & LEAF != 0 {
                 if !each(at & !LEAF) {
@@ -179,6 +240,10 @@ mod tests {
                 let expected: Vec<u32> =
                     model.iter().filter(|(text, _)| text.starts_with(prefix.as_bytes())).map(|(_, id)| *id).collect();
                 prop_assert_eq!(seen, expected, "round {}", round);
+                let mut seen = Vec::new();
+                order.visit_after(Some(prefix.as_bytes()), text_of, |id| { seen.push(id); true });
+                let behind = model.iter().filter(|(text, _)| **text > prefix.as_bytes());
+                prop_assert_eq!(seen, behind.map(|(_, id)| *id).collect::<Vec<_>>());
                 for removal in &removals {
                     let word = words[removal.index(words.len())].as_bytes();
                     if model.remove(word).is_some() {

@@ -3,18 +3,25 @@
 //! Cost per subject in a large set: 32 bytes of slot, 12 of order (`order.rs`), 15 to 30 of hash table, 6 and the text
 //! itself in pages (`texts.rs`); so 65 to 80 bytes and the text. Where the stream limits its
 //! messages per subject to at most 64, older messages of a subject are known one by one: 16 bytes each, and
-//! about 50 for a subject that has any.
+//! about 70 for a subject that has any (`subjects/older.rs`). Snapshots are written by `subjects/capture.rs` and read by
+//! `subjects/restoring.rs`.
 //!
 //! `first` is a lower bound and `last` may be one from above: the last message of a subject can go, and the one before
 //! it is only known where messages are known one by one. Such a subject is *vague* until a read or a new message
 //! tells.
 
+mod capture;
+mod older;
+mod restoring;
+
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 
 use foldhash::fast::RandomState;
-use hashbrown::HashMap;
 
+use self::capture::{Capture, fixed_bytes};
+use self::older::Older;
+pub(crate) use self::restoring::Restoring;
 use super::order::Order;
 use super::texts::{Address, Texts};
 use crate::base::subject::arena::Arena;
@@ -121,8 +128,12 @@ pub(crate) struct Subjects {
     recent: Cell<SubjectId>,
     hasher: RandomState,
     /// Messages before the last, ascending, for the subjects where they are known. Complete if there are `count` - 1.
-    older: HashMap<SubjectId, VecDeque<Kept>, RandomState>,
+    older: Older,
     vague: BTreeSet<SubjectId>,
+    /// What the subjects take in a snapshot, without what `older` adds.
+    encoded_bytes: usize,
+    /// The snapshot that is being encoded.
+    capture: Option<Box<Capture>>,
 }
 
 impl Subjects {
@@ -136,8 +147,10 @@ impl Subjects {
             len: 0,
             recent: Cell::new(FREE),
             hasher: RandomState::default(),
-            older: HashMap::default(),
+            older: Older::new(),
             vague: BTreeSet::new(),
+            encoded_bytes: 0,
+            capture: None,
         }
     }
 
@@ -184,94 +197,91 @@ impl Subjects {
     /// Counts a message newer than all of its subject. The one that was last is known from now on too if `keep`.
     pub(crate) fn push(&mut self, text: &[u8], message: Kept, keep: bool) -> SubjectId {
         let id = self.find_or_insert(text, message.seq);
-        let slot = &mut self.slots[id as usize];
-        debug_assert!(slot.count == 0 || slot.last & !VAGUE < message.seq, "newer than {}", slot.last & !VAGUE);
-        if keep && slot.count > 0 && slot.last & VAGUE == 0 {
-            let (seq, size, count) = (slot.last, slot.size, slot.count);
-            // Not known one by one so far, and so never: see `SubjectView::is_listed`.
-            if count == 1 || self.older.get(&id).is_some_and(|older| older.len() as u64 == count - 1) {
-                let record = record_bytes(size);
-                self.older.entry(id).or_default().push_back(Kept { seq, size, record });
+        self.change(id, |slot, older, vague| {
+            debug_assert!(slot.count == 0 || slot.last & !VAGUE < message.seq, "newer than {}", slot.last & !VAGUE);
+            if keep && slot.count > 0 && slot.last & VAGUE == 0 {
+                let (seq, size, count) = (slot.last, slot.size, slot.count);
+                // Not known one by one so far, and so never: see `SubjectView::is_listed`.
+                if count == 1 || older.get(id).is_some_and(|older| older.len() as u64 == count - 1) {
+                    older.push(id, Kept { seq, size, record: record_bytes(size) });
+                }
             }
-        }
-        let slot = &mut self.slots[id as usize];
-        if slot.last & VAGUE != 0 {
-            self.vague.remove(&id);
-        }
-        slot.count += 1;
-        slot.last = message.seq;
-        slot.size = message.size;
+            if slot.last & VAGUE != 0 {
+                vague.remove(&id);
+            }
+            slot.count += 1;
+            slot.last = message.seq;
+            slot.size = message.size;
+        });
         id
     }
 
     /// Takes a message off its subject. Returns whether it was the last one there.
     pub(crate) fn removed(&mut self, id: SubjectId, seq: u64) -> bool {
-        let slot = &mut self.slots[id as usize];
-        assert!(slot.count > 0, "subject {id} has no message {seq}");
-        slot.count -= 1;
-        if slot.count == 0 {
+        let count = self.slots[id as usize].count;
+        assert!(count > 0, "subject {id} has no message {seq}");
+        if count == 1 {
             self.free_slot(id);
             return true;
         }
-        let mut older = self.older.get_mut(&id);
-        if slot.last == seq {
-            // Complete up to now: it holds the one before.
-            match older.as_mut().and_then(|older| older.pop_back()) {
-                Some(before) => (slot.last, slot.size) = (before.seq, before.size),
-                None => {
-                    slot.last = (seq - 1) | VAGUE;
-                    self.vague.insert(id);
+        self.change(id, |slot, older, vague| {
+            slot.count -= 1;
+            let is_last = slot.last == seq;
+            // Complete up to now: it holds the one before the last.
+            let (taken, oldest) = older.take(id, |older| {
+                if is_last {
+                    return Some(older.len() - 1);
                 }
+                // A message that was lost stands first, without its number. The list never outgrows the subject.
+                let lost = (older.len() as u64 >= slot.count).then_some(0);
+                older.binary_search_by_key(&seq, |kept| kept.seq).ok().or(lost)
+            });
+            match taken {
+                Some(before) if is_last => (slot.last, slot.size) = (before.seq, before.size),
+                None if is_last => {
+                    slot.last = (seq - 1) | VAGUE;
+                    vague.insert(id);
+                }
+                _ => {}
             }
-        } else if let Some(older) = older.as_mut()
-            && let Ok(at) = older.binary_search_by_key(&seq, |kept| kept.seq)
-        {
-            older.remove(at);
-        }
-        match older {
-            Some(older) if older.is_empty() => {
-                self.older.remove(&id);
+            match oldest {
+                Some(oldest) => slot.first = oldest.seq,
+                None if taken.is_none() && slot.first == seq => slot.first = seq + 1,
+                None => {}
             }
-            Some(older) => slot.first = older[0].seq,
-            None if slot.first == seq => slot.first = seq + 1,
-            None => {}
-        }
+        });
         false
-    }
-
-    /// Enters a subject that is not there, as a snapshot has it.
-    pub(crate) fn restore(&mut self, text: &[u8], subject: Subject, older: VecDeque<Kept>) {
-        let id = self.find_or_insert(text, subject.first);
-        let slot = &mut self.slots[id as usize];
-        slot.count = subject.count;
-        slot.last = subject.last | if subject.is_exact { 0 } else { VAGUE };
-        slot.size = subject.size;
-        if !subject.is_exact {
-            self.vague.insert(id);
-        }
-        if !older.is_empty() {
-            self.older.insert(id, older);
-        }
     }
 
     /// A read has found the last message of a vague subject.
     pub(crate) fn set_last(&mut self, id: SubjectId, seq: u64, size: u32) {
-        let slot = &mut self.slots[id as usize];
-        (slot.last, slot.size) = (seq, size);
-        self.vague.remove(&id);
+        self.change(id, |slot, _, vague| {
+            (slot.last, slot.size) = (seq, size);
+            vague.remove(&id);
+        });
     }
 
     /// A read has found no message of the subject from `seq` on, up to what was the bound.
     pub(crate) fn lower_last(&mut self, id: SubjectId, seq: u64) {
-        let slot = &mut self.slots[id as usize];
-        debug_assert!(slot.last & VAGUE != 0);
-        slot.last = seq.saturating_sub(1) | VAGUE;
+        self.change(id, |slot, _, _| {
+            debug_assert!(slot.last & VAGUE != 0);
+            slot.last = seq.saturating_sub(1) | VAGUE;
+        });
     }
 
     /// A read has found no message of the subject below `seq`.
     pub(crate) fn raise_first(&mut self, id: SubjectId, seq: u64) {
+        self.change(id, |slot, _, _| slot.first = slot.first.max(seq));
+    }
+
+    /// The only way to change a subject that stays: a snapshot has to hear of it before, and its size follows.
+    #[inline]
+    fn change(&mut self, id: SubjectId, change: impl FnOnce(&mut Slot, &mut Older, &mut BTreeSet<SubjectId>)) {
+        self.preserve(id);
         let slot = &mut self.slots[id as usize];
-        slot.first = slot.first.max(seq);
+        let before = slot.encoded_bytes();
+        change(slot, &mut self.older, &mut self.vague);
+        self.encoded_bytes = self.encoded_bytes + slot.encoded_bytes() - before;
     }
 
     /// A subject whose last message is not known.
@@ -282,13 +292,8 @@ impl Subjects {
     #[inline]
     pub(crate) fn view(&self, id: SubjectId) -> SubjectView<'_> {
         let subject = self.get(id);
-        let older = if subject.count > 1 { self.older.get(&id) } else { None };
+        let older = if subject.count > 1 { self.older.get(id) } else { None };
         SubjectView { subject, older: older.map_or((&[], &[]), VecDeque::as_slices) }
-    }
-
-    /// Forgets what is known of single messages before the last ones.
-    pub(crate) fn forget_older(&mut self) {
-        self.older = HashMap::default();
     }
 
     /// Visits the subjects that `filter` matches until `each` says `false`.
@@ -312,7 +317,13 @@ impl Subjects {
         );
     }
 
+    /// The subjects with more than so many messages, in the order in which they lie in memory, which is the quickest.
+    pub(crate) fn with_more_than(&self, count: u64) -> impl Iterator<Item = &[u8]> {
+        self.slots.iter().filter(move |slot| slot.count > count).map(|slot| self.texts.get(slot.text))
+    }
+
     /// Every subject, in the order of the texts.
+    #[cfg(test)]
     pub(crate) fn visit_all(&self, mut each: impl FnMut(SubjectId, Subject)) {
         self.order.visit(
             b"",
@@ -348,14 +359,13 @@ impl Subjects {
         let found = table.find(spread(hash), |key| key.hash == hash && is_same(texts.get(key.text), text));
         let id = match found {
             Some(key) => key.id,
-            None => self.insert(hash, text, seq),
+            None => self.insert(hash, text, Slot { first: seq, last: seq, count: 0, text: 0, size: 0 }),
         };
         self.recent.set(id);
         id
     }
 
-    fn insert(&mut self, hash: u32, text: &[u8], seq: u64) -> SubjectId {
-        let slot = Slot { first: seq, last: seq, count: 0, text: 0, size: 0 };
+    fn insert(&mut self, hash: u32, text: &[u8], slot: Slot) -> SubjectId {
         let id = match self.free {
             FREE => self.slots.push(slot) as SubjectId,
             id => {
@@ -370,18 +380,21 @@ impl Subjects {
         order.insert(id, text, |other| texts.get(slots[other as usize].text));
         table.find_or_insert(spread(hash), |_| false, || Key { hash, id, text: address });
         self.len += 1;
+        self.encoded_bytes += fixed_bytes(text) + slot.encoded_bytes();
+        self.exclude(id);
         id
     }
 
     fn free_slot(&mut self, id: SubjectId) {
-        self.older.remove(&id);
+        self.preserve(id);
+        self.older.remove(id);
         self.vague.remove(&id);
         self.len -= 1;
         if self.len == 0 {
-            *self = Self::new();
-            return;
+            return self.clear();
         }
         let text = self.text(id).to_vec();
+        self.encoded_bytes -= fixed_bytes(&text) + self.slots[id as usize].encoded_bytes();
         let hash = self.hash(&text);
         self.table.remove(spread(hash), |key| key.id == id);
         self.order.remove(&text);
