@@ -103,10 +103,13 @@ impl Buffers {
         }
     }
 
-    /// Frees all buffers: called when the shard has been idle for long.
+    /// Frees the buffers that are kept for reuse. The open run may be in use even at the beginning of a turn: the system
+    /// account publishes between turns.
     pub(crate) fn trim(&mut self) {
         self.chunks = ChunkPool::default();
-        self.runs.open = Vec::new();
+        if self.runs.open.is_empty() {
+            self.runs.open = Vec::new();
+        }
     }
 
     /// Bytes held for reuse.
@@ -229,6 +232,14 @@ mod tests {
         let next = render(&mut buffers, "1", b" 1\r\nc\r\n");
         assert!(!all.append(next), "a sealed run is closed");
         assert_eq!(buffers.part(next), b"MSG s 1 1\r\nc\r\n");
+    }
+
+    #[test]
+    fn trimming_leaves_the_parts_that_are_in_use() {
+        let mut buffers = Buffers::default();
+        let part = render(&mut buffers, "1", b" 1\r\na\r\n");
+        buffers.trim();
+        assert_eq!(buffers.part(part), b"MSG s 1 1\r\na\r\n");
     }
 
     #[test]
