@@ -296,3 +296,19 @@ fn gets_that_need_more_reads_than_the_cache_holds_take_turns() {
     sizes.sort_unstable();
     assert!(sizes.into_iter().eq(100_001..=100_000 + MESSAGES));
 }
+
+/// Each message alone takes all the room that there is for input.
+#[test]
+fn a_large_message_behind_a_slow_login_is_reserved_once() {
+    let hash = bcrypt::hash("a", 4).expect("a hash");
+    let config = Config::new(&format!(
+        r#"max_payload: 16MB, leat {{ memory_limit: 64MB }}, authorization {{ timeout: 60, user: a, password: "{hash}" }}"#
+    ));
+    let server = config.server().shards(1).start();
+    let connect = json!({"user": "a", "pass": "a", "verbose": false});
+    let commands = format!("CONNECT {connect}\r\nPUB a 16000000\r\n{}\r\n", "x".repeat(16_000_000));
+    for mut client in [server.connect(), server.connect()] {
+        client.send(&commands);
+        client.fence();
+    }
+}

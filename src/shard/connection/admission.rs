@@ -60,6 +60,7 @@ impl Admission {
     fn admit(&mut self, conn: &mut Conn, bytes: usize, room: usize) -> bool {
         let fits = self.reserved == 0 || self.reserved + bytes <= room;
         if fits {
+            debug_assert_eq!(conn.reservation.bytes, 0, "a connection reads one message at a time");
             conn.reservation.bytes = bytes;
             self.reserved += bytes;
         }

@@ -399,7 +399,10 @@ impl Shard {
             }
         };
         self.local.conns[slot].input = match missing {
-            Some(More::Payload { command_bytes, .. }) if command_bytes > BLOCK_BYTES_MIN => {
+            // A client whose login is undecided reserves nothing: its input is looked at again after the verdict.
+            Some(More::Payload { command_bytes, .. })
+                if command_bytes > BLOCK_BYTES_MIN && conn.stage != Stage::Undecided =>
+            {
                 conn.expects_block = true;
                 let is_admitted = self.reserve_input(slot, command_bytes);
                 let mut block = self.spare_block.take_if(|_| is_admitted).unwrap_or_default();

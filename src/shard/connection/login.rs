@@ -128,8 +128,7 @@ impl Shard {
             let kept = match std::mem::take(&mut conn.input) {
                 Input::Empty => Vec::new(),
                 Input::Partial(kept) => kept,
-                // What the client may send has been decided just now: the line is looked at again.
-                Input::Block { block, filled, .. } => block[..filled].to_vec(),
+                Input::Block { .. } => unreachable!("no block is begun while a login is undecided"),
             };
             if conn.closing.is_none() && !kept.is_empty() && !broken(Rule::InputForgotten) {
                 let used = self.run(io, slot, &kept);
