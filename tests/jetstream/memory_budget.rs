@@ -217,7 +217,7 @@ fn publishers_in_the_middle_of_large_messages_wait_for_each_other() {
 }
 
 #[test]
-fn a_publisher_that_stops_in_a_message_is_closed_when_another_waits_for_it() {
+fn a_publisher_that_trickles_a_message_is_closed_when_another_waits_for_it() {
     let config = Config::new("write_deadline: 1s, max_payload: 16MB, leat { memory_limit: 64MB }");
     let server = config.server().shards(1).monitor().start();
     let (mut stuck, mut gone, mut other) = (server.client().ignoring_pings(), server.client(), server.client());
@@ -226,8 +226,9 @@ fn a_publisher_that_stops_in_a_message_is_closed_when_another_waits_for_it() {
     gone.send("PUB a 100000\r\nx");
     drop(gone);
     other.publish("a", vec![b'x'; 100_000]);
+    wait_until("it is closed", PATIENCE, || !stuck.send_if_open(b"x"));
     other.fence();
-    assert!(String::from_utf8_lossy(&stuck.read_to_end()).contains("-ERR 'Stale Connection'"));
+    assert_eq!(server.get_json("/connz?state=closed&sort=cid")["connections"][0]["reason"], "Stale Connection");
 }
 
 #[test]

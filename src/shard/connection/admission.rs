@@ -19,6 +19,8 @@ use crate::wire::errors::CloseReason;
 const CROWD: usize = 64;
 /// Looks for stuck clients in the time of one write deadline.
 const CHECKS_PER_DEADLINE: u64 = 10;
+/// A client that others wait for has to send one of so many parts of its message between two looks.
+const PARTS: usize = 64;
 /// Time between looks whether the disk has caught up, nanoseconds.
 const RETRY_NS: u64 = 2_000_000;
 
@@ -42,6 +44,18 @@ pub(crate) struct Reservation {
     bytes: usize,
     /// When the message began, nanoseconds.
     since: u64,
+    /// When the client last finished one of the [`PARTS`], or was allowed to go on.
+    pub(crate) progress_at: u64,
+}
+
+impl Reservation {
+    /// The message has grown from `before` to `after` bytes.
+    pub(super) fn note_progress(&mut self, before: usize, after: usize, now: u64) {
+        let part = (self.bytes / PARTS).max(1);
+        if before / part != after / part {
+            self.progress_at = now;
+        }
+    }
 }
 
 impl Admission {
@@ -73,7 +87,7 @@ impl Shard {
     pub(super) fn reserve_input(&mut self, slot: ConnSlot, bytes: usize) -> bool {
         let (room, awaits_disk) = (self.room_for_input(), self.config.budget.is_disk_behind());
         let (admission, conn) = (&mut self.admission, &mut self.local.conns[slot]);
-        conn.reservation.since = self.now;
+        (conn.reservation.since, conn.reservation.progress_at) = (self.now, self.now);
         let is_next = admission.waiting.is_empty() && !awaits_disk;
         if conn.neighbour.is_some() || is_next && admission.admit(conn, bytes, room) {
             return true;
@@ -112,7 +126,7 @@ impl Shard {
                     return;
                 }
                 conn.suspensions -= 1;
-                conn.last_input = self.now;
+                (conn.last_input, conn.reservation.progress_at) = (self.now, self.now);
                 self.make_ready(slot);
             }
             self.admission.waiting.pop_front();
@@ -132,16 +146,16 @@ impl Shard {
         self.admit_waiting();
     }
 
-    /// Closes the clients that others wait for in vain: their message is older than the write deadline, and they have
-    /// stopped sending it.
+    /// Closes the clients that others wait for in vain: their message is older than the write deadline, and they send
+    /// next to nothing of it.
     fn close_stuck_senders<I: Io>(&mut self, io: &mut I) {
         let (now, deadline) = (self.now, self.config.write_deadline);
         let interval = deadline / CHECKS_PER_DEADLINE;
         self.admission.check_at = Some(now + interval);
         let is_stuck = |conn: &Conn| {
             let is_unread = conn.ready || conn.suspensions != 0 || !conn.held.is_empty() || conn.stalled_until != 0;
-            let Reservation { bytes, since } = conn.reservation;
-            bytes != 0 && !is_unread && now - since >= deadline && now - conn.last_input >= interval
+            let Reservation { bytes, since, progress_at } = conn.reservation;
+            bytes != 0 && !is_unread && now - since >= deadline && now - progress_at >= interval
         };
         let stuck = self.local.conns.iter().filter(|(_, conn)| is_stuck(conn));
         for slot in stuck.map(|(slot, _)| slot).collect::<Vec<_>>() {

@@ -195,6 +195,7 @@ impl Shard {
         filled += bytes;
         if filled < want {
             if let Some(conn) = self.local.conns.get_mut(slot) {
+                conn.reservation.note_progress(filled - bytes, filled, self.now);
                 conn.input = Input::Block { block, filled, want };
             }
             return more;

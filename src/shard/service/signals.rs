@@ -81,6 +81,7 @@ impl Shard {
                     self.local.counters.stalled_clients += 1;
                 } else {
                     conn.suspensions -= 1;
+                    conn.reservation.progress_at = self.now;
                     self.make_ready(slot);
                 }
             }
