@@ -157,6 +157,28 @@ fn a_push_consumer_waits_neither_for_a_subscriber_that_has_gone_nor_for_a_wildca
     while seqs_of(&reader.next_msgs(1)) != [MESSAGES] {}
 }
 
+/// The member that has left stays connected, and falls behind with a batch get.
+#[test]
+fn a_push_consumer_does_not_wait_for_a_member_that_has_left_its_group() {
+    let (server, mut api, _config) = start();
+    let [mut left, mut reader] = [0, 1].map(|shard| server.requester_on(shard));
+    left.send("SUB to g 1\r\n");
+    left.fence();
+    let config = json!({"deliver_subject": "to", "deliver_group": "g", "ack_policy": "none"});
+    assert_eq!(api.create_consumer("S", "C", &config)["error"], Value::Null);
+    await_lag(&server, &left);
+    left.next_msgs(MESSAGES);
+    left.send("UNSUB 1\r\nSUB in 2\r\n");
+    left.fence();
+    reader.send("SUB to g 1\r\n");
+    reader.fence();
+    let batch = json!({"seq": 1, "batch": MESSAGES}).to_string();
+    left.send(format!("PUB $JS.API.DIRECT.GET.S in {}\r\n{batch}\r\n", batch.len()));
+    await_lag(&server, &left);
+    api.0.publish("s", "x");
+    assert_eq!(seqs_of(&reader.next_msgs(1)), [MESSAGES + 1]);
+}
+
 /// Replies leave by another connection than their request has come by. The other server is stopped for a while.
 #[test]
 fn consumers_wait_for_a_gateway_that_is_behind() {

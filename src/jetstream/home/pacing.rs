@@ -56,6 +56,16 @@ pub(super) struct Receivers {
     clients: Vec<u64>,
     /// The consumer is listed in [`Pacing::behind`] for one of them.
     waits: bool,
+    /// Subscribers have come or gone: `clients` are forgotten when they have caught up.
+    is_outdated: bool,
+}
+
+impl Receivers {
+    /// Forgets those that are not behind. If they still subscribe, they are named again when they next fall behind.
+    fn forget(&mut self, behind: &HashMap<u64, Vec<ConsumerKey>, RandomState>) {
+        self.clients.retain(|client| behind.contains_key(client));
+        self.is_outdated = !self.clients.is_empty();
+    }
 }
 
 impl Pacing {
@@ -95,6 +105,11 @@ impl Pacing {
             }
         }
         false
+    }
+
+    /// Subscribers of a consumer have come or gone.
+    pub(super) fn forget(&self, receivers: &mut Receivers) {
+        receivers.forget(&self.behind);
     }
 
     /// Whether a get of this client is refused, with `out_bytes` of this turn's answers yet to be sent.
@@ -165,6 +180,9 @@ impl Home {
         for key in outdated.drain(..) {
             let Some(entry) = self.consumers.get_mut(&key) else { continue };
             entry.receivers.waits = false;
+            if entry.receivers.is_outdated {
+                entry.receivers.forget(behind);
+            }
             for inbox in entry.requests.values() {
                 if let Some(consumers) = behind.get_mut(&inbox.client).filter(|consumers| !consumers.contains(&key)) {
                     consumers.push(key);

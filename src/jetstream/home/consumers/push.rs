@@ -172,6 +172,7 @@ impl Home {
             let Some(push) = entry.push.as_mut().filter(|push| push.is_told) else { continue };
             let config = &entry.config;
             let (subject, group) = (config.deliver_subject.as_bytes(), config.deliver_group.as_bytes());
+            self.leader.pacing.forget(&mut entry.receivers);
             push.has_subscriber = around.interest.is_wanted(entry.account, subject);
             // A wildcard subscriber only looks on, and must not take the messages of a client that is away.
             let is_wanted = around.interest.is_named(entry.account, subject, group);
