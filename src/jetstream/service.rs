@@ -328,7 +328,7 @@ impl JetStream {
         let mirror = self.homes[place].direct_stream(account, mirror, true);
         let context = context!(self, now, logs[place], out);
         match mirror {
-            Some(mirror) => self.homes[place].asked_directly(context, source.cid, asker, mirror, of, payload),
+            Some(mirror) => self.homes[place].asked_directly(context, source, asker, mirror, of, payload),
             None => context.out.refuse(account, source, subject, reply),
         }
     }
@@ -464,10 +464,10 @@ impl JetStream {
             Call::StreamInfo(stream) => home.asked_for_info(context, asker, stream, payload),
             Call::PurgeStream(stream) => home.asked_to_purge(context, asker, stream, payload),
             Call::SnapshotStream(stream) => home.asked_for_snapshot(context, asker, stream, payload),
-            Call::GetMessage(stream) => home.asked_for_message(context, source.cid, asker, stream, payload),
+            Call::GetMessage(stream) => home.asked_for_message(context, source, asker, stream, payload),
             Call::DeleteMessage(stream) => home.asked_to_delete(context, &asker, stream, payload),
             Call::DirectGet { stream, subject: of } => match home.direct_stream(account, stream, false) {
-                Some(stream) => home.asked_directly(context, source.cid, asker, stream, of, payload),
+                Some(stream) => home.asked_directly(context, source, asker, stream, of, payload),
                 None if home.find(account, stream.as_bytes()).is_some() => {
                     context.out.refuse(account, source, subject, reply);
                 }

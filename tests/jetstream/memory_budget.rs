@@ -313,3 +313,18 @@ fn a_large_message_behind_a_slow_login_is_reserved_once() {
         client.fence();
     }
 }
+
+/// The gets wait for the commit of the publish before them.
+#[test]
+fn a_client_with_very_many_waiting_gets_is_suspended_and_gets_all_answers() {
+    const GETS: usize = 4000;
+    let (server, mut api, _config) = start(&["--commit_delay_us", "100000"]);
+    api.expect("STREAM.CREATE.S", &json!({"name": "S", "allow_direct": true, "persist_mode": "async"}));
+    let commands = format!("PUB S 1\r\nx\r\n{}", "PUB $JS.API.DIRECT.GET.S.S _JS 0\r\n\r\n".repeat(GETS));
+    wait_until("it is suspended", PATIENCE, || {
+        api.0.send(&commands);
+        assert!(api.0.next_msgs(GETS).iter().all(|one| one.payload == b"x"));
+        server.get_json("/varz")["stalled_clients"] != 0
+    });
+    api.0.fence();
+}

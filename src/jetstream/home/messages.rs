@@ -12,9 +12,14 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
 use crate::jetstream::api::requests::{self, DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::shard::service::{Letter, Outbox};
+use crate::shard::service::{Letter, Outbox, Source};
 use crate::storage::log::{Incarnation, Message, Pending};
 use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
+
+/// A client is not read while its gets wait behind so many.
+const WAITING_GETS_MAX: usize = 1024;
+/// Another server cannot be suspended. While memory is short, its gets are refused when it is so many ahead.
+const ALLOWANCE_GETS: usize = 1 << 16;
 
 /// A request for a message.
 #[derive(Debug)]
@@ -79,7 +84,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_message(
         &mut self,
         context: &mut Context<'_>,
-        client: u64,
+        source: Source,
         asker: Asker,
         stream: &str,
         body: &[u8],
@@ -95,7 +100,7 @@ impl Home {
                     (Some(_), None) => errors::BAD_REQUEST,
                     (Some(of), Some(which)) => {
                         let form = Form::Json { without_headers: request.no_hdr };
-                        return self.get(context, Get { client, barrier: Barrier::default(), asker, of, which, form });
+                        return self.begin_get(context, source, asker, of, which, form);
                     }
                 }
             }
@@ -118,7 +123,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_directly(
         &mut self,
         context: &mut Context<'_>,
-        client: u64,
+        source: Source,
         asker: Asker,
         of: Incarnation,
         subject: &[u8],
@@ -135,7 +140,7 @@ impl Home {
             if !request.selects() {
                 return say(context.out, "408 Empty Request");
             }
-            if let Some(batch) = Batch::of(client, &asker, of, &request) {
+            if let Some(batch) = Batch::of(source.cid, &asker, of, &request) {
                 return self.batch(context, Box::new(batch));
             }
             Which::of(&request).filter(|_| request.batch <= 0 && request.multi_last.is_empty())
@@ -145,7 +150,36 @@ impl Home {
         };
         let Some(which) = which else { return say(context.out, "408 Bad Request") };
         let form = Form::Direct { without_headers: request.no_hdr };
-        self.get(context, Get { client, barrier: Barrier::default(), asker, of, which, form });
+        self.begin_get(context, source, asker, of, which, form);
+    }
+
+    /// Takes a new get. Its client is suspended if it has to wait behind many, since each turn tries all of them.
+    fn begin_get(
+        &mut self,
+        context: &mut Context<'_>,
+        source: Source,
+        asker: Asker,
+        of: Incarnation,
+        which: Which,
+        form: Form,
+    ) {
+        let waiting = self.leader.tasks.len();
+        self.get(context, Get { client: source.cid, barrier: Barrier::default(), asker, of, which, form });
+        if self.leader.tasks.len() > waiting.max(WAITING_GETS_MAX)
+            && self.leader.get_pressure.suspend(source, 1, context.out) > ALLOWANCE_GETS
+            && !context.server.budget.has_room_to_grow()
+            && let Some(Task::Get(get)) = self.leader.tasks.pop()
+        {
+            self.refuse_get(context, &get, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
+        }
+    }
+
+    /// Resumes those clients once few gets wait. Nobody is left waiting for a disk that fails.
+    pub(super) fn resume_getters(&mut self, context: &mut Context<'_>) {
+        let waiting = self.leader.tasks.iter().filter(|task| matches!(task, Task::Get(_))).count();
+        if waiting <= WAITING_GETS_MAX / 2 || context.store.log().fault().is_some() {
+            self.leader.get_pressure.resume(context.out);
+        }
     }
 
     /// Looks for a message, and answers if nothing has to be read for that.

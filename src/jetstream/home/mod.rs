@@ -274,6 +274,8 @@ struct Leader {
     /// Publishers that wait for room in the log, and those that wait until backlogs are short.
     log_pressure: Backpressure,
     backlog_pressure: Backpressure,
+    /// Clients that wait until few gets do.
+    get_pressure: Backpressure,
     /// Markers that streams have stored, and that may have to be published again.
     marked: Vec<(Incarnation, Marked)>,
     /// Consumers by the flow that their messages are of.
@@ -387,6 +389,7 @@ impl Home {
         for task in std::mem::take(&mut self.leader.tasks) {
             self.attempt(context, task);
         }
+        self.resume_getters(context);
         self.pace(context);
         for of in std::mem::take(&mut self.leader.undecided) {
             self.decide(context, of);
