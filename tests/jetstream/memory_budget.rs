@@ -249,8 +249,12 @@ fn gets_whose_answers_would_not_fit_are_refused() {
 fn indexes_stop_growing_at_their_share_until_a_purge() {
     let key = |number: usize| format!("k.{number}.{}", "x".repeat(30_000));
     let config = Config::new(&format!("{CONFIG}, max_control_line: 32768"));
-    let server = config.server().shards(2).start();
-    let mut api = JsApi::new(server.requester());
+    let start = |limit: &str| {
+        let server = config.server().working_dir(config.dir.path()).shards(2).args(&["--memory_limit", limit]).start();
+        let api = JsApi::new(server.requester());
+        (server, api)
+    };
+    let (mut server, mut api) = start("64MiB");
     api.expect("STREAM.CREATE.K", &json!({"name": "K", "subjects": ["k.>"], "max_msgs_per_subject": 1}));
     api.expect("STREAM.CREATE.S", &json!({"name": "S"}));
     let with_id = |api: &mut JsApi, id: usize| api.ask_with("S", &[&format!("Nats-Msg-Id: {id}")], "");
@@ -260,7 +264,6 @@ fn indexes_stop_growing_at_their_share_until_a_purge() {
     assert_eq!(api.create_consumer("S", "C", &unlimited)["error"], Value::Null);
 
     let mut numbers = 0..;
-    // A checkpoint takes memory for a moment, so the first refusal may not last.
     let mut is_refused = |api: &mut JsApi| {
         numbers.by_ref().take(19).for_each(|number| api.0.publish(&key(number), "v"));
         api.ask(&key(numbers.next().unwrap()), "v")["error"]["err_code"] == INSUFFICIENT_RESOURCES
@@ -268,6 +271,16 @@ fn indexes_stop_growing_at_their_share_until_a_purge() {
     wait_until("new keys are refused", PATIENCE, || is_refused(&mut api));
     server.await_stderr("new subjects, message ids and streams are refused");
     assert!(api.messages("K") * 30_000 < LIMIT);
+
+    // A checkpoint takes memory for a moment, so that refusal may not last. One for a store beyond the share does.
+    server.kill();
+    (server, api) = start("1GiB");
+    while api.messages("K") * 30_000 < LIMIT / 4 * 3 {
+        assert!(!is_refused(&mut api));
+    }
+    server.kill();
+    (server, api) = start("64MiB");
+    server.await_stderr("new subjects, message ids and streams are refused");
     assert_eq!(api.refusal("STREAM.CREATE.T", &json!({"name": "T"})).0, INSUFFICIENT_RESOURCES);
     assert_eq!(error_of(&with_id(&mut api, 5001)), INSUFFICIENT_RESOURCES);
     assert_eq!(with_id(&mut api, 7)["duplicate"], true);

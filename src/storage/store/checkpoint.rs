@@ -90,7 +90,7 @@ impl Store {
             self.checkpoint = Some(Snapshots { left, current: None, after: Pending::NONE, slice_bytes: 0, is_last });
         }
         if !self.checkpoint_goes_on() {
-            return self.expedite_for_stop();
+            return self.expedite_slice();
         }
         if let Some(snapshots) = self.checkpoint.as_mut().filter(|snapshots| snapshots.slice_bytes >= SNAPSHOT_SLICE) {
             snapshots.slice_bytes = 0;
@@ -108,7 +108,7 @@ impl Store {
             }
         }
         if !self.append_snapshots(now) {
-            return self.expedite_for_stop();
+            return self.expedite_slice();
         }
         let is_last = self.checkpoint.take().is_some_and(|snapshots| snapshots.is_last);
         let urgency = if self.stopping == Stopping::No { Urgency::RideAlong } else { Urgency::Now };
@@ -190,9 +190,11 @@ impl Store {
         }
     }
 
-    /// During a stop no later commit comes that a slice could ride along with.
-    fn expedite_for_stop(&mut self) {
-        if let Some(snapshots) = self.checkpoint.as_ref().filter(|_| self.stopping != Stopping::No) {
+    /// During a stop no later commit comes that a slice could ride along with. While memory is short none may come either,
+    /// as publishes are refused, and the subjects of a stream that was purged or deleted stay until its snapshot ends.
+    fn expedite_slice(&mut self) {
+        let is_urgent = self.stopping != Stopping::No || self.awaiting_memory.is_some();
+        if let Some(snapshots) = self.checkpoint.as_ref().filter(|_| is_urgent) {
             self.log.expedite(snapshots.after);
         }
     }
