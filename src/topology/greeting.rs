@@ -228,7 +228,11 @@ impl Greeting {
     /// Says the last lines of the dialling side, and waits until the other server shows that it has taken them.
     pub(super) async fn conclude(&mut self, lines: &[u8]) -> Result<(), Failure> {
         self.say(&[lines, b"PING\r\n"].concat()).await?;
-        let line = self.read_line().await?;
+        let line = match self.read_line().await {
+            // Only a subscription can be that long, and a server sends those when it has agreed. The shard reads on.
+            Err(_) if self.connection.unread_bytes() > LINE_BYTES_MAX => return Ok(()),
+            line => line?,
+        };
         if after(&line, "PONG").is_none() {
             self.put_back = [&line[..], b"\r\n"].concat();
         }

@@ -85,6 +85,10 @@ impl Connection {
         self.tls.as_ref()
     }
 
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.unread.len()
+    }
+
     /// The next line, without its end. Nothing is lost if the future is dropped.
     pub(crate) async fn read_line(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut searched = 0;

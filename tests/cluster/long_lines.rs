@@ -50,6 +50,19 @@ fn what_is_too_long_stays_on_its_server() {
     }
 }
 
+/// The reference begins a route with its subscriptions, which the handshake must not choke on.
+#[test]
+fn a_long_subscription_does_not_prevent_a_route() {
+    let here = Site::start(Reference, &(cluster("", &[]) + "max_control_line: 1MB"));
+    let mut near = here.server.client();
+    near.send(format!("SUB {} 1\r\n", "h".repeat(300_000)));
+    near.fence();
+    let there = Site::start(Leat(1), &cluster("", &[here.route]));
+    there.server.await_stderr("64512 bytes between servers");
+    talk(&mut near, &mut there.server.client());
+    assert!(!there.server.stderr().contains("control line exceeded"));
+}
+
 #[test]
 fn queue_groups_that_fill_several_lines_all_get_the_message() {
     for kinds in [[Leat(2), Leat(2)], [Leat(1), Reference]] {
