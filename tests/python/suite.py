@@ -428,7 +428,9 @@ async def hear_who_is_limited(context, listeners, **options):
     assert 'permissions violation for publish to "secret.news"' in errors[0], errors
     assert 'permissions violation for subscription to "secret.>"' in errors[1], errors
     await limited.publish("news.today", b"goes on")
-    await limited.flush()
+    # A flush proves nothing here: this client can send its PING ahead of what it has queued.
+    hearing = [subscription for name, (_, subscription) in listeners.items() if name != "other"]
+    await holds("both messages are heard", lambda: all(subscription.pending_msgs >= 2 for subscription in hearing))
     for name, (connection, subscription) in listeners.items():
         await round_trip(connection)
         expected = [] if name == "other" else ["from limited", "goes on"]
