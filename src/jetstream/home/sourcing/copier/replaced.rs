@@ -40,6 +40,11 @@ impl Deletion {
     pub(super) fn new(due: Tick) -> Self {
         Self { asked: None, due, tries: 0 }
     }
+
+    /// The origin may be in reach again, so the pauses that earlier tries have run up count no longer.
+    fn hurry(&mut self, now: Tick) {
+        (self.due, self.tries) = (now, 0);
+    }
 }
 
 /// The question whether the origin is a work queue. The origin need not export it.
@@ -55,8 +60,7 @@ impl Copier {
     /// Says whether all sources of its origin have joined, so that it may delete what holds messages for any of them.
     pub(crate) fn allow_deletions(&mut self, now: Tick, are_allowed: bool) {
         if are_allowed && !self.may_delete {
-            // The origin has just been heard, whatever became of earlier tries.
-            (self.deletion.due, self.deletion.tries) = (now, 0);
+            self.deletion.hurry(now);
         }
         self.may_delete = are_allowed;
         if are_allowed && self.replaced().is_some() || self.is_finished() {
@@ -75,7 +79,8 @@ impl Copier {
             Inquiry::Open => self.new_inbox(out),
             // Many sources may join at once.
             Inquiry::Asked { inbox, at } if now - *at >= RETRY_NS => inbox.clone(),
-            Inquiry::Asked { .. } | Inquiry::WorkQueue | Inquiry::OtherRetention => return,
+            Inquiry::WorkQueue => return self.clear_work_queue(now),
+            Inquiry::Asked { .. } | Inquiry::OtherRetention => return,
         };
         out.push(Action::Ask { request: self.requests.describe(), reply: inbox.clone() });
         self.inquiry = Inquiry::Asked { inbox, at: now };
@@ -88,6 +93,14 @@ impl Copier {
             RetentionPolicy::Limits | RetentionPolicy::Interest => Inquiry::OtherRetention,
         };
         self.end_inquiry(inquiry, out);
+        if self.inquiry == Inquiry::WorkQueue {
+            self.clear_work_queue(now);
+        }
+    }
+
+    /// Has the next deletion go out at once: a copier that joins may depend on it.
+    fn clear_work_queue(&mut self, now: Tick) {
+        self.deletion.hurry(now);
         if self.replaced().is_some() {
             self.due = self.due.min(now);
         }
@@ -217,5 +230,54 @@ impl Copier {
         }
         self.consumers.push(name.to_owned());
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{LogState, Mail, Owner, Requests, Saved};
+    use super::*;
+
+    /// The copier of an external source with this start.
+    fn copier(start: u64, saved: Saved) -> Copier {
+        let source = serde_json::json!({ "name": "O", "opt_start_seq": start, "external": { "api": "hub" } });
+        let config = serde_json::from_value(serde_json::json!({ "name": "S", "sources": [source] })).unwrap();
+        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, salt: 0 };
+        Copier::new(Tick::new(0), Requests::new(&owner, &config.sources[0], 0), saved, Pending::NONE, 0)
+    }
+
+    /// Lets the copier do what is due. Returns whether it has asked for a deletion.
+    fn deletes(copier: &mut Copier, now: Tick) -> bool {
+        let mut out = Vec::new();
+        copier.tick(now, LogState { is_committed: true, has_room: true }, &mut out);
+        out.iter().any(|action| matches!(action, Action::Ask { request, .. } if request.subject.contains(".DELETE.")))
+    }
+
+    /// Leaves deletions unanswered until their pauses are long. Returns the time of the last.
+    fn outage(copier: &mut Copier) -> Tick {
+        let mut now = copier.due();
+        for _ in 0..10 {
+            now = copier.due();
+            assert!(deletes(copier, now));
+        }
+        now
+    }
+
+    #[test]
+    fn a_copier_that_joins_a_work_queue_waits_for_no_pause_between_deletions() {
+        let (mut retired, mut out) = (copier(0, Saved::default()), Vec::new());
+        retired.retire(Tick::new(0), Pending::NONE, &mut out);
+        retired.allow_deletions(Tick::new(0), true);
+        let now = outage(&mut retired);
+        retired.allow_deletions(now, false);
+        retired.ask_retention(now, &mut out);
+        let Some(Action::Ask { reply, .. }) = out.pop() else { panic!("the retention is not asked for") };
+        let payload = br#"{"config":{"retention":"workqueue"}}"#;
+        retired.hear(now, &Mail { subject: reply.as_bytes(), reply: b"", headers: b"", payload }, &mut out);
+        assert!(deletes(&mut retired, now));
+
+        let now = outage(&mut retired);
+        retired.ask_retention(now, &mut out);
+        assert!(deletes(&mut retired, now));
     }
 }
