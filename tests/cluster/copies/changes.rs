@@ -151,6 +151,8 @@ fn a_work_queue_gives_up_its_jobs_while_a_source_of_its_name_is_out_of_reach() {
         pair.origin.publish(&numbered("O", 1..=3));
         pair.copier.await_subjects("C", &numbered("b", 1..=3));
         pair.origin.await_messages("O", 0);
+        update(&mut pair.copier, &[unreachable()]);
+        pair.origin.await_that("O", "has no consumer", |origin| origin.consumers("O").is_empty());
     });
 }
 

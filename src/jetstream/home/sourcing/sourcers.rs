@@ -227,13 +227,7 @@ impl Sourcers {
             home.positions.forget(context, home.of, key);
         } else if outcome.is_joining {
             let name = sourcer.copier.origin().name.clone();
-            for key in &self.retired {
-                let old = self.by_key.get_mut(key).expect("each key has its sourcer");
-                if old.copier.origin().name == name {
-                    old.copier.ask_retention(context.now.tick(), &mut self.actions);
-                    old.carry_out(context, home, &mut self.routes, &mut self.actions);
-                }
-            }
+            self.ask_retention(context, home, Some(&name));
         } else if outcome.has_joined {
             let origin = sourcer.copier.origin();
             let group = self.groups.get_mut(&*origin.full_name()).expect("each sourcer has its group");
@@ -337,6 +331,19 @@ impl Sourcers {
         }
         for key in all {
             self.allow_deletions(context, home, key, self.may_delete(key));
+        }
+        // The sources that a retired one waits for may be out of reach, so that none begins to join.
+        self.ask_retention(context, home, None);
+    }
+
+    /// Has the retired sourcers of this name, or all, [`Copier::ask_retention`].
+    fn ask_retention(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, name: Option<&str>) {
+        for key in &self.retired {
+            let old = self.by_key.get_mut(key).expect("each key has its sourcer");
+            if name.is_none_or(|name| old.copier.origin().name == name) {
+                old.copier.ask_retention(context.now.tick(), &mut self.actions);
+                old.carry_out(context, home, &mut self.routes, &mut self.actions);
+            }
         }
     }
 
