@@ -134,9 +134,13 @@ impl Copier {
         }
     }
 
-    /// Remembers a durable consumer, so that it is deleted when another takes its place.
+    /// Remembers a durable consumer, so that it is deleted when another takes its place. The origin is in reach, so the
+    /// name goes to the front of the list, where no guess pushes it out.
     pub(super) fn note_consumer(&mut self, name: &str, out: &mut Vec<Action>) {
-        if self.remember(name) {
+        if !self.consumers.iter().take(CONSUMERS_MAX / 2).any(|known| known == name) {
+            self.consumers.retain(|known| known != name);
+            self.remember(name);
+            self.consumers.rotate_right(1);
             out.push(Action::SaveConsumers);
         }
     }
@@ -219,17 +223,16 @@ impl Copier {
         })
     }
 
-    /// Puts a consumer on the list. Returns whether it is new there.
-    fn remember(&mut self, name: &str) -> bool {
+    /// Puts a consumer on the list.
+    fn remember(&mut self, name: &str) {
         if self.consumers.iter().any(|known| known == name) {
-            return false;
+            return;
         }
         if self.consumers.len() >= CONSUMERS_MAX {
-            // The first are from before an outage, and the last from its end. Those between are the least likely to exist.
+            // The first were noted, and the last are the latest guesses. Those between are the least likely to exist.
             self.consumers.remove(CONSUMERS_MAX / 2);
         }
         self.consumers.push(name.to_owned());
-        true
     }
 }
 
@@ -261,6 +264,16 @@ mod tests {
             assert!(deletes(copier, now));
         }
         now
+    }
+
+    #[test]
+    fn the_names_for_many_starts_push_no_known_consumer_off_the_list() {
+        let update = |saved, start| copier(start, saved).suspend(&mut Vec::new());
+        let mut joined = copier(5, (1..5).fold(Saved::default(), update));
+        let name = joined.requests.sourcing_name();
+        joined.note_consumer(&name, &mut Vec::new());
+        let saved = (6..30).fold(joined.suspend(&mut Vec::new()), update);
+        assert!(saved.consumers.contains(&name) && saved.consumers.len() == CONSUMERS_MAX);
     }
 
     #[test]
