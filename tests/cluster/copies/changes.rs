@@ -107,6 +107,28 @@ fn destinations_are_changed_while_the_last_copy_is_sought() {
     pair.copier.await_subjects("C", &["a.1", "a.2", "P.1", "c.3"].map(str::to_owned));
 }
 
+#[test]
+fn a_source_that_replaces_one_without_a_position_goes_on_behind_its_last_copy() {
+    let mut pair = Pair::start(LEAT_FROM_LEAT);
+    pair.origin.create("O", "limits");
+    pair.origin.publish(&numbered("O", 1..=2));
+    pair.copier.copy("C", json!({"sources": [renaming("a")]}));
+    pair.copier.await_subjects("C", &numbered("a", 1..=2));
+    update(&mut pair.copier, &[]);
+    // The first source has asked for its deletions before this one joins.
+    pair.origin.create("P", "limits");
+    update(&mut pair.copier, &[external("P", &Value::Null)]);
+    pair.copier.await_joined("C");
+    pair.disconnect();
+    update(&mut pair.copier, &[renaming("b")]);
+    // Its search has ended when it asks.
+    pair.copier.await_that("C", "misses its origin", |copier| !copier.origins("C")[0]["error"].is_null());
+    update(&mut pair.copier, &[renaming("a")]);
+    pair.reconnect();
+    pair.origin.publish(&numbered("O", [3]));
+    pair.copier.await_subjects("C", &numbered("a", 1..=3));
+}
+
 /// Its copies are purged, so only the retired source knows where it was.
 #[test]
 fn a_source_that_comes_back_while_it_is_retired_goes_on_where_it_was() {

@@ -170,7 +170,8 @@ impl Sourcers {
         let mut predecessors = pair(leaving, &coming);
         let (counts, twins) = (is_found.then(|| Counts::of(owner)), twins_of(owner.config));
         for (key, origin) in coming {
-            let predecessor = predecessors.remove(&key);
+            // A blank one has nothing to hand on, unless its search has not ended.
+            let predecessor = predecessors.remove(&key).filter(|old| !old.is_blank || old.position.searched.is_some());
             let (is_new, has_twin) = (predecessor.is_none(), twins.contains(&(origin.full_name(), origin.way())));
             let predecessor = predecessor.filter(|old| consumer_of(&old.origin) == consumer_of(origin));
             let mut saved = recall(context, home, owner, origin, key, counts.as_ref());
