@@ -76,7 +76,7 @@ impl Copy {
             flushes: 0,
             flush_at: None,
         };
-        copy.recall(Tick::new(0), 0, seed);
+        copy.recall(Tick::new(0), 0, true, seed);
         copy
     }
 
@@ -107,7 +107,7 @@ impl Copy {
         self.subscriptions.clear();
         self.copiers.clear();
         for key in self.written.consumers.keys().copied().collect::<Vec<_>>() {
-            self.recall(now, key, seed.wrapping_add(key));
+            self.recall(now, key, true, seed.wrapping_add(key));
             if key != self.key {
                 self.act(now, key, |copier, out| copier.retire(now, Pending::NONE, out));
             }
@@ -122,7 +122,7 @@ impl Copy {
             self.act(now, key, |copier, out| drop(copier.suspend(out)));
         }
         self.key = key;
-        self.recall(now, key, seed);
+        self.recall(now, key, false, seed);
         self.flush();
     }
 
@@ -162,11 +162,11 @@ impl Copy {
     }
 
     /// Makes a copier of what is written.
-    fn recall(&mut self, now: Tick, key: u64, seed: u64) {
+    fn recall(&mut self, now: Tick, key: u64, is_recovered: bool, seed: u64) {
         let owner = Owner { config: &self.config, account: "A", domain: Some("edge"), created: 1, salt: 0 };
         let requests = Requests::new(&owner, self.config.origins().next().expect("it copies one stream"), key);
         let consumers = self.written.consumers.entry(key).or_default().clone();
-        let saved = Saved { position: self.written.position.clone(), consumers };
+        let saved = Saved { position: self.written.position.clone(), consumers, is_recovered };
         self.copiers.insert(key, Copier::new(now, requests, saved, Pending::NONE, seed));
     }
 

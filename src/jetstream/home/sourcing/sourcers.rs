@@ -415,13 +415,11 @@ fn recall(
         home.positions.get_earlier(&context.store, home.of, &name)
     };
     let earlier_consumers = || Some(owner.earlier_consumers(origin, counts?.names[&*origin.name] > 1));
+    let consumers = home.positions.consumers(&context.store, home.of, key).or_else(earlier_consumers);
     Saved {
         position: home.positions.get(&context.store, home.of, key).or_else(earlier_position).unwrap_or_else(unknown),
-        consumers: home
-            .positions
-            .consumers(&context.store, home.of, key)
-            .or_else(earlier_consumers)
-            .unwrap_or_default(),
+        is_recovered: consumers.is_some(),
+        consumers: consumers.unwrap_or_default(),
     }
 }
 

@@ -98,6 +98,8 @@ pub(crate) struct Saved {
     pub(crate) position: Position,
     /// The consumers at the origin that may hold messages for this copy.
     pub(crate) consumers: Vec<String>,
+    /// It was read from the store, so a crash may have taken the latest consumers off the list.
+    pub(crate) is_recovered: bool,
 }
 
 /// The copy of one stream.
@@ -106,6 +108,8 @@ pub(crate) struct Copier {
     requests: Requests,
     position: Position,
     consumers: Vec<String>,
+    /// See [`Saved::is_recovered`].
+    is_recovered: bool,
     /// The ephemeral consumer of the last session. It stays until the next is there: should its stream get the retention
     /// `interest` meanwhile, it holds what is not copied.
     ephemeral: Option<String>,
@@ -174,6 +178,7 @@ impl Copier {
             requests,
             position: saved.position,
             consumers: saved.consumers,
+            is_recovered: saved.is_recovered,
             ephemeral: None,
             has_joined: false,
             may_delete: false,
@@ -320,7 +325,7 @@ impl Copier {
         self.end_inquiry(Inquiry::Open, out);
         self.delete_ephemeral(out);
         self.guess_consumers();
-        Saved { position: self.position.clone(), consumers: self.consumers.clone() }
+        Saved { position: self.position.clone(), consumers: self.consumers.clone(), is_recovered: false }
     }
 
     /// Subscribes to a new subject for answers.
@@ -400,7 +405,7 @@ mod tests {
         let config = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
         let owner = Owner { config: &config, account: "$G", domain: None, created: 1, salt: 0 };
         let position = Position { last: 7, time: 999, identity: reference_hash(CREATED), ..Position::default() };
-        let (requests, saved) = (Requests::new(&owner, &config.sources[0], 0), Saved { position, consumers: vec![] });
+        let (requests, saved) = (Requests::new(&owner, &config.sources[0], 0), Saved { position, ..Saved::default() });
         let (mut copier, mut out) = (Copier::new(Tick::new(0), requests, saved, Pending::NONE, 0), Vec::new());
         let consumer = json!({ "name": "C", "config": { "sourcing": true }, "delivered": { "stream_seq": 7 } });
         for answer in [consumer, json!({ "created": CREATED, "state": { "last_seq": last_seq } })] {

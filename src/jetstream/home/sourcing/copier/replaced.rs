@@ -153,7 +153,7 @@ impl Copier {
         // The answer that would have put this one on the list may be under way.
         self.remember(&self.requests.sourcing_name());
         // A crash may have taken the name of one at an older origin off the list, and only a join puts it back.
-        if !self.has_joined && self.origin().external.is_some() {
+        if self.is_recovered && !self.has_joined && self.origin().external.is_some() {
             self.remember(&self.requests.sourcing_name_at(&self.position.identity));
             for kind in [Kind::FlowAcks, Kind::ExplicitAcks, Kind::Holder] {
                 let name = self.requests.name(kind, &mut self.random);
@@ -269,10 +269,12 @@ mod tests {
     #[test]
     fn the_names_for_many_starts_push_no_known_consumer_off_the_list() {
         let update = |saved, start| copier(start, saved).suspend(&mut Vec::new());
-        let mut joined = copier(5, (1..5).fold(Saved::default(), update));
+        let saved = (1..12).fold(Saved::default(), update);
+        assert_eq!(saved.consumers.len(), 11);
+        let mut joined = copier(12, saved);
         let name = joined.requests.sourcing_name();
         joined.note_consumer(&name, &mut Vec::new());
-        let saved = (6..30).fold(joined.suspend(&mut Vec::new()), update);
+        let saved = (13..40).fold(joined.suspend(&mut Vec::new()), update);
         assert!(saved.consumers.contains(&name) && saved.consumers.len() == CONSUMERS_MAX);
     }
 
