@@ -428,3 +428,28 @@ fn publishers_that_outrun_cleaning_wait_for_it() {
     filler.come_to_rest();
     assert!(filler.world.store.has_room());
 }
+
+/// Another server cannot be suspended. It keeps cleaning at work, and writes more than that gains for publishers.
+#[test]
+fn a_sender_that_does_not_wait_leaves_room_for_those_that_do() {
+    const QUOTA: u64 = 24 * MIB;
+    let mut filler = Filler::with_large_segments(1 << 40, 1);
+    filler.world.options.log.quota = QUOTA;
+    filler.world.restart(true);
+    let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
+    let mut rng = fastrand::Rng::with_seed(1);
+    // Bytes that it has sent since there was room.
+    let (mut sent, mut most) = (0, 0);
+    for _ in 0..600 {
+        filler.send_large([(); 4].map(|()| (keys, rng.u64(..(QUOTA * 9 / 10) >> 16))));
+        sent += 4 << 16;
+        for _ in 0..5 {
+            filler.world.step();
+            if filler.world.store.has_room() {
+                sent = 0;
+            }
+        }
+        most = most.max(sent);
+    }
+    assert!((8 * MIB..64 * MIB).contains(&most), "the longest wait has lasted for {most} bytes");
+}

@@ -13,7 +13,8 @@
 //! multiple of what users write, and ends when they do.
 //!
 //! Publishers can outrun cleaning at any pace. So while the files exceed the quota by a half, and cleaning has a segment
-//! to work on, they write less than it gains, and wait for it.
+//! to work on, they write less than it gains, and wait for it. One wait lasts for a bounded amount of cleaning: senders
+//! that cannot be suspended may use up all that is gained, and erasing may gain nothing.
 //!
 //! A busy log leaves a segment alone whose messages are being removed one after the other, as by the limit of a stream.
 //! It is about to be empty, and copies of its messages would be garbage among new ones for as long as those live.
@@ -48,8 +49,13 @@ const FILES_PER_VOLUME: u64 = 64;
 const CREDIT_PER_BYTE: u64 = 8;
 const CREDIT_MAX: u64 = 64 << 20;
 
-/// Most bytes that publishers may be ahead of cleaning or behind it, which bounds their wait.
+/// Most bytes that publishers may be ahead of cleaning or behind it.
 const ALLOWANCE_MAX: i64 = 16 << 20;
+/// A wait ends when so many bytes of segments are cleaned. With a third of garbage, as files have that exceed their
+/// messages by a half, those make up for [`ALLOWANCE_MAX`].
+const WAIT_BYTES_MAX: u64 = 64 << 20;
+/// The allowance after such a wait: it lasts for some commits, so that those who have waited are let in.
+const ALLOWANCE_AFTER_WAIT: i64 = 4 << 20;
 
 /// What the files of the logs take, as of the last turn.
 #[derive(Debug, Default)]
@@ -64,6 +70,8 @@ pub(super) struct Usage {
     allowance: i64,
     /// Publishers wait for cleaning.
     awaits_cleaning: bool,
+    /// Bytes of the segments that were cleaned during this wait.
+    waited: u64,
 }
 
 impl Usage {
@@ -103,8 +111,13 @@ impl Log {
 
     /// Cleaning has emptied a segment. Users may write three quarters of the gain, so that the files shrink.
     pub(crate) fn note_cleaned(&mut self, Candidate { segment, live }: Candidate) {
-        let gain = u64::from(self.segment_end(segment).unwrap_or(0)).saturating_sub(live);
-        self.usage.allowance = (self.usage.allowance + (gain / 4 * 3) as i64).min(ALLOWANCE_MAX);
+        let bytes = u64::from(self.segment_end(segment).unwrap_or(0));
+        let Usage { allowance, awaits_cleaning, waited, .. } = &mut self.usage;
+        *allowance = (*allowance + (bytes.saturating_sub(live) / 4 * 3) as i64).min(ALLOWANCE_MAX);
+        *waited += if *awaits_cleaning { bytes } else { 0 };
+        if *waited >= WAIT_BYTES_MAX {
+            *allowance = ALLOWANCE_AFTER_WAIT.max(*allowance);
+        }
     }
 
     /// Decides whether publishers wait for cleaning. They do only while it `is_reclaiming`: nothing else ends their wait.
@@ -115,6 +128,7 @@ impl Log {
         // A full log refuses them instead.
         let waits = is_reclaiming && self.usage.allowance < 0 && !self.is_full();
         if std::mem::replace(&mut self.usage.awaits_cleaning, waits) && !waits {
+            self.usage.waited = 0;
             // Whoever waits for room looks again after a flush.
             self.control(now, None, Kind::Mark, &[], Urgency::Now);
         }
