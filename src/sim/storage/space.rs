@@ -422,7 +422,7 @@ fn publishers_that_outrun_cleaning_wait_for_it() {
             filler.world.store.has_room()
         });
         assert!(is_let_in, "{:?}", filler.world.store.log());
-        filler.send_large([(); 32].map(|()| (keys, rng.u64(..QUOTA * 4 / 5 >> 16))));
+        filler.send_large([(); 32].map(|()| (keys, rng.u64(..(QUOTA * 4 / 5) >> 16))));
         assert!(filler.file_bytes() <= 2 * QUOTA, "{} bytes", filler.file_bytes());
     }
     filler.come_to_rest();

@@ -89,7 +89,7 @@ impl Decider<'_> {
         let Some(max) = self.draft.config.max_per_subject else { return };
         self.follow_subjects();
         let Draft { overlay, crowded, .. } = self.draft;
-        let Stream { subjects, messages, owed, lost, .. } = &*self.stream;
+        let Stream { subjects, messages, owed, lost, .. } = self.stream;
         overlay.visit_crowded(subjects, messages + owed.len() + lost, max, |subject| {
             crowded.insert(subject.into(), 0);
         });
