@@ -113,7 +113,7 @@ fn a_get_does_not_see_the_put_behind_it() {
 }
 
 fn seqs_of(messages: &[Msg]) -> Vec<usize> {
-    messages.iter().map(|one| crate::worker::seq_of(one.reply.as_ref().unwrap()) as usize).collect()
+    messages.iter().map(|one| crate::worker::seq_of(one.reply.as_ref().expect("a reply subject")) as usize).collect()
 }
 
 fn push_to(api: &mut JsApi, name: &str, subject: &str) {
