@@ -387,7 +387,11 @@ impl Home {
             self.republish_marker(context, of, &marked);
         }
         for task in std::mem::take(&mut self.leader.tasks) {
-            self.attempt(context, task);
+            match task {
+                // A shard writes to no socket while its rings are full, so answers must let them drain.
+                Task::Get(_) if !around.may_deliver => self.leader.tasks.push(task),
+                task => self.attempt(context, task),
+            }
         }
         self.resume_getters(context);
         self.pace(context);
