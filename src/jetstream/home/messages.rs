@@ -1,9 +1,13 @@
 //! Single messages: read, as JSON or as they are, and removed.
 
+use std::collections::HashSet;
+
+use foldhash::fast::RandomState;
+
 use super::batches::Batch;
 use super::consumers::pull::status;
 use super::operations::{Denied, Operation};
-use super::{Asker, Context, Home, Task};
+use super::{Asker, Context, Home, Leader, Task};
 use crate::auth::AccountNo;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
@@ -174,11 +178,17 @@ impl Home {
         }
     }
 
-    /// Resumes those clients once few gets wait. Nobody is left waiting for a disk that fails.
+    /// Resumes those clients once few gets wait, or none of their own: another server can keep many waiting for ever.
+    /// Nobody is left waiting for a disk that fails.
     pub(super) fn resume_getters(&mut self, context: &mut Context<'_>) {
-        let waiting = self.leader.tasks.iter().filter(|task| matches!(task, Task::Get(_))).count();
-        if waiting <= WAITING_GETS_MAX / 2 || context.store.log().fault().is_some() {
-            self.leader.get_pressure.resume(context.out);
+        let Leader { tasks, get_pressure, .. } = &mut self.leader;
+        let waiting =
+            || tasks.iter().filter_map(|task| if let Task::Get(get) = task { Some(get.client) } else { None });
+        if waiting().count() <= WAITING_GETS_MAX / 2 || context.store.log().fault().is_some() {
+            get_pressure.resume(context.out);
+        } else {
+            let clients: HashSet<u64, RandomState> = waiting().collect();
+            get_pressure.resume_if(context.out, |source| !clients.contains(&source.cid));
         }
     }
 

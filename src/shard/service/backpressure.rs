@@ -47,6 +47,13 @@ impl Backpressure {
         }
     }
 
+    /// Resumes those that have no reason to wait any longer.
+    pub(crate) fn resume_if(&mut self, out: &mut Outbox, is_free: impl Fn(&Source) -> bool) {
+        for (source, _) in self.suspended.extract_if(|source, _| is_free(source)) {
+            out.set_suspended(source, false);
+        }
+    }
+
     /// Suspends whoever publishes `bytes` to a store without room. Returns whether they are taken all the same.
     #[cold]
     pub(crate) fn admits(
