@@ -302,6 +302,24 @@ pub(crate) fn anonymous_bytes() -> Option<u64> {
     Some(pages(1)?.saturating_sub(pages(2)?) * page_bytes())
 }
 
+/// Has glibc's allocator give back the free end of an arena once that exceeds `bytes`, and map blocks of half that size
+/// by themselves. That ends its own tuning of both thresholds. To be called before threads begin to allocate.
+pub(crate) fn set_trim_threshold(bytes: usize) {
+    let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
+    // SAFETY: mallopt takes no pointers, and any value leaves the allocator sound.
+    unsafe { libc::mallopt(libc::M_TRIM_THRESHOLD, bytes) };
+    // SAFETY: as above.
+    unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, bytes / 2) };
+}
+
+/// Processor time that the calling thread has used.
+pub(crate) fn thread_cpu_time() -> Duration {
+    let mut raw = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `raw` is a live, writable timespec, which is all that clock_gettime writes to.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut raw) };
+    Duration::new(raw.tv_sec as u64, raw.tv_nsec as u32)
+}
+
 /// Bytes of memory that the machine has.
 pub(crate) fn physical_memory() -> Option<u64> {
     Some(sysconf(libc::_SC_PHYS_PAGES)? * page_bytes())

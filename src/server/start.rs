@@ -26,7 +26,7 @@ use crate::io::net::upgrades::{self, Upgrades};
 use crate::io::poller::doorbell::Doorbell;
 use crate::server::persistence::start::{self, CannotStart, Protocols};
 use crate::shard::links::siblings;
-use crate::shard::memory::Budget;
+use crate::shard::memory::{Budget, bound_allocator};
 use crate::shard::{ServerState, Shard};
 use crate::storage::log;
 use crate::storage::log::segments::Sizes;
@@ -98,6 +98,9 @@ impl Server {
     /// # Errors
     /// See [`StartError`]; nothing is left running.
     pub fn start(options: &Options) -> Result<Self, StartError> {
+        if let Some(limit) = options.memory_limit() {
+            bound_allocator(limit, options.cores.len());
+        }
         let jetstream = jetstream_options(options);
         let protocols = Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() };
         let services = if protocols.streaming.is_some() || protocols.jetstream.is_some() {

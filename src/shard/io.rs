@@ -49,8 +49,11 @@ pub trait Io {
     fn resident_bytes(&mut self) -> Option<usize> {
         None
     }
-    /// Has the allocator give back to the system what was freed.
-    fn release_freed_memory(&mut self) {}
+    /// Has the allocator give back to the system what was freed. Returns the processor time that this has taken, in
+    /// nanoseconds.
+    fn release_freed_memory(&mut self) -> u64 {
+        0
+    }
     /// The shard has had nothing to do for long and has freed its buffers.
     fn rest(&mut self) {}
 }

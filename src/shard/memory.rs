@@ -18,7 +18,7 @@
 //! taken from caches and memory streams before its own growth is refused.
 
 use std::cmp::Reverse;
-use std::ops::{AddAssign, Index, IndexMut};
+use std::ops::{AddAssign, Index, IndexMut, Range};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
@@ -28,6 +28,7 @@ use super::io::Io;
 use super::service::signals::Signal;
 use super::slots::ConnSlot;
 use super::{Local, Shard};
+use crate::base::sys;
 use crate::wire::errors::CloseReason;
 
 /// A shard tells the budget of a figure when that has changed by so much, or has become zero.
@@ -36,9 +37,14 @@ const STEP_BYTES: usize = 256 << 10;
 const SAMPLE_NS: u64 = 20_000_000;
 const RARE_SAMPLE_NS: u64 = 500_000_000;
 /// Least time between two requests that the allocator give back what was freed, unless the process has grown: in
-/// nanoseconds, and as a multiple of what the last one took.
+/// nanoseconds, and as a multiple of the processor time that the last one took.
 const TRIM_NS: u64 = 1_000_000_000;
 const TRIM_PAUSE_FACTOR: u64 = 100;
+/// glibc raises its trim threshold up to the upper bound as large blocks are freed. Below the lower one, each message of
+/// the default `max_payload` would be mapped by itself.
+const TRIM_THRESHOLDS: Range<usize> = 3 << 20..64 << 20;
+/// Least time between two log lines that growth is allowed again, nanoseconds.
+const ALL_CLEAR_NS: u64 = 60_000_000_000;
 /// What a busy process takes for buffers that no figure covers, about.
 const BUFFER_BYTES: usize = 16 << 20;
 /// Pacing and stall gates begin here while connections are short of memory.
@@ -91,6 +97,17 @@ impl Figures {
     }
 }
 
+/// Bounds the freed memory that the allocator keeps, before a server with this limit opens its store.
+///
+/// `malloc_trim` leaves the free end of every thread's arena alone. Only the trim threshold gives that back, and under a
+/// small limit one such end could keep growth refused for good. Each shard has a few arenas, with its store's threads.
+pub(crate) fn bound_allocator(limit: usize, shards: usize) {
+    let threshold = limit / 32 / shards.max(1);
+    if threshold < TRIM_THRESHOLDS.end {
+        sys::set_trim_threshold(threshold.max(TRIM_THRESHOLDS.start));
+    }
+}
+
 /// What all shards use together, and may.
 #[derive(Debug)]
 pub struct Budget {
@@ -102,9 +119,12 @@ pub struct Budget {
     unaccounted: AtomicUsize,
     /// That has used up its share.
     is_outgrown: AtomicBool,
+    /// The log last said that growth is refused.
+    has_warned: AtomicBool,
     /// Nanoseconds of the shared clock.
     next_sample: AtomicU64,
     next_trim: AtomicU64,
+    next_all_clear: AtomicU64,
 }
 
 impl Default for Budget {
@@ -122,8 +142,10 @@ impl Budget {
             resident: AtomicUsize::new(usize::MAX),
             unaccounted: AtomicUsize::new(0),
             is_outgrown: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
             next_sample: AtomicU64::new(limit.map_or(u64::MAX, |_| 0)),
             next_trim: AtomicU64::new(0),
+            next_all_clear: AtomicU64::new(0),
         }
     }
 
@@ -226,9 +248,8 @@ impl Budget {
         let is_short = resident > self.limit || !self.has_room_to_grow();
         // What was freed stays resident until it is trimmed. Counted, it would shrink the caches again and again.
         let unaccounted = if has_jumped || is_short && now >= self.next_trim.load(Relaxed) {
-            let began = io.now();
-            io.release_freed_memory();
-            self.next_trim.store(now + TRIM_NS.max((io.now() - began) * TRIM_PAUSE_FACTOR), Relaxed);
+            let cpu_ns = io.release_freed_memory();
+            self.next_trim.store(now + TRIM_NS.max(cpu_ns * TRIM_PAUSE_FACTOR), Relaxed);
             resident = io.resident_bytes().unwrap_or(resident);
             beyond_figures(resident)
         } else {
@@ -237,25 +258,24 @@ impl Budget {
         self.resident.store(resident, Relaxed);
         self.unaccounted.store(unaccounted, Relaxed);
         self.hurry_sample(now);
-        self.review_growth(unaccounted) || unaccounted > known && self.has_excess_caches()
+        self.review_growth(unaccounted, now) || unaccounted > known && self.has_excess_caches()
     }
 
     /// Stops growth, or allows it again. Returns whether that has changed.
-    fn review_growth(&self, unaccounted: usize) -> bool {
+    fn review_growth(&self, unaccounted: usize, now: u64) -> bool {
         let is_outgrown = unaccounted >= self.room_for_unaccounted();
-        if self.is_outgrown.swap(is_outgrown, Relaxed) == is_outgrown {
-            return false;
-        }
-        if is_outgrown {
+        // A flood's buffers cross the share again and again, so the log is slow to take its warning back.
+        if is_outgrown && !self.has_warned.swap(true, Relaxed) {
             tracing::warn!(
                 "Indexes, consumers and subscriptions take {unaccounted} bytes of the memory_limit of {}: \
                  new subjects, message ids and streams are refused",
                 self.limit
             );
-        } else {
+        } else if !is_outgrown && now >= self.next_all_clear.load(Relaxed) && self.has_warned.swap(false, Relaxed) {
+            self.next_all_clear.store(now + ALL_CLEAR_NS, Relaxed);
             tracing::info!("New subjects, message ids and streams are taken again");
         }
-        true
+        self.is_outgrown.swap(is_outgrown, Relaxed) != is_outgrown
     }
 
     fn has_excess_caches(&self) -> bool {
@@ -386,5 +406,33 @@ impl Shard {
             self.local.cut_off.push((slot, CloseReason::SlowConsumerPending));
             bytes = bytes.saturating_sub(pending);
         }
+    }
+}
+
+#[cfg(test)]
+impl Budget {
+    /// For simulators, which have no resident size.
+    pub(crate) fn set_outgrown(&self, is_outgrown: bool) {
+        self.is_outgrown.store(is_outgrown, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_follows_each_sample_and_the_log_says_so_once_a_minute() {
+        const LIMIT: usize = 64 << 20;
+        let budget = Budget::new(Some(LIMIT));
+        let review = |unaccounted, now| {
+            let has_changed = budget.review_growth(unaccounted, now);
+            (has_changed, budget.has_room_to_grow(), budget.has_warned.load(Relaxed))
+        };
+        assert_eq!(review(LIMIT, 1), (true, false, true));
+        assert_eq!(review(0, 2), (true, true, false));
+        assert_eq!(review(LIMIT, 3), (true, false, true));
+        assert_eq!(review(0, 4), (true, true, true));
+        assert_eq!(review(0, 2 + ALL_CLEAR_NS), (false, true, false));
     }
 }

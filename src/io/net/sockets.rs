@@ -458,10 +458,12 @@ impl Io for Sockets {
         usize::try_from(crate::base::sys::anonymous_bytes()?).ok()
     }
 
-    fn release_freed_memory(&mut self) {
+    fn release_freed_memory(&mut self) -> u64 {
+        let before = crate::base::sys::thread_cpu_time();
         // The allocator keeps what was freed, gigabytes after hundreds of slow consumers, unless it is asked.
         // SAFETY: takes no pointers; the allocator locks what it looks at.
         unsafe { libc::malloc_trim(0) };
+        (crate::base::sys::thread_cpu_time() - before).as_nanos() as u64
     }
 }
 
