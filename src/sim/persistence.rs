@@ -13,6 +13,7 @@ use crate::config::streaming::{Options, StoreType};
 use crate::monitor::{ServiceReport, ServiceWant};
 use crate::server::persistence::start::{CannotStart, Protocols, assemble};
 use crate::shard;
+use crate::shard::memory::Budget;
 use crate::shard::service::{
     Interest, Outbox, Service, ServiceAction, ServiceMessage, Source, Subscription, Surroundings, TURN_BYTES,
 };
@@ -99,6 +100,13 @@ pub(in crate::sim) struct World {
     pub(in crate::sim) got: Vec<Got>,
     next_reply: u64,
     pub(in crate::sim) may_deliver: bool,
+    /// Id of the connection that clients publish on.
+    pub(in crate::sim) cid: u64,
+    /// Ids of the connections that are to be suspended, once for each reason. They can publish all the same, as other
+    /// servers do.
+    pub(in crate::sim) suspended: Vec<u64>,
+    /// Without a limit, unless a scenario says that it is used up.
+    pub(in crate::sim) budget: Arc<Budget>,
     /// Turns for which the disks still do nothing, so that nothing is committed.
     pub(in crate::sim) delay: u32,
 }
@@ -156,6 +164,9 @@ impl World {
             got: Vec::new(),
             next_reply: 0,
             may_deliver: true,
+            cid: 1,
+            suspended: Vec::new(),
+            budget: Arc::default(),
             delay: 0,
         };
         let create = match world.options.store {
@@ -182,7 +193,8 @@ impl World {
             logs,
         };
         self.instances = assembled.into_iter().map(instance).collect();
-        let config = config_of_shards(usize::from(shards));
+        let config = shard::Config { budget: self.budget.clone(), ..config_of_shards(usize::from(shards)) };
+        self.suspended.clear();
         for index in 0..self.instances.len() {
             let mut out = Outbox::default();
             self.instances[index].service.configured(&self.clock, &config, &mut out);
@@ -267,7 +279,7 @@ impl World {
         headers: &[u8],
         payload: &[u8],
     ) {
-        let source = Source { shard, conn: ConnSlot(1), cid: 1 };
+        let source = Source { shard, conn: ConnSlot(1), cid: self.cid };
         for index in 0..self.instances.len() {
             let of_own = |subscription: &Subscription| !subscription.of_own_shard || index == usize::from(shard);
             let instance = &mut self.instances[index];
@@ -371,6 +383,11 @@ impl World {
                 ServiceAction::Unsubscribe { tag, pattern, .. } => {
                     let is_meant = |one: &Subscription| one.tag == tag && one.pattern == pattern;
                     self.instances[index].subscriptions.retain(|one| !is_meant(one));
+                }
+                ServiceAction::SetSuspended { source, is_on: true } => self.suspended.push(source.cid),
+                ServiceAction::SetSuspended { source, is_on: false } => {
+                    let place = self.suspended.iter().position(|cid| *cid == source.cid);
+                    self.suspended.remove(place.expect("only who is suspended is resumed"));
                 }
                 _ => {}
             }

@@ -22,7 +22,8 @@ use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 
 /// A client is not read while its gets wait behind so many.
 const WAITING_GETS_MAX: usize = 1024;
-/// Another server cannot be suspended. While memory is short, its gets are refused when it is so many ahead.
+/// Another server cannot be suspended. While memory is short, its gets are refused while so many wait, if it has sent
+/// as many itself since it was to be suspended.
 const ALLOWANCE_GETS: usize = 1 << 16;
 
 /// A request for a message.
@@ -171,10 +172,11 @@ impl Home {
         self.get(context, Get { client: source.cid, barrier: Barrier::default(), asker, of, which, form });
         if self.leader.tasks.len() > waiting.max(WAITING_GETS_MAX)
             && self.leader.get_pressure.suspend(source, 1, context.out) > ALLOWANCE_GETS
+            && self.leader.tasks.len() > ALLOWANCE_GETS
             && !context.server.budget.has_room_to_grow()
             && let Some(Task::Get(get)) = self.leader.tasks.pop()
         {
-            self.refuse_get(context, &get, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
+            self.too_many_gets(context, &get);
         }
     }
 
@@ -182,6 +184,9 @@ impl Home {
     /// Nobody is left waiting for a disk that fails.
     pub(super) fn resume_getters(&mut self, context: &mut Context<'_>) {
         let Leader { tasks, get_pressure, .. } = &mut self.leader;
+        if get_pressure.is_empty() {
+            return;
+        }
         let waiting =
             || tasks.iter().filter_map(|task| if let Task::Get(get) = task { Some(get.client) } else { None });
         if waiting().count() <= WAITING_GETS_MAX / 2 || context.store.log().fault().is_some() {
@@ -195,7 +200,7 @@ impl Home {
     /// Looks for a message, and answers if nothing has to be read for that.
     pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
         if self.leader.pacing.refuses_get(get.client, context.out.bytes(), &context.server.budget) {
-            return self.refuse_get(context, &get, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
+            return self.too_many_gets(context, &get);
         }
         let store = &mut context.store;
         if !store.is_current(get.of, &mut get.barrier) {
@@ -249,6 +254,10 @@ impl Home {
 
     fn got_nothing(&mut self, context: &mut Context<'_>, get: &Get) {
         self.refuse_get(context, get, &errors::NO_MESSAGE, "404 Message Not Found");
+    }
+
+    fn too_many_gets(&mut self, context: &mut Context<'_>, get: &Get) {
+        self.refuse_get(context, get, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
     }
 
     /// Answers with `error`, or a direct get with the status `line`.

@@ -40,11 +40,14 @@ impl Backpressure {
         *published
     }
 
+    /// Whether nobody is suspended.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.suspended.is_empty()
+    }
+
     /// Resumes all.
     pub(crate) fn resume(&mut self, out: &mut Outbox) {
-        if !self.suspended.is_empty() {
-            std::mem::take(&mut self.suspended).into_keys().for_each(|source| out.set_suspended(source, false));
-        }
+        self.resume_if(out, |_| true);
     }
 
     /// Resumes those that have no reason to wait any longer.

@@ -26,4 +26,5 @@ mod notes;
 mod promises;
 mod records;
 mod run;
+mod waiting_gets;
 mod world;
