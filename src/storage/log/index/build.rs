@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Directory, Header, Part, Section, Sizes, Slice, SubjectPart, fence};
+use super::{Bloom, Directory, Header, Part, Section, Sizes, Slice, SubjectHash, SubjectPart, fence};
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::format::batch::{Batch, Expect, Run, parse};
 use crate::storage::log::format::codec;
@@ -63,6 +63,8 @@ struct Gathered {
 struct Writer {
     file: Vec<u8>,
     directory: Directory,
+    /// The subjects of each section, with its first number.
+    subjects: Vec<(SubjectHash, u64)>,
 }
 
 /// The content of the index file. It covers the batches up to the first that is damaged.
@@ -104,7 +106,7 @@ pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<Alig
             Err(_) => break,
         }
     }
-    let mut writer = Writer { file: vec![0; BLOCK_BYTES], directory: Directory::default() };
+    let mut writer = Writer { file: vec![0; BLOCK_BYTES], directory: Directory::default(), subjects: Vec::new() };
     for (stream, (listed, slices)) in gathered.streams {
         writer.add_subjects(stream, listed, &gathered.texts);
         writer.add_slices(stream, slices);
@@ -112,11 +114,14 @@ pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<Alig
     let mut directory = Vec::new();
     writer.directory.encode(&mut directory);
     let covered = if has_met_seal || is_sealed && at >= end { u32::MAX } else { at };
-    let header = Header { last_batch, end, covered, is_sealed, directory: writer.add_part(&mut directory) };
+    let directory = writer.add_part(&mut directory);
+    let (bloom, bloom_bytes) = Bloom::build(directory, &writer.subjects);
+    let header = Header { last_batch, end, covered, is_sealed, directory, bloom_blocks: bloom.blocks };
     let mut file = AlignedBuf::with_capacity(header.file_bytes() as usize);
     file.extend_from_slice(&header.encode(store_tag, log, segment));
     file.extend_from_slice(&writer.file[BLOCK_BYTES..]);
-    file.pad_to(header.file_bytes() as usize);
+    file.pad_to(directory.blocks().end as usize);
+    file.extend_from_slice(&bloom_bytes);
     Ok(file)
 }
 
@@ -228,6 +233,7 @@ impl Writer {
         let (mut part, mut postings, mut first, mut last) = (Vec::new(), Vec::new(), &b""[..], &b""[..]);
         for messages in listed.chunk_by(|one, next| subject_of(one) == subject_of(next)) {
             let (subject, mut seq) = (subject_of(&messages[0]), first_seq);
+            self.subjects.push((SubjectHash::new(stream, subject), first_seq));
             postings.clear();
             for message in messages {
                 put(&mut postings, message.seq - std::mem::replace(&mut seq, message.seq));

@@ -5,9 +5,9 @@
 //! what was written, and streams say what of that is needed and where it is valid.
 //!
 //! ```text
-//! file        | header | part | part | … | directory | zeros up to a block       the header takes a block
-//! header      "LEATIDX1", store tag, log, segment, last batch (offset, checksum), end, covered, sealed, directory;
-//!             the checksum of the block in its last four bytes
+//! file        | header | part | part | … | directory | zeros up to a block | Bloom filter |
+//! header      "LEATIDX1", store tag, log, segment, last batch (offset, checksum), end, covered, sealed, directory,
+//!             blocks of the Bloom filter; it takes a block, whose checksum is in its last four bytes
 //! directory   sections, each with its parts of subjects; then the parts of slices
 //! ```
 //! Numbers are [varints](super::format::varint). A *part* has about 4 KiB, and is named by its offset, its length and its
@@ -17,7 +17,7 @@
 //! hold its subjects in order, each as the bytes that it shares with the one before, the rest, and its *postings*: for
 //! each message the distance from the number before, and the bytes of record, reply, headers and payload. A message in
 //! pieces has a record of no bytes there, and nothing more. The directory has the beginnings of the first and the last
-//! subject of each part.
+//! subject of each part. A question about a subject without wildcards asks the Bloom filter first (`bloom.rs`).
 //!
 //! **Slices.** A *slice* is about 2 KiB of a run, with its own checksum and what it takes to decode its records without
 //! those before it. A compressed run is one slice, and a message in pieces has none. The slices of a stream are in the order
@@ -26,6 +26,7 @@
 //! The checksum of the last batch that the index covers ties it to the segment: through the chain of heads, it stands for
 //! all before.
 
+mod bloom;
 mod build;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+pub(crate) use self::bloom::{Bloom, SubjectHash};
 pub use self::build::{Source, build};
 use super::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use super::ids::{BLOCK_BYTES, Incarnation, LogId, Position, SegmentNo};
@@ -63,6 +65,8 @@ pub(crate) struct Header {
     /// The segment was sealed, so another build would cover no more.
     pub(crate) is_sealed: bool,
     pub(crate) directory: Part,
+    /// With none, any subject may be there.
+    pub(crate) bloom_blocks: u32,
 }
 
 /// Where the parts are.
@@ -155,7 +159,11 @@ impl Part {
 impl Header {
     /// Bytes of the file.
     pub(crate) fn file_bytes(&self) -> u32 {
-        self.directory.blocks().end
+        self.bloom().end().expect("a header is parsed or built")
+    }
+
+    fn bloom(&self) -> Bloom {
+        Bloom { directory: self.directory, blocks: self.bloom_blocks }
     }
 
     fn encode(&self, store_tag: u64, log: LogId, segment: SegmentNo) -> Vec<u8> {
@@ -165,6 +173,7 @@ impl Header {
             put(&mut out, number.into());
         }
         self.directory.encode(&mut out);
+        put(&mut out, self.bloom_blocks.into());
         out.resize(BLOCK_BYTES - 4, 0);
         out.extend_from_slice(&crc32fast::hash(&out).to_le_bytes());
         out
@@ -178,8 +187,9 @@ impl Header {
         let mut next = || reader.small().ok();
         let (offset, crc, end, covered, is_sealed) = (next()?, next()?, next()?, next()?, next()? != 0);
         let last_batch = (offset > 0).then_some((offset, crc));
-        let directory = Part::decode(reader).ok()?;
-        (offset as usize).is_multiple_of(BLOCK_BYTES).then_some(Self { last_batch, end, covered, is_sealed, directory })
+        let (directory, bloom_blocks) = (Part::decode(reader).ok()?, reader.small().ok()?);
+        let header = Self { last_batch, end, covered, is_sealed, directory, bloom_blocks };
+        ((offset as usize).is_multiple_of(BLOCK_BYTES) && header.bloom().end().is_some()).then_some(header)
     }
 }
 

@@ -100,6 +100,23 @@ fn filters_select_what_they_match() {
 }
 
 #[test]
+fn the_bloom_filter_allows_what_is_there_and_little_else() {
+    let messages: Vec<_> = (1..40_000).map(|seq| (seq, format!("a.{seq}"))).collect();
+    let (file, header, directory) = Segment::of(&messages).index();
+    let allowed = |subjects: Range<u64>, section: Option<&Section>| {
+        let hashes = subjects.map(|number| SubjectHash::new(stream(), format!("a.{number}").as_bytes()));
+        hashes.filter(|hash| hash.may_be_in(header.bloom().block(*hash).within(&file, 0).unwrap(), section)).count()
+    };
+    let (first, second) = (directory.section(stream(), 1), directory.section(stream(), 39_999));
+    assert_eq!([allowed(1..40_000, None), allowed(1..30_001, first)], [39_999, 30_000]);
+    let wrongly = [allowed(50_000..60_000, None), allowed(1..10_001, second)];
+    assert!(wrongly.iter().all(|count| *count < 200), "{wrongly:?}");
+
+    let other_build = Bloom { directory: Part { crc: header.directory.crc ^ 1, ..header.directory }, ..header.bloom() };
+    assert_eq!(other_build.block(SubjectHash::new(stream(), b"a.1")).within(&file, 0), None);
+}
+
+#[test]
 fn of_two_messages_with_one_number_the_later_counts() {
     let messages = [(1, "kept"), (2, "torn"), (3, "torn"), (2, "kept")].map(|(seq, subject)| (seq, subject.to_owned()));
     let (file, _, directory) = Segment::of(&messages).index();

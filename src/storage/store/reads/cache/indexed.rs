@@ -14,6 +14,7 @@ use crate::storage::store::reads::indexed::Selection;
 #[derive(Debug)]
 pub(in crate::storage::store) enum IndexItem {
     Directory(Arc<Directory>),
+    Bloom(Bytes),
     Subjects(Bytes),
     Slices(Arc<Vec<Slice>>),
 }
@@ -47,7 +48,7 @@ impl Cache {
     pub(in crate::storage::store) fn insert_index_item(&mut self, segment: SegmentNo, part: Part, item: IndexItem) {
         let decoded = match &item {
             IndexItem::Directory(directory) => directory.memory(),
-            IndexItem::Subjects(_) => 0,
+            IndexItem::Bloom(_) | IndexItem::Subjects(_) => 0,
             IndexItem::Slices(slices) => size_of_val(&slices[..]),
         };
         self.entries.insert(key_of(segment, part), Content::Part(item), part.bytes as usize + decoded, Queue::Kept);

@@ -86,6 +86,7 @@ enum Job {
 #[derive(Clone, Debug)]
 enum PartKind {
     Directory,
+    Bloom,
     /// The directory is kept meanwhile, so that who has waited finds both in the cache.
     Subjects(Arc<Directory>),
     Slices(Arc<Directory>),
@@ -98,6 +99,7 @@ struct Index {
     directory: Part,
     /// See [`Header::covered`](crate::storage::log::index::Header::covered).
     covered: u32,
+    bloom_blocks: u32,
 }
 
 impl Indexes {
@@ -172,6 +174,7 @@ impl Store {
             // A copy, as the buffer of a read may be far larger.
             let item = part.within(read, offset).map(Bytes::copy_from_slice).and_then(|bytes| match kind {
                 PartKind::Directory => Directory::decode(&bytes).ok().map(|it| IndexItem::Directory(Arc::new(it))),
+                PartKind::Bloom => Some(IndexItem::Bloom(bytes)),
                 PartKind::Subjects(_) => Some(IndexItem::Subjects(bytes)),
                 PartKind::Slices(_) => Slice::decode_all(&bytes).ok().map(|it| IndexItem::Slices(Arc::new(it))),
             });

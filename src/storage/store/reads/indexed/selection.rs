@@ -1,14 +1,18 @@
 //! Which messages match a filter, without reading any of them.
 //!
-//! Each answer is about one *span*: numbers around a given one whose messages all lie in one section of one index.
+//! Each answer is about one *span*: numbers around a given one whose messages all lie in one section of one index, or in
+//! one segment that has none of the subjects.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{Index, Indexed, PartKind, known};
 use crate::base::clock::Clock;
-use crate::storage::log::index::{Directory, Posting, Section, Sizes};
+use crate::base::subject::has_wildcard;
+use crate::storage::log::index::{Bloom, Directory, Posting, Section, Sizes, SubjectHash};
 use crate::storage::log::{Detail, Incarnation, Position};
 use crate::storage::store::reads::cache::IndexItem;
 use crate::storage::store::{Store, Wake};
@@ -16,6 +20,8 @@ use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream};
 
 /// When a turn has gone through so many bytes of parts, further questions wait for the next.
 const TURN_BYTES: usize = 128 << 10;
+/// The Bloom filter is asked for so many subjects at most.
+const BLOOM_SUBJECTS_MAX: usize = 8;
 
 /// The messages of a section that some filters select, ascending. Some may have gone.
 #[derive(Debug)]
@@ -42,8 +48,8 @@ pub(in crate::storage::store) struct Selected {
 #[derive(Debug)]
 struct Span {
     index: Index,
-    directory: Arc<Directory>,
-    section: Section,
+    /// `None` if the Bloom filter excludes all that is looked for.
+    section: Option<(Arc<Directory>, Section)>,
     seqs: RangeInclusive<u64>,
 }
 
@@ -109,13 +115,15 @@ impl Store {
         {
             return Indexed::Known(recent.clone());
         }
-        let span = known!(self.span(of, seq, waiter));
-        let key = SelectionKey { index: span.index, of, first_seq: span.section.first_seq, filters };
+        let span = known!(self.span(of, &filters, seq, waiter));
+        let first_seq = span.section.as_ref().map_or(0, |(_, section)| section.first_seq);
+        let key = SelectionKey { index: span.index, of, first_seq, filters };
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let (segment, hash) = (span.index.segment, hasher.finish());
         let selection = match self.cache.selection(segment, hash).filter(|selection| selection.key == key) {
             Some(selection) => selection,
+            None if span.section.is_none() => Arc::new(Selection { key, seqs: Vec::new() }),
             None => {
                 let mut seqs = Vec::new();
                 known!(self.scan(&span, &key.filters, waiter, |_, posting| seqs.push(posting.seq)));
@@ -148,7 +156,7 @@ impl Store {
         if !(block.from..=block.upto).contains(&nearest) || !self.may_select(block) {
             return Indexed::Unknown;
         }
-        let span = known!(self.span(of, nearest, Wake::Stream(of)));
+        let span = known!(self.span(of, &filters, nearest, Wake::Stream(of)));
         if is_backward {
             from = from.max(*span.seqs.start());
         } else {
@@ -186,19 +194,55 @@ impl Store {
         Indexed::Known(())
     }
 
-    fn span(&mut self, of: Incarnation, seq: u64, waiter: Wake) -> Indexed<Span> {
+    fn span(&mut self, of: Incarnation, filters: &[Box<[u8]>], seq: u64, waiter: Wake) -> Indexed<Span> {
         let position = self.stream(of).and_then(|stream| stream.place_of(seq));
         let Some(position) = position.filter(|_| self.cache.has_plain_subjects(of)) else { return Indexed::Unknown };
         let index = known!(self.index_of(position.segment(), Some(waiter)));
         if !covers(index, position) {
             return Indexed::Unknown;
         }
-        let directory = known!(self.directory(index, Some(waiter)));
-        let Some((section, stream)) = directory.section(of, seq).cloned().zip(self.stream(of)) else {
-            return Indexed::Unknown;
+        let blocks = known!(self.bloom_blocks(index, of, filters, waiter));
+        let may_match = |section: Option<&Section>| {
+            blocks.is_empty() || blocks.iter().any(|(hash, block)| hash.may_be_in(block, section))
         };
-        let seqs = stream.placed_around(seq, section.first_seq..=section.last_seq, |position| covers(index, position));
-        Indexed::Known(Span { index, directory, section, seqs })
+        let (mut within, mut section) = (0..=u64::MAX, None);
+        if may_match(None) {
+            let directory = known!(self.directory(index, Some(waiter)));
+            let Some(found) = directory.section(of, seq).cloned() else { return Indexed::Unknown };
+            within = found.first_seq..=found.last_seq;
+            section = may_match(Some(&found)).then_some((directory, found));
+        }
+        let stream = self.stream(of).expect("no read ends a stream");
+        let seqs = stream.placed_around(seq, within, |position| covers(index, position));
+        Indexed::Known(Span { index, section, seqs })
+    }
+
+    /// The block of the Bloom filter for each filter, or none if that cannot tell.
+    fn bloom_blocks(
+        &mut self,
+        index: Index,
+        of: Incarnation,
+        filters: &[Box<[u8]>],
+        waiter: Wake,
+    ) -> Indexed<Vec<(SubjectHash, Bytes)>> {
+        let (mut cached, mut missing) = (Vec::new(), Vec::new());
+        let are_subjects = filters.len() <= BLOOM_SUBJECTS_MAX && !filters.iter().any(|filter| has_wildcard(filter));
+        // A small cache would not keep them beside the other parts.
+        if index.bloom_blocks == 0 || !are_subjects || !self.cache.is_roomy() {
+            return Indexed::Known(cached);
+        }
+        let bloom = Bloom { directory: index.directory, blocks: index.bloom_blocks };
+        for hash in filters.iter().map(|subject| SubjectHash::new(of, subject)) {
+            match self.cache.index_item(index.segment, bloom.block(hash)) {
+                Some(IndexItem::Bloom(block)) => cached.push((hash, block.clone())),
+                _ => missing.push(bloom.block(hash)),
+            }
+        }
+        if missing.is_empty() {
+            return Indexed::Known(cached);
+        }
+        missing.sort_unstable_by_key(|part| part.offset);
+        self.read_parts(index, &missing, &PartKind::Bloom, Some(waiter))
     }
 
     /// Visits what the filters select of a section, subject by subject.
@@ -209,8 +253,9 @@ impl Store {
         waiter: Wake,
         mut each: impl FnMut(&[u8], Posting),
     ) -> Indexed<()> {
+        let Some((directory, section)) = &span.section else { return Indexed::Known(()) };
         let (mut cached, mut missing) = (Vec::new(), Vec::new());
-        let parts = span.directory.subject_parts(&span.section, filters);
+        let parts = directory.subject_parts(section, filters);
         for part in &parts {
             match self.cache.index_item(span.index.segment, *part) {
                 Some(IndexItem::Subjects(bytes)) => cached.push(bytes.clone()),
@@ -220,7 +265,7 @@ impl Store {
         if !missing.is_empty() {
             // What is there may have to give way to what is missing.
             let wanted = if self.cache.is_roomy() { &missing } else { &parts };
-            let kind = PartKind::Subjects(Arc::clone(&span.directory));
+            let kind = PartKind::Subjects(Arc::clone(directory));
             return self.read_parts(span.index, wanted, &kind, Some(waiter));
         }
         if self.indexes.scanned_bytes >= TURN_BYTES && self.cache.is_roomy() {
@@ -230,7 +275,7 @@ impl Store {
         }
         for bytes in cached {
             self.indexes.scanned_bytes += bytes.len();
-            if span.section.visit(&bytes, filters, &mut each).is_err() {
+            if section.visit(&bytes, filters, &mut each).is_err() {
                 self.distrust(span.index);
                 return Indexed::Unknown;
             }

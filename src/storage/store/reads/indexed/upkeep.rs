@@ -99,8 +99,8 @@ impl Upkeep {
     }
 
     fn index_of(&self, segment: SegmentNo) -> Option<Index> {
-        let Header { directory, covered, .. } = self.segments.get(&segment)?.header?;
-        Some(Index { segment, directory, covered })
+        let Header { directory, covered, bloom_blocks, .. } = self.segments.get(&segment)?.header?;
+        Some(Index { segment, directory, covered, bloom_blocks })
     }
 
     pub(super) fn is_current(&self, index: Index) -> bool {
