@@ -238,6 +238,35 @@ fn a_question_reads_little_more_than_it_concerns() {
 }
 
 #[test]
+fn a_consumer_near_the_front_counts_what_it_has_passed() {
+    let mut world = aged();
+    let of = world.streams[0].of;
+    let create = |world: &mut World, filter: &str| {
+        let config = consumer::Config { filters: vec![filter.into()], memory: true, ..Default::default() };
+        world.store.create_consumer(&Clock::at(world.now), of, config, Origin::at(100), b"").unwrap().unwrap().0
+    };
+    let check = |world: &mut World, filter: &str, key| {
+        world.settle();
+        let left = world.streams[0].now.matching(filter.as_bytes()).filter(|seq| *seq >= 100).count();
+        assert_eq!(world.store.consumer_info(key).unwrap().num_pending, left as u64);
+    };
+    let read = world.read_by(|world| {
+        let key = create(world, "e.2.>");
+        check(world, "e.2.>", key);
+    });
+    assert!(read <= 50 << 10, "{read}");
+
+    // While it waits for a read, a message goes on either side of it, and one comes.
+    world.store.clear_cache();
+    let key = create(&mut world, "e.3.>");
+    world.turn();
+    assert!(!world.store.is_counted(key));
+    [84, 104].into_iter().for_each(|seq| world.remove(0, seq));
+    world.put(0, subject(3), 10);
+    check(&mut world, "e.3.>", key);
+}
+
+#[test]
 fn indexes_that_are_damaged_are_built_again() {
     let mut world = aged();
     world.options.cache_bytes = 100_000;

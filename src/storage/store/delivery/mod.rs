@@ -2,16 +2,18 @@
 
 pub(super) mod audience;
 pub(super) mod candidates;
+mod counting;
 pub(super) mod interest;
 
 use self::audience::Numbers;
+pub(super) use self::counting::Count;
 use super::reads::indexed::{Indexed, Selected};
 use super::reads::{Fetched, Pattern, UPCOMING};
 use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
 use crate::base::clock::Clock;
 use crate::base::subject::matches;
 use crate::storage::consumer::{Event, FoundMessage, Step, Target, Want};
-use crate::storage::log::{Incarnation, Kind, Pending, PlacedRun, Urgency};
+use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
 use crate::storage::stream::{Block, Inbound, Lookup, Retention};
 
 /// Deliveries of one consumer in one turn, so that others get theirs, and its receivers can say that it is too much.
@@ -37,17 +39,6 @@ pub(crate) fn consumers_served(f: impl FnOnce()) -> usize {
 /// What a delivery takes of the slice of a turn.
 fn cost(found: &FoundMessage) -> u32 {
     1 + found.bytes / COST_BYTES
-}
-
-/// Counting the messages that a consumer with filters will get.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Count {
-    /// Counted so far.
-    matching: u64,
-    /// The next number to be looked at; zero before the first.
-    next: u64,
-    /// Counted up to here; what can be read later is counted as it comes.
-    upto: u64,
 }
 
 /// The next messages that a consumer is going to get.
@@ -305,14 +296,7 @@ impl Store {
                 slot.doubtful.removed(range.clone());
                 for (number, entry) in &mut slot.consumers {
                     entry.consumer.removed(*range.start(), *range.end());
-                    let is_counted = entry.count.is_none_or(|count| count.next > 0);
-                    let may_match = |filter: &String| slot.stream.may_have_matched(filter.as_bytes(), range);
-                    if is_counted
-                        && *range.end() >= entry.consumer.next_seq()
-                        && entry.consumer.config().filters.iter().any(may_match)
-                    {
-                        entry.count = Some(Count::default());
-                    }
+                    entry.uncount_range(&slot.stream, range);
                     concerned.push(*number);
                 }
             }
@@ -344,6 +328,9 @@ impl Store {
 
     /// The configuration of a stream has changed.
     pub(super) fn consumers_changed(&mut self, of: Incarnation) {
+        if let Some(slot) = self.streams.get_mut(&of) {
+            slot.consumers.values_mut().for_each(|entry| entry.stop_counting_behind());
+        }
         for key in self.consumers(of).collect::<Vec<_>>() {
             self.note_held(key);
             self.wake(Wake::Consumer(key));
@@ -566,147 +553,12 @@ impl Store {
             entry.selected = selected.map(Box::new);
         }
     }
-
-    /// Counts on. Returns whether the number is known.
-    fn counted(&mut self, key: ConsumerKey) -> bool {
-        let mut budget = COUNT_SLICE;
-        loop {
-            let Some(slot) = self.streams.get_mut(&key.stream) else { return false };
-            let Some(entry) = slot.consumers.get_mut(&key.number) else { return false };
-            let Some(count) = &mut entry.count else { return true };
-            if count.next == 0 {
-                *count = Count { matching: 0, next: entry.consumer.next_seq(), upto: slot.stream.last_seq() };
-                if count.next <= count.upto
-                    && let [filter] = &entry.consumer.config().filters[..]
-                    && let Some(matching) = slot.stream.count_matching(filter.as_bytes(), count.next)
-                {
-                    *count = Count { matching, next: count.upto + 1, upto: count.upto };
-                }
-            }
-            let (next, upto) = (count.next, count.upto);
-            let lookup = if next > upto { Lookup::None } else { slot.stream.next(next) };
-            let block = match lookup {
-                Lookup::Found { block, .. } | Lookup::Read(block) if block.from <= upto => block,
-                _ => {
-                    let total = count.matching + entry.consumer.each_left() as u64;
-                    entry.consumer.set_num_pending(total);
-                    entry.count = None;
-                    self.has_found = true;
-                    return true;
-                }
-            };
-            if budget == 0 {
-                self.wake(Wake::Consumer(key));
-                return false;
-            }
-            budget -= 1;
-            let near = entry.current.clone();
-            match self.select_for(key, &block) {
-                Indexed::Known(selected) => {
-                    let matching = self.stream(key.stream).map_or(0, |stream| selected.count(stream, next..=upto));
-                    self.count_on(key, matching, upto.min(*selected.span.end()) + 1);
-                    continue;
-                }
-                Indexed::Wait => return false,
-                Indexed::Unknown => {}
-            }
-            let run = match self.fetch(key.stream, block.from, block.position, near.as_ref(), Wake::Consumer(key)) {
-                Fetched::Wait(_) => return false,
-                Fetched::Lost(lost) => {
-                    self.count_on(key, 0, lost.unwrap_or(block.from) + 1);
-                    continue;
-                }
-                Fetched::Run(run) => run,
-            };
-            let Some(slot) = self.slot(key.stream) else { return false };
-            let Some(entry) = slot.consumers.get(&key.number) else { return false };
-            let mut matching = 0;
-            for index in run.index_of(block.from).. {
-                let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= upto) else { break };
-                matching += u64::from(slot.stream.is_live(message.seq) && entry.wants(message.subject));
-            }
-            self.count_on(key, matching, run.last_seq.max(block.from) + 1);
-            self.keep_current(key, run);
-        }
-    }
-
-    fn count_on(&mut self, key: ConsumerKey, matching: u64, next: u64) {
-        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
-        if let Some(count) = slot.and_then(|entry| entry.count.as_mut()) {
-            count.matching += matching;
-            count.next = next;
-        }
-    }
-
-    /// Messages can be read now: consumers that want them hear of it.
-    pub(super) fn count_placed(&mut self, run: &PlacedRun) {
-        let of = run.stream;
-        if self.streams.get(&of).is_some_and(|slot| slot.audience.is_selective()) {
-            let fetched = self.fetch(of, run.first_seq, Some(run.position), None, Wake::Stream(of));
-            let Some(slot) = self.streams.get_mut(&of) else { return };
-            let mut concerned = Numbers::new();
-            if let Fetched::Run(decoded) = fetched {
-                for index in decoded.index_of(run.first_seq).. {
-                    let Some((message, _)) = decoded.get(index) else { break };
-                    if slot.stream.is_live(message.seq) {
-                        slot.count_one(message.subject, message.seq, &mut concerned);
-                    }
-                }
-            } else {
-                // It was in memory a moment ago; everything is counted again.
-                for (number, entry) in &mut slot.consumers {
-                    if !entry.consumer.config().filters.is_empty() {
-                        entry.count = Some(Count::default());
-                        concerned.push(*number);
-                    }
-                }
-            }
-            self.wake_these(of, &concerned);
-        }
-        self.wake_waiting(of);
-    }
-}
-
-impl super::StreamSlot {
-    /// A message can be read from now on: consumers with filters that want it count it.
-    fn count_one(&mut self, subject: &[u8], seq: u64, concerned: &mut Numbers) {
-        for number in self.audience.selecting(subject) {
-            let Some(entry) = self.consumers.get_mut(&number) else { continue };
-            if seq < entry.consumer.next_seq() {
-                // It begins behind that.
-                continue;
-            }
-            match &mut entry.count {
-                // Behind what is being counted.
-                Some(counting) if counting.next > 0 && seq > counting.upto => counting.matching += 1,
-                Some(_) => {}
-                None => entry.consumer.stored(1),
-            }
-            if concerned.last() != Some(&number) {
-                concerned.push(number);
-            }
-        }
-    }
 }
 
 impl super::ConsumerSlot {
     pub(super) fn wants(&self, subject: &[u8]) -> bool {
         let filters = &self.consumer.config().filters;
         filters.is_empty() || filters.iter().any(|filter| matches(filter.as_bytes(), subject))
-    }
-
-    /// A message that matches has gone: it was counted if it is new and had been committed.
-    fn uncount(&mut self, seq: u64, counted_upto: u64) {
-        if seq < self.consumer.next_seq() {
-            return;
-        }
-        match &mut self.count {
-            Some(count) if count.next == 0 => {}
-            Some(count) if seq < count.next || seq > count.upto && seq <= counted_upto => count.matching -= 1,
-            Some(_) => {}
-            None if seq <= counted_upto => self.consumer.unstored(1),
-            None => {}
-        }
     }
 }
 
@@ -717,6 +569,3 @@ fn first_of(lookup: &Lookup) -> u64 {
         Lookup::Read(block) => block.from,
     }
 }
-
-/// Runs that one look counts.
-const COUNT_SLICE: u32 = 64;

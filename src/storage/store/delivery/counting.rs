@@ -1,0 +1,225 @@
+//! How many messages are left for a consumer with filters. They are counted once, and then followed as they come and go.
+
+use std::ops::RangeInclusive;
+
+use super::audience::Numbers;
+use crate::storage::log::PlacedRun;
+use crate::storage::store::reads::Fetched;
+use crate::storage::store::reads::indexed::Indexed;
+use crate::storage::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
+use crate::storage::stream::{Draft, Lookup, Retention, Stream};
+
+/// Runs that one look counts.
+const COUNT_SLICE: u32 = 64;
+
+/// Counting the messages that a consumer with filters will get.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::storage::store) struct Count {
+    /// The result so far.
+    matching: u64,
+    /// The next number to be looked at; zero before the first.
+    next: u64,
+    /// Looked at up to here; what can be read later is counted as it comes.
+    upto: u64,
+    side: Side,
+}
+
+/// On which side of a consumer the messages are looked at.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Side {
+    /// The one with fewer, once the count begins.
+    #[default]
+    Shorter,
+    /// Those that it will come to are added up.
+    Ahead,
+    /// Those that it has passed are taken off all that the subjects have.
+    Behind,
+}
+
+impl Count {
+    /// For a consumer that goes on at `from`.
+    fn begin(self, stream: &Stream, draft: &Draft, filters: &[String], from: u64) -> Self {
+        let last = stream.last_seq();
+        let ahead = Self { matching: 0, next: from, upto: last, side: Side::Ahead };
+        let ([filter], true) = (filters, from <= last) else { return ahead };
+        if let Some(matching) = stream.count_matching(filter.as_bytes(), from) {
+            return Self { matching, next: last + 1, ..ahead };
+        }
+        // Consumers do not hear of messages that go because they are consumed, and lost ones still count on their subjects.
+        let hears_all = draft.config().retention == Retention::Limits && draft.consumed().is_none();
+        if self.side == Side::Shorter
+            && hears_all
+            && stream.lost() == 0
+            && stream.readable_from(from) > stream.readable_from(0) / 2
+            && let Some(matching) = stream.count_matching(filter.as_bytes(), 0)
+        {
+            return Self { matching, next: stream.first_seq(), upto: from - 1, side: Side::Behind };
+        }
+        ahead
+    }
+
+    /// What takes the place of a count that has been spoilt. Limits remove the oldest messages all the time, so one behind
+    /// the consumer might never end.
+    fn again() -> Self {
+        Self { side: Side::Ahead, ..Self::default() }
+    }
+}
+
+impl Store {
+    /// Counts on. Returns whether the number is known.
+    pub(super) fn counted(&mut self, key: ConsumerKey) -> bool {
+        let mut budget = COUNT_SLICE;
+        loop {
+            let Some(slot) = self.streams.get_mut(&key.stream) else { return false };
+            let Some(entry) = slot.consumers.get_mut(&key.number) else { return false };
+            let Some(count) = &mut entry.count else { return true };
+            if count.next == 0 {
+                *count =
+                    count.begin(&slot.stream, &slot.draft, &entry.consumer.config().filters, entry.consumer.next_seq());
+            }
+            let (next, upto) = (count.next, count.upto);
+            let lookup = if next > upto { Lookup::None } else { slot.stream.next(next) };
+            let block = match lookup {
+                Lookup::Found { block, .. } | Lookup::Read(block) if block.from <= upto => block,
+                _ => {
+                    let total = count.matching + entry.consumer.each_left() as u64;
+                    entry.consumer.set_num_pending(total);
+                    entry.count = None;
+                    self.has_found = true;
+                    return true;
+                }
+            };
+            if budget == 0 {
+                self.wake(Wake::Consumer(key));
+                return false;
+            }
+            budget -= 1;
+            let near = entry.current.clone();
+            match self.select_for(key, &block) {
+                Indexed::Known(selected) => {
+                    let matching = self.stream(key.stream).map_or(0, |stream| selected.count(stream, next..=upto));
+                    self.count_on(key, Some(matching), upto.min(*selected.span.end()) + 1);
+                    continue;
+                }
+                Indexed::Wait => return false,
+                Indexed::Unknown => {}
+            }
+            let run = match self.fetch(key.stream, block.from, block.position, near.as_ref(), Wake::Consumer(key)) {
+                Fetched::Wait(_) => return false,
+                Fetched::Lost(lost) => {
+                    self.count_on(key, None, lost.unwrap_or(block.from) + 1);
+                    continue;
+                }
+                Fetched::Run(run) => run,
+            };
+            let Some(slot) = self.slot(key.stream) else { return false };
+            let Some(entry) = slot.consumers.get(&key.number) else { return false };
+            let mut matching = 0;
+            for index in run.index_of(block.from).. {
+                let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= upto) else { break };
+                matching += u64::from(slot.stream.is_live(message.seq) && entry.wants(message.subject));
+            }
+            self.count_on(key, Some(matching), run.last_seq.max(block.from) + 1);
+            self.keep_current(key, run);
+        }
+    }
+
+    /// So many of the messages before `next` match; `None` if those are damaged.
+    fn count_on(&mut self, key: ConsumerKey, matching: Option<u64>, next: u64) {
+        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
+        let Some(count) = slot.and_then(|entry| entry.count.as_mut()) else { return };
+        let matching = match count.side {
+            Side::Behind => matching.and_then(|passed| count.matching.checked_sub(passed)),
+            Side::Ahead | Side::Shorter => Some(count.matching + matching.unwrap_or(0)),
+        };
+        *count = matching.map_or_else(Count::again, |matching| Count { matching, next, ..*count });
+    }
+
+    /// Messages can be read now: consumers that want them hear of it.
+    pub(in crate::storage::store) fn count_placed(&mut self, run: &PlacedRun) {
+        let of = run.stream;
+        if self.streams.get(&of).is_some_and(|slot| slot.audience.is_selective()) {
+            let fetched = self.fetch(of, run.first_seq, Some(run.position), None, Wake::Stream(of));
+            let Some(slot) = self.streams.get_mut(&of) else { return };
+            let mut concerned = Numbers::new();
+            if let Fetched::Run(decoded) = fetched {
+                for index in decoded.index_of(run.first_seq).. {
+                    let Some((message, _)) = decoded.get(index) else { break };
+                    if slot.stream.is_live(message.seq) {
+                        slot.count_one(message.subject, message.seq, &mut concerned);
+                    }
+                }
+            } else {
+                // It was in memory a moment ago; everything is counted again.
+                for (number, entry) in &mut slot.consumers {
+                    if !entry.consumer.config().filters.is_empty() {
+                        entry.count = Some(Count::default());
+                        concerned.push(*number);
+                    }
+                }
+            }
+            self.wake_these(of, &concerned);
+        }
+        self.wake_waiting(of);
+    }
+}
+
+impl StreamSlot {
+    /// A message can be read from now on: consumers with filters that want it count it.
+    pub(super) fn count_one(&mut self, subject: &[u8], seq: u64, concerned: &mut Numbers) {
+        for number in self.audience.selecting(subject) {
+            let Some(entry) = self.consumers.get_mut(&number) else { continue };
+            if seq < entry.consumer.next_seq() {
+                // It begins behind that.
+                continue;
+            }
+            match &mut entry.count {
+                // Behind what is being counted.
+                Some(counting) if counting.next > 0 && seq > counting.upto => counting.matching += 1,
+                Some(_) => {}
+                None => entry.consumer.stored(1),
+            }
+            if concerned.last() != Some(&number) {
+                concerned.push(number);
+            }
+        }
+    }
+}
+
+impl ConsumerSlot {
+    /// A message that matches has gone: it was counted if it is new and had been committed.
+    pub(super) fn uncount(&mut self, seq: u64, counted_upto: u64) {
+        let is_ahead = seq >= self.consumer.next_seq();
+        match &mut self.count {
+            Some(count) if count.next == 0 => {}
+            Some(count) if count.side == Side::Behind => {
+                count.matching -= u64::from((count.next..=counted_upto).contains(&seq));
+            }
+            _ if !is_ahead => {}
+            Some(count) if seq < count.next || seq > count.upto && seq <= counted_upto => count.matching -= 1,
+            Some(_) => {}
+            None if seq <= counted_upto => self.consumer.unstored(1),
+            None => {}
+        }
+    }
+
+    /// The retention of the stream may be another one from now on.
+    pub(super) fn stop_counting_behind(&mut self) {
+        if self.count.is_some_and(|count| count.side == Side::Behind) {
+            self.count = Some(Count::again());
+        }
+    }
+
+    /// Messages have gone whose subjects are not known.
+    pub(super) fn uncount_range(&mut self, stream: &Stream, range: &RangeInclusive<u64>) {
+        let counted_from = match self.count {
+            Some(Count { next: 0, .. }) => return,
+            Some(Count { side: Side::Behind, next, .. }) => next,
+            _ => self.consumer.next_seq(),
+        };
+        let may_match = |filter: &String| stream.may_have_matched(filter.as_bytes(), range);
+        if *range.end() >= counted_from && self.consumer.config().filters.iter().any(may_match) {
+            self.count = Some(Count::again());
+        }
+    }
+}
