@@ -113,7 +113,7 @@ pub(super) enum Outcome {
     ConsumerDeleted(Vec<RequestId>),
 }
 
-/// Why an operation was not carried out. Nothing has changed.
+/// Why an operation was not carried out. Nothing has changed, except that a large purge may have removed some slices.
 #[derive(Debug)]
 pub(super) enum Denied {
     /// Something has to be read or committed first: try again in a later turn.

@@ -166,10 +166,11 @@ fn a_purge_that_was_given_up_is_begun_anew() {
     assert!(world.get(of, 300).is_some() && world.get(of, 301).is_some(), "the newest two are kept");
 }
 
-/// A purge may remove every other message of many: more than one record can tell.
+/// A purge may remove every other message of many. It does so in slices, of which a crash leaves the older ones.
 #[test]
 fn a_purge_removes_scattered_messages() {
-    const COUNT: u64 = 300_000;
+    const COUNT: u64 = 100_000;
+    const KEEP: u64 = 10_000;
     let mut world = World::new(5, Faults::default(), Shape::Plain);
     let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
     for index in 0..COUNT {
@@ -180,13 +181,26 @@ fn a_purge_removes_scattered_messages() {
         }
     }
     world.settle();
-    let purge = stream::Purge { filter: Some(b"s.even"), below: Some(COUNT + 1), keep: 1 };
-    assert_eq!(purged(&mut world, of, &purge), Some(COUNT / 2 - 1));
+    let purge = stream::Purge { filter: Some(b"s.even"), below: Some(COUNT + 1), keep: KEEP };
+    while world.store.stream(of).expect("is there").is_live(1) {
+        assert_eq!(world.store.purge(&Clock::at(world.now), of, &purge), Ok(None));
+        world.step();
+    }
+    world.disk.crash();
+    world.open();
+    let gone = COUNT - messages(&mut world, of);
+    let stream = world.store.stream(of).expect("is there");
+    assert!((1..COUNT / 4).contains(&gone), "{gone}");
+    assert!((1..=COUNT).all(|seq| stream.is_live(seq) == (seq % 2 == 0 || seq > 2 * gone)));
+
+    // What a delete has taken does not count among those that are kept, although it is not committed.
+    world.store.remove(&Clock::at(world.now), of, COUNT - 1).expect("is there");
+    assert_eq!(purged(&mut world, of, &purge), Some(COUNT / 2 - 1 - KEEP - gone));
     world.settle();
     for clean in [false, true] {
         world.disk.crash();
         world.open();
-        assert_eq!(messages(&mut world, of), COUNT / 2 + 1);
+        assert_eq!(messages(&mut world, of), COUNT / 2 + KEEP);
         if clean {
             world.stop();
         }

@@ -173,7 +173,7 @@ impl Store {
         Ok(Some(after.max(self.log.erase(now, &segments))))
     }
 
-    /// Removes messages. `Ok(None)` if something has to be read first: ask again after the next turn.
+    /// Removes messages. `Ok(None)` if something has to be read first, or only a slice has gone: ask again after the next turn.
     ///
     /// # Errors
     /// There is no such stream, or the disk is too full for the record of all that a filter has chosen.

@@ -1,7 +1,8 @@
 //! Removing many messages on demand: purges, and messages that replace older ones.
 //!
-//! Everything that a purge or a rollup removes is one entry. Where subjects are not known message by message, the numbers
-//! are gathered first, by reading.
+//! Where subjects are not known message by message, the numbers are gathered first, by reading. What a rollup removes is
+//! one entry, and so is a purge, unless its filter matches more than a slice. Then it removes the oldest slice whenever
+//! it has gathered one, so that neither a turn nor its memory grows with the stream.
 
 use super::removing::Details;
 use super::*;
@@ -11,10 +12,14 @@ use crate::storage::stream::learning::Reading;
 
 /// Purges that one stream looks up messages for at the same time; others wait.
 const GATHERS_MAX: usize = 16;
-/// The search for a rollup ends when nobody has asked for it for this long, or for twice as long.
+/// A search ends when nobody has asked for it for this long, or for twice as long.
 const SWEEP_NS: i64 = 5_000_000_000;
 /// Bytes of the accounts that are made with the removal. Those of further messages follow in slices.
 const KNOWN_BYTES_MAX: usize = 512 << 10;
+/// Messages whose details one search keeps: a slice, and what one answer of an index brings.
+const KNOWN_MAX: usize = 1 << 16;
+/// Messages that one entry of a purge with a filter removes at most.
+const PURGE_SLICE: usize = 8192;
 /// Subjects that are looked at to find out where a search need begin and end.
 const BOUNDING_SUBJECTS_MAX: usize = 4096;
 /// Usual bytes of a recorded change, without its subject.
@@ -31,18 +36,20 @@ pub(super) struct Gather {
     /// The subjects have no later message that it concerns.
     pub(super) last: u64,
     found: Seqs,
-    /// Those of them that an index has told all about, ascending. They need no read after their removal.
-    known: Vec<Known>,
-    /// What the accounts of all that an index has named would take.
-    known_bytes: usize,
+    /// Details of those, which need no read after their removal.
+    known: BTreeMap<u64, Known>,
+    /// Messages that slices have removed.
+    removed: u64,
+    /// The next slice waits until the changes up to this number are applied.
+    sliced_upto: u64,
     /// It was asked for since the last sweep.
     is_wanted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// A purge.
-    Purge,
+    /// A purge that leaves the newest messages.
+    Purge { keep: u64 },
     /// A message that replaces its subject: the filter is that, wildcards included, as in nats-server.
     Rollup,
 }
@@ -52,21 +59,23 @@ impl Gather {
         &self.filter
     }
 
-    /// Takes all messages that it looks for, from where it was to the end of the reading.
-    pub(super) fn take_matches(&mut self, stream: &Stream, reading: &Reading) {
-        for known in &reading.found {
+    /// A living message that was read, or that an index has named.
+    pub(super) fn look_at(&mut self, known: &Known, subject: &[u8]) {
+        if (self.next..=self.upto).contains(&known.seq) && selects(&self.filter, subject) {
             self.found.insert(known.seq);
-            self.known_bytes += CHANGE_BYTES + stream.subjects.text(known.subject).len();
-            self.known.extend((self.known_bytes <= KNOWN_BYTES_MAX).then_some(*known));
+            if self.known.len() < KNOWN_MAX {
+                self.known.insert(known.seq, *known);
+            }
         }
-        self.next = reading.block.upto + 1;
     }
 
-    /// A message of a block that is read.
-    pub(super) fn look_at(&mut self, seq: u64, subject: &[u8]) {
-        if (self.next..=self.upto).contains(&seq) && selects(&self.filter, subject) {
-            self.found.insert(seq);
-        }
+    /// Whether it has found more to remove than a slice. It reads no further then.
+    pub(super) fn has_slice(&self) -> bool {
+        matches!(self.purpose, Purpose::Purge { keep } if self.found.len().saturating_sub(keep) > PURGE_SLICE as u64)
+    }
+
+    fn is_for(&self, filter: &[u8], purpose: Purpose, upto: u64) -> bool {
+        (self.purpose, &*self.filter) == (purpose, filter) && (purpose == Purpose::Rollup || self.upto == upto)
     }
 
     /// A message is stored. A rollup replaces those too that come while it waits.
@@ -89,25 +98,100 @@ impl Gather {
 type Victim = (u64, Option<Known>);
 
 impl Decider<'_> {
-    /// Removes messages. All go at once, and the count is exact. `None` if something has to be read first: settle, then
-    /// ask again with the same request.
+    /// Removes messages, and counts them exactly. `None` if something has to be read first, or only a slice has gone:
+    /// settle, then ask again with the same request.
     ///
     /// # Errors
     /// The log has no room for the list of what a filter has chosen.
     pub fn purge(&mut self, purge: &Purge<'_>, recorder: &mut impl Recorder) -> Result<Option<Purged>, Full> {
         let upto = purge.below.map_or(self.draft.last, |below| below.saturating_sub(1).min(self.draft.last));
-        let before = self.draft.messages;
+        let (before, mut in_slices) = (self.draft.messages, 0);
         match purge.filter.filter(|filter| *filter != b">") {
             None => self.purge_upto(upto, purge.keep),
             Some(filter) => {
-                let Some(mut victims) = self.victims(filter, Purpose::Purge, upto) else { return Ok(None) };
-                victims.retain(|(seq, _)| self.is_live(*seq));
-                victims.truncate((victims.len() as u64).saturating_sub(purge.keep) as usize);
+                let purpose = Purpose::Purge { keep: purge.keep };
+                let has_begun = self.draft.gathers.iter().any(|gather| gather.is_for(filter, purpose, upto));
+                let victims = match (!has_begun).then(|| self.listed(filter, upto, PURGE_SLICE)).flatten() {
+                    Some(mut victims) => {
+                        victims.retain(|(seq, _)| self.is_live(*seq));
+                        victims.truncate((victims.len() as u64).saturating_sub(purge.keep) as usize);
+                        victims
+                    }
+                    None => {
+                        let Some(place) = self.search_for(filter, purpose, upto) else { return Ok(None) };
+                        if self.draft.gathers[place].has_slice() {
+                            return self.purge_slice(place, recorder).map(|()| None);
+                        }
+                        let gather = self.draft.gathers.swap_remove(place);
+                        in_slices = gather.removed;
+                        self.victims_of(&gather, purge.keep)
+                    }
+                };
                 self.reserve_for(&victims, recorder)?;
                 self.evict_all(victims);
             }
         }
-        Ok(Some(Purged { count: before - self.draft.messages, after: self.record_request(recorder) }))
+        Ok(Some(Purged { count: in_slices + before - self.draft.messages, after: self.record_request(recorder) }))
+    }
+
+    /// Removes the oldest slice of what a search has found, once the slice before is committed.
+    fn purge_slice(&mut self, place: usize, recorder: &mut impl Recorder) -> Result<(), Full> {
+        let gather = &self.draft.gathers[place];
+        if gather.sliced_upto > self.draft.queue.applied() {
+            return Ok(());
+        }
+        let (mut victims, mut bytes, mut next) = (Vec::new(), 0, 0);
+        for seq in gather.found.ranges().flatten().take(PURGE_SLICE) {
+            next = seq + 1;
+            if self.is_live(seq) {
+                let known = gather.known.get(&seq).copied();
+                bytes += known.map_or(0, |known| self.account_bytes(&known));
+                victims.push((seq, known));
+            }
+            if bytes > KNOWN_BYTES_MAX {
+                break;
+            }
+        }
+        if let Err(full) = self.reserve_for(&victims, recorder) {
+            self.draft.gathers.swap_remove(place);
+            return Err(full);
+        }
+        let count = victims.len() as u64;
+        self.evict_all(victims);
+        self.record_request(recorder);
+        let gather = &mut self.draft.gathers[place];
+        gather.found.remove_below(next);
+        gather.known = gather.known.split_off(&next);
+        (gather.removed, gather.sliced_upto) = (gather.removed + count, self.draft.queue.end());
+        Ok(())
+    }
+
+    /// The living messages that a search has found, ascending, without the newest `keep`.
+    fn victims_of(&self, gather: &Gather, keep: u64) -> Vec<Victim> {
+        let live: u64 = gather.found.ranges().map(|range| self.live_in(range)).sum();
+        let seqs = gather.found.ranges().flatten().filter(|seq| self.is_live(*seq));
+        let mut bytes = 0;
+        let victim = |seq| {
+            let known = gather.known.get(&seq).copied();
+            bytes += known.map_or(0, |known| self.account_bytes(&known));
+            (seq, known.filter(|_| bytes <= KNOWN_BYTES_MAX))
+        };
+        seqs.take(live.saturating_sub(keep) as usize).map(victim).collect()
+    }
+
+    /// What the account of a living message takes at most. The subject of another one may have gone.
+    fn account_bytes(&self, known: &Known) -> usize {
+        CHANGE_BYTES + self.stream.subjects.text(known.subject).len()
+    }
+
+    /// An index has named all messages that a search looks for, from where it was to the end of the reading.
+    pub(super) fn take_matches(&mut self, place: usize, reading: &Reading) {
+        for known in &reading.found {
+            if self.is_live(known.seq) {
+                self.draft.gathers[place].look_at(known, self.stream.subjects.text(known.subject));
+            }
+        }
+        self.draft.gathers[place].next = reading.block.upto + 1;
     }
 
     /// Removes everything up to a number but the newest `keep`.
@@ -153,15 +237,20 @@ impl Decider<'_> {
         // All are looked for together, and no search is used up before all have ended.
         let mut is_found = true;
         for filter in &filters {
-            is_found &= self.listed(filter, upto).is_some() || self.search_for(filter, Purpose::Rollup, upto).is_some();
+            is_found &= self.listed(filter, upto, usize::MAX).is_some()
+                || self.search_for(filter, Purpose::Rollup, upto).is_some();
         }
         if !is_found {
             return Err(RefusalReason::Unsettled);
         }
-        Ok(filters
-            .iter()
-            .flat_map(|filter| self.victims(filter, Purpose::Rollup, upto).expect("it is found"))
-            .collect())
+        let victims = filters.iter().flat_map(|filter| {
+            self.listed(filter, upto, usize::MAX).unwrap_or_else(|| {
+                let place = self.search_for(filter, Purpose::Rollup, upto).expect("it has ended");
+                let gather = self.draft.gathers.swap_remove(place);
+                self.victims_of(&gather, 0)
+            })
+        });
+        Ok(victims.collect())
     }
 
     /// Whether the log has room for the record that removes these messages.
@@ -194,43 +283,30 @@ impl Decider<'_> {
         self.live_in(gather.next..=gather.last) == 0
     }
 
-    /// The messages up to a number that `filter` matches, ascending; `None` while they are being looked for.
-    fn victims(&mut self, filter: &[u8], purpose: Purpose, upto: u64) -> Option<Vec<Victim>> {
-        self.listed(filter, upto).or_else(|| {
-            let place = self.search_for(filter, purpose, upto)?;
-            let Gather { found, known, .. } = self.draft.gathers.swap_remove(place);
-            // The subject of a message that has gone meanwhile may have gone too.
-            let mut known = known.into_iter().filter(|known| self.is_live(known.seq)).peekable();
-            Some(found.ranges().flatten().map(|seq| (seq, known.next_if(|known| known.seq == seq))).collect())
-        })
-    }
-
-    /// The place of a search that has looked at everything up to a number; begins it if need be.
+    /// The place of a search that has looked at everything up to a number, or has found a slice; begins it if need be.
     fn search_for(&mut self, filter: &[u8], purpose: Purpose, upto: u64) -> Option<usize> {
-        let is_this = |gather: &Gather| {
-            (gather.purpose, &*gather.filter) == (purpose, filter)
-                && (purpose == Purpose::Rollup || gather.upto == upto)
-        };
-        if let Some(place) = self.draft.gathers.iter().position(is_this) {
+        if let Some(place) = self.draft.gathers.iter().position(|gather| gather.is_for(filter, purpose, upto)) {
             self.draft.gathers[place].is_wanted = true;
-            return self.is_gathered(&self.draft.gathers[place]).then_some(place);
+            let gather = &self.draft.gathers[place];
+            return (self.is_gathered(gather) || gather.has_slice()).then_some(place);
         }
-        if purpose == Purpose::Purge && self.draft.gathers.len() >= GATHERS_MAX {
+        if purpose != Purpose::Rollup && self.draft.gathers.len() >= GATHERS_MAX {
             // Whoever has wanted the first one that has ended may have given up.
-            let ended = self.draft.gathers.iter().position(|gather| self.is_gathered(gather));
+            let has_ended = |gather: &Gather| gather.removed == 0 && self.is_gathered(gather);
+            let ended = self.draft.gathers.iter().position(has_ended);
             self.draft.gathers.remove(ended?);
         }
-        let ((first, last), found, known) = (self.bounds_of(filter), Seqs::default(), Vec::new());
-        let (filter, next, last) = (filter.into(), first.max(self.draft.first), last.min(upto));
+        let (first, last) = self.bounds_of(filter);
         self.draft.gathers.push(Gather {
-            filter,
+            filter: filter.into(),
             purpose,
-            next,
+            next: first.max(self.draft.first),
             upto,
-            last,
-            found,
-            known,
-            known_bytes: 0,
+            last: last.min(upto),
+            found: Seqs::default(),
+            known: BTreeMap::new(),
+            removed: 0,
+            sliced_upto: 0,
             is_wanted: true,
         });
         None
@@ -247,24 +323,24 @@ impl Decider<'_> {
         if (1..BOUNDING_SUBJECTS_MAX).contains(&seen) { (first, last) } else { (0, u64::MAX) }
     }
 
-    /// Ends the searches for rollups that were given up: each costs every publish a look.
+    /// Ends the searches that were given up: each costs every publish a look.
     pub(super) fn sweep_gathers(&mut self, now: &Clock) {
         let Draft { gathers, next_sweep, .. } = self.draft;
         if !gathers.is_empty() && now.tick() >= *next_sweep {
-            gathers.retain_mut(|gather| gather.purpose == Purpose::Purge || std::mem::take(&mut gather.is_wanted));
+            gathers.retain_mut(|gather| std::mem::take(&mut gather.is_wanted));
             *next_sweep = now.tick() + SWEEP_NS;
         }
     }
 
-    /// Messages whose subject `filter` matches, ascending, if each of them is known.
-    fn listed(&mut self, filter: &[u8], upto: u64) -> Option<Vec<Victim>> {
+    /// Messages whose subject `filter` matches, ascending, if each of them is known and they are `most` or fewer.
+    fn listed(&mut self, filter: &[u8], upto: u64, most: usize) -> Option<Vec<Victim>> {
         self.follow_subjects();
         let (mut victims, mut is_known) = (Vec::new(), true);
         self.draft.overlay.visit(&self.stream.subjects, filter, |_, id, view| {
-            is_known = view.is_listed();
             victims.extend(view.known().filter(|kept| kept.seq <= upto).map(|Kept { seq, size, record }| {
                 (seq, id.map(|subject| Known { seq, time: 0, subject, size, record }))
             }));
+            is_known = view.is_listed() && victims.len() <= most;
             is_known
         });
         victims.sort_unstable_by_key(|(seq, _)| *seq);

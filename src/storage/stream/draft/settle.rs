@@ -115,7 +115,7 @@ impl Draft {
         let block = Block { from: *seqs.start(), upto: *seqs.end(), position: None };
         let reading = Reading { missing: Vec::new(), ..stream.reading(block, details) };
         match &target {
-            Target::Gather(place) => self.gathers[*place].take_matches(stream, &reading),
+            Target::Gather(place) => self.on(stream).take_matches(*place, &reading),
             Target::Last(id) => stream.learn_last(&reading, *id),
             Target::Crowd(subject) => {
                 stream.learn_first(&reading, subject);
@@ -222,7 +222,9 @@ impl Decider<'_> {
         if self.draft.lag != Lag::Endless && !self.draft.crowded.is_empty() {
             return self.wanted_for_crowd();
         }
-        if let Some(place) = self.draft.gathers.iter().position(|gather| !self.is_gathered(gather)) {
+        if let Some(place) =
+            self.draft.gathers.iter().position(|gather| !self.is_gathered(gather) && !gather.has_slice())
+        {
             let gather = &self.draft.gathers[place];
             return Some((Target::Gather(place), stream.block_from(self.next_live(gather.next), gather.last)));
         }
@@ -288,7 +290,7 @@ impl Decider<'_> {
                 Target::Crowd(crowded) if **crowded == *subject && self.is_too_many(subject, seq) => {
                     self.evict(seq, Some(details), Cause::Other);
                 }
-                _ => self.draft.gathers.iter_mut().for_each(|gather| gather.look_at(seq, subject)),
+                _ => self.draft.gathers.iter_mut().for_each(|gather| gather.look_at(known, subject)),
             }
         }
         if let Target::Crowd(subject) = target {
