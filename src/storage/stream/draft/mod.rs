@@ -243,6 +243,12 @@ impl Draft {
         self.latest
     }
 
+    /// Whether a read or a commit is under way, after which the stream settles.
+    #[must_use]
+    pub(crate) fn waits_for_disk(&self) -> bool {
+        self.search.is_some() || !self.latest.is_none()
+    }
+
     /// Each commit after `before` that something is waiting for, ascending.
     pub(crate) fn pending_after(&self, before: Pending) -> impl Iterator<Item = Pending> {
         let earlier = self.queue.pending_after(before).filter(|pending| *pending < self.latest);
