@@ -19,8 +19,10 @@ use crate::storage::store::reads::indexed::Selection;
 const PROBATION_BYTES: usize = 64 << 20;
 /// What an entry or a run takes in maps and queues.
 const OVERHEAD_BYTES: usize = 256;
-/// Entries that are looked at in one go, so that a limit that is lowered holds up no turn.
-const EVICTION_SLICE: usize = 2048;
+/// Entries that are looked at for eviction at the end of a turn, and with each new one. Neither a limit that is lowered nor
+/// a queue in which all were used holds up a turn.
+const TURN_EVICTIONS: usize = 2048;
+const INSERT_EVICTIONS: usize = 16;
 /// Runs that one look-up tries.
 const RUNS_LOOKED_AT: usize = 8;
 /// What has left probation is remembered in stretches of the log of 2 to the power of this.
@@ -140,7 +142,7 @@ impl Entries {
         self.entries.insert(key, Entry { content, runs: Vec::new(), bytes, queue, serial, turn, is_used: false });
         self.queues[queue as usize].push_back((key, serial));
         self.bytes[queue as usize] += bytes;
-        self.evict();
+        self.evict(INSERT_EVICTIONS);
     }
 
     /// Adds a run whose bytes belong to no other entry.
@@ -225,12 +227,12 @@ impl Entries {
     /// Returns whether the next turn has more to let go of.
     pub(super) fn end_turn(&mut self) -> bool {
         self.turn += 1;
-        self.evict()
+        self.evict(TURN_EVICTIONS)
     }
 
     /// Lets go of what is too much, up to what is too new for that. Returns whether there is more to look at.
-    fn evict(&mut self) -> bool {
-        for _ in 0..EVICTION_SLICE {
+    fn evict(&mut self, most: usize) -> bool {
+        for _ in 0..most {
             let [probation, _] = self.bytes;
             let is_over = self.bytes() > self.limit;
             let queue = match is_over {
