@@ -38,6 +38,15 @@ impl Filler {
         filler
     }
 
+    /// With a quota on a large disk, and a stream that keeps one message of each subject.
+    fn with_quota(quota: u64) -> (Self, Incarnation) {
+        let mut filler = Self::with_large_segments(1 << 40, 1);
+        filler.world.options.log.quota = quota;
+        filler.world.restart(true);
+        let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
+        (filler, keys)
+    }
+
     fn create(&mut self, config: Config) -> Incarnation {
         self.world.store.create_stream(&Clock::at(self.world.now), config, b"").0
     }
@@ -395,10 +404,7 @@ fn a_ring_may_take_most_of_a_small_volume() {
 #[test]
 fn files_stay_near_the_quota_while_keys_are_overwritten() {
     const QUOTA: u64 = 40 * MIB;
-    let mut filler = Filler::with_large_segments(1 << 40, 1);
-    filler.world.options.log.quota = QUOTA;
-    filler.world.restart(true);
-    let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
+    let (mut filler, keys) = Filler::with_quota(QUOTA);
     let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..200 {
         filler.publish_large([(); 8].map(|()| (keys, rng.u64(..QUOTA >> 16))));
@@ -411,10 +417,7 @@ fn files_stay_near_the_quota_while_keys_are_overwritten() {
 #[test]
 fn publishers_that_outrun_cleaning_wait_for_it() {
     const QUOTA: u64 = 24 * MIB;
-    let mut filler = Filler::with_large_segments(1 << 40, 1);
-    filler.world.options.log.quota = QUOTA;
-    filler.world.restart(true);
-    let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
+    let (mut filler, keys) = Filler::with_quota(QUOTA);
     let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..50 {
         let is_let_in = (0..2_000).any(|_| {
@@ -433,10 +436,7 @@ fn publishers_that_outrun_cleaning_wait_for_it() {
 #[test]
 fn a_sender_that_does_not_wait_leaves_room_for_those_that_do() {
     const QUOTA: u64 = 24 * MIB;
-    let mut filler = Filler::with_large_segments(1 << 40, 1);
-    filler.world.options.log.quota = QUOTA;
-    filler.world.restart(true);
-    let keys = filler.create(Config { max_per_subject: Some(1), ..Config::default() });
+    let (mut filler, keys) = Filler::with_quota(QUOTA);
     let mut rng = fastrand::Rng::with_seed(1);
     // Bytes that it has sent since there was room.
     let (mut sent, mut most) = (0, 0);
