@@ -258,6 +258,22 @@ fn stops_leave_room_for_the_checkpoints_that_free_a_stream() {
     filler.assert_recovers_by_deletion();
 }
 
+/// Somebody else fills the disk of an idle log, which learns of that only after its stop has begun.
+#[test]
+fn a_stop_gives_up_a_checkpoint_that_finds_no_files() {
+    let mut filler = Filler::new(1 << 40, u64::MAX);
+    assert!((0..2000).all(|_| filler.publish()));
+    filler.come_to_rest();
+    let World { store, now, disk, .. } = &mut filler.world;
+    disk.capacity -= disk.free();
+    store.stop(&Clock::at(*now));
+    filler.world.turn();
+    assert!(filler.soon(|it| it.world.store.is_stopped()), "{:?}", filler.world.store.log());
+    filler.world.restart(false);
+    assert_eq!(filler.messages(), 2000);
+    filler.assert_recovers_by_deletion();
+}
+
 /// Somebody else fills the disk in the middle of a checkpoint.
 #[test]
 fn a_checkpoint_leaves_the_reserve_to_deletes() {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::{Access, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
-use crate::storage::log::{Cutter, Incarnation, Kind, Pending, Urgency};
+use crate::storage::log::{Cutter, Incarnation, Kind, Log, Pending, Urgency};
 use crate::storage::stream::Stream;
 
 /// Bytes of snapshots that are appended in a row. More come when the disk has begun to take them: what is published meanwhile
@@ -60,6 +60,15 @@ pub(super) enum Stopping {
     Mark,
     /// That batch is appended too.
     Done,
+}
+
+impl Stopping {
+    /// Whether more of a checkpoint is appended without waiting for the disk. That takes more space, as only one of its
+    /// batches may fit into a small segment. It goes no further than the files that are ready: another program may have
+    /// filled the disk since the log last heard of its free space, and what is appended cannot be taken back.
+    fn hurries_checkpoint(self, log: &Log) -> bool {
+        self != Self::No && log.can_spare_checkpoint() && log.has_files_for_unflushed()
+    }
 }
 
 impl Store {
@@ -121,11 +130,10 @@ impl Store {
 
     /// Does a turn's share of the snapshots. Returns whether all are appended.
     fn append_snapshots(&mut self, now: &Clock) -> bool {
-        let is_patient = !self.hurries_checkpoint();
         let mut budget = self.snapshot_step_bytes;
         loop {
             if budget == 0 {
-                if is_patient {
+                if !self.stopping.hurries_checkpoint(&self.log) {
                     return false;
                 }
                 budget = self.snapshot_step_bytes;
@@ -156,7 +164,7 @@ impl Store {
                     snapshots.after = pending;
                 }
                 snapshots.slice_bytes += chunk.len();
-                if snapshots.slice_bytes >= SNAPSHOT_SLICE && is_patient {
+                if snapshots.slice_bytes >= SNAPSHOT_SLICE && !self.stopping.hurries_checkpoint(&self.log) {
                     return false;
                 }
             }
@@ -203,7 +211,7 @@ impl Store {
     pub(super) fn checkpoint_goes_on(&self) -> bool {
         let Some(snapshots) = &self.checkpoint else { return false };
         let is_taken = self.proof.is_some_and(|proof| proof.covers(snapshots.after));
-        snapshots.slice_bytes < SNAPSHOT_SLICE || is_taken || self.hurries_checkpoint()
+        snapshots.slice_bytes < SNAPSHOT_SLICE || is_taken || self.stopping.hurries_checkpoint(&self.log)
     }
 
     /// The streams and sets that a checkpoint holds.
@@ -236,12 +244,6 @@ impl Store {
             self.timers.insert((self.next_measurement, Wake::Cleaner));
         }
         fits(self)
-    }
-
-    /// Whether the rest of a checkpoint is appended at once. That takes more space, as only one of its batches may fit
-    /// into a small segment.
-    fn hurries_checkpoint(&self) -> bool {
-        self.stopping != Stopping::No && self.log.can_spare_checkpoint()
     }
 
     /// The snapshot of a set, or that of a stream without its subjects: configuration, the stream's own, and each

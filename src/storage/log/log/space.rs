@@ -85,6 +85,12 @@ impl Log {
         footprint(self.checkpoints.size()) <= self.room as u64
     }
 
+    /// Whether what is not flushed finds room in files that are ready, beside the reserve.
+    #[must_use]
+    pub(crate) fn has_files_for_unflushed(&self) -> bool {
+        footprint(self.unflushed() as u64) + self.segments.reserve() < self.rest_of_segment() + self.segments.ready()
+    }
+
     /// Whether garbage has come since the last checkpoint that takes the room of the next ones.
     pub(in crate::storage::log) fn is_losing_room(&self) -> bool {
         // What comes now stays in the log for two more checkpoints.
