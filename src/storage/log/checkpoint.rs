@@ -178,8 +178,8 @@ impl Cutter {
 }
 
 /// The chunks of something that is encoded whole.
-pub(crate) fn chunks(whole: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    let mut cutter = Cutter::new(whole.to_vec(), 0);
+pub(crate) fn chunks(whole: Vec<u8>) -> impl Iterator<Item = Vec<u8>> {
+    let mut cutter = Cutter::new(whole, 0);
     std::iter::from_fn(move || cutter.next_chunk())
 }
 

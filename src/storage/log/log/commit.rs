@@ -366,7 +366,7 @@ impl Log {
         };
         if let Some(end) = self.checkpoints.end(&self.proven, self.next_incarnation, segments) {
             let append = |chunk: Vec<u8>| self.control(now, None, Kind::CheckpointEnd, &chunk, Urgency::Now);
-            let pending = chunks(&end).map(append).collect::<Vec<_>>();
+            let pending = chunks(end).map(append).collect::<Vec<_>>();
             self.checkpoints.end_appended(&pending);
         }
         events.push(Event::Flushed { proof: self.proven, runs, parts, batches });

@@ -1,6 +1,8 @@
 //! Third step: the latest checkpoint that can be used, and its snapshots.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+
+use bytes::Bytes;
 
 use super::find_end::LastSegment;
 use super::scan::{Depth, Step};
@@ -13,8 +15,10 @@ use crate::storage::log::format::run::Kind;
 use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position, SegmentNo};
 use crate::storage::log::segments::Spare;
 
-/// What is read at first of a batch that holds a snapshot.
-const SNAPSHOT_READ_BYTES: usize = 1 << 20;
+/// What is read at first of a batch whose end is not known.
+const BATCH_READ_BYTES: usize = 1 << 20;
+/// Batches with snapshots that lie within so many bytes are read together.
+const SNAPSHOT_READ_BYTES: u32 = 2 << 20;
 
 const SNAPSHOT_DAMAGED: &str = "a snapshot is damaged";
 const PART_MISSING: &str = "a part of a snapshot is missing";
@@ -75,7 +79,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         const DAMAGED: &str = "its end is damaged";
         let mut parts = Chunks::default();
         let mut next = None;
-        let mut bytes = self.batch_at(position)?;
+        let mut bytes = self.batch_at(position, BATCH_READ_BYTES)?;
         loop {
             let expect = Expect { log: self.log, store_tag: self.store.tag(), position, next };
             let batch = parse(&bytes, &expect).map_err(|_| DAMAGED)?;
@@ -92,13 +96,13 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             // The others are in the batches behind it.
             next = Some(batch.next());
             let behind = Position::new(position.segment(), position.offset() + batch.bytes());
-            (position, bytes) = match self.batch_at(behind) {
+            (position, bytes) = match self.batch_at(behind, BATCH_READ_BYTES) {
                 Ok(bytes) => (behind, bytes),
                 Err(_) => {
                     let (after, _) =
                         self.segments.range(SegmentNo(position.segment().0 + 1)..).next().ok_or(DAMAGED)?;
                     let first = Position::new(*after, BLOCK_BYTES as u32);
-                    (first, self.batch_at(first)?)
+                    (first, self.batch_at(first, BATCH_READ_BYTES)?)
                 }
             };
         }
@@ -107,6 +111,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
     /// Reads a checkpoint and tells its snapshots. If that fails: in which batch, and why.
     fn try_checkpoint(&mut self, position: Position) -> Result<(CheckpointEnd, u64), (Position, &'static str)> {
         let content = self.checkpoint_at(position).map_err(|reason| (position, reason))?;
+        let positions = content.snapshots.iter().flat_map(|(_, chunks)| chunks).copied().collect();
         let mut total = 0;
         // Snapshots lie one behind the other: many in each batch.
         let (mut at, mut batch, mut read) = (None, HashMap::new(), None);
@@ -114,7 +119,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             let mut parts = Chunks::default();
             for chunk in chunks {
                 if at != Some(*chunk) {
-                    batch = self.chunks_at(*chunk, &mut read).map_err(|reason| (*chunk, reason))?;
+                    batch = self.chunks_at(*chunk, &positions, &mut read).map_err(|reason| (*chunk, reason))?;
                     at = Some(*chunk);
                 }
                 for chunk_of in batch.remove(stream).unwrap_or_default() {
@@ -130,38 +135,45 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         Ok((content, total))
     }
 
-    /// The chunks of snapshots that lie in one batch, in order. A damaged one is empty. `read` is the last read and where
-    /// it began: it often holds the next batches too.
+    /// The chunks of snapshots that lie in one batch, in order. A damaged one is empty. `positions` are those of all
+    /// such batches. `read` is the last read and where it began: it often holds the next batches too.
     fn chunks_at(
         &mut self,
         at: Position,
-        read: &mut Option<(Position, AlignedBuf)>,
-    ) -> Result<HashMap<Incarnation, Vec<Vec<u8>>>, &'static str> {
+        positions: &BTreeSet<Position>,
+        read: &mut Option<(Position, Bytes)>,
+    ) -> Result<HashMap<Incarnation, Vec<Bytes>>, &'static str> {
         let expect = Expect { log: self.log, store_tag: self.store.tag(), position: at, next: None };
         let held = read.as_ref().filter(|(from, _)| from.segment() == at.segment());
-        let held = held.and_then(|(from, bytes)| bytes.get(at.offset().checked_sub(from.offset())? as usize..));
-        let batch = match held.and_then(|bytes| parse(bytes, &expect).ok()) {
-            Some(batch) => batch,
-            None => parse(&read.insert((at, self.batch_at(at)?)).1, &expect).map_err(|_| SNAPSHOT_DAMAGED)?,
+        let held = held.and_then(|(from, bytes)| {
+            let rest = bytes.get(at.offset().checked_sub(from.offset())? as usize..)?;
+            Some((bytes, parse(rest, &expect).ok()?))
+        });
+        let (bytes, batch) = match held {
+            Some(held) => held,
+            None => {
+                let (_, bytes) = read.insert((at, Bytes::from_owner(self.batch_at(at, read_bytes(at, positions))?)));
+                (&*bytes, parse(bytes, &expect).map_err(|_| SNAPSHOT_DAMAGED)?)
+            }
         };
         let mut chunks = HashMap::<_, Vec<_>>::new();
         for run in batch.runs().filter(|run| run.entry.kind == Kind::Snapshot) {
             let Some(stream) = run.entry.stream else { continue };
             let of_stream = chunks.entry(stream).or_default();
             match run.control_records() {
-                Ok(records) => of_stream.extend(records.map(|record| record.unwrap_or_default().to_vec())),
-                Err(_) => of_stream.push(Vec::new()),
+                Ok(records) => of_stream.extend(records.map(|record| bytes.slice_ref(record.unwrap_or_default()))),
+                Err(_) => of_stream.push(Bytes::new()),
             }
         }
         Ok(chunks)
     }
 
-    /// The batch at `position`, whole.
-    fn batch_at(&mut self, position: Position) -> Result<AlignedBuf, &'static str> {
+    /// The batch at `position`, whole, and what follows it within `ahead` bytes.
+    fn batch_at(&mut self, position: Position, ahead: usize) -> Result<AlignedBuf, &'static str> {
         const MISSING: &str = "a segment is missing";
         const UNREADABLE: &str = "a file cannot be read";
         let found = *self.segments.get(&position.segment()).ok_or(MISSING)?;
-        let first = self.files.read(found.slot, position.offset(), SNAPSHOT_READ_BYTES).map_err(|_| UNREADABLE)?;
+        let first = self.files.read(found.slot, position.offset(), ahead).map_err(|_| UNREADABLE)?;
         let expect = Expect { log: self.log, store_tag: self.store.tag(), position, next: None };
         let bytes = match parse_index(&first, &expect) {
             Ok(batch) => batch.bytes() as usize,
@@ -186,6 +198,14 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             }
         }
     }
+}
+
+/// How much to read for the batch at `at`. The read ends where one of `positions` begins: a batch that it cut would be
+/// read twice.
+fn read_bytes(at: Position, positions: &BTreeSet<Position>) -> usize {
+    let reach = Position::new(at.segment(), at.offset().saturating_add(SNAPSHOT_READ_BYTES));
+    let end = positions.range(at..=reach).next_back().filter(|end| **end > at);
+    end.map_or(BATCH_READ_BYTES, |end| ((end.offset() - at.offset()) as usize).next_multiple_of(BLOCK_BYTES))
 }
 
 /// What was found of a snapshot, or of the end of a checkpoint: the chunks so far, and how many there are.
