@@ -11,14 +11,21 @@ pub(crate) const VARINT_BYTES_MAX: usize = 10;
 /// # Panics
 /// If `out` is too short; [`VARINT_BYTES_MAX`] bytes always suffice.
 #[inline]
-pub(crate) fn put_at(out: &mut [u8], mut at: usize, mut value: u64) -> usize {
-    while value >= 0x80 {
-        out[at] = value as u8 | 0x80;
-        value >>= 7;
+pub(crate) fn put_at(out: &mut [u8], mut at: usize, value: u64) -> usize {
+    encode(value, |byte| {
+        out[at] = byte;
         at += 1;
+    });
+    at
+}
+
+#[inline]
+fn encode(mut value: u64, mut put: impl FnMut(u8)) {
+    while value >= 0x80 {
+        put(value as u8 | 0x80);
+        value >>= 7;
     }
-    out[at] = value as u8;
-    at + 1
+    put(value as u8);
 }
 
 /// Bytes of the encoding of `value`.
@@ -31,12 +38,8 @@ pub(crate) const fn encoded_bytes(value: u64) -> usize {
 
 /// Appends `value` to `out`.
 #[inline]
-pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
+pub(crate) fn put(out: &mut Vec<u8>, value: u64) {
+    encode(value, |byte| out.push(byte));
 }
 
 /// Appends a number that may be negative to `out`.
@@ -148,6 +151,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Reader::number`], or it is greater.
+    #[inline]
     pub(crate) fn small(&mut self) -> Result<u32, ReadError> {
         u32::try_from(self.number()?).map_err(|_| ReadError::TooLarge)
     }
@@ -156,6 +160,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Reader::number`], or fewer bytes are left.
+    #[inline]
     pub(crate) fn count(&mut self) -> Result<usize, ReadError> {
         let count = self.number()?;
         if count > self.rest.len() as u64 { Err(ReadError::Short) } else { Ok(count as usize) }
