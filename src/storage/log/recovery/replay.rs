@@ -59,7 +59,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 Some((floor, next)) if floor.segment() == no => (floor.offset(), next),
                 _ => (BLOCK_BYTES as u32, found.head.first),
             };
-            let mut plan = self.plan(no, &found, next, from, Depth::Contents);
+            let mut plan = self.plan(no, &found, next, from, Depth::Replay);
             if no == end.segment {
                 end.bound(&mut plan);
             }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use crate::storage::log::format::batch::{Batch, Expect, Next, Summary, claims_place, parse_index};
 use crate::storage::log::format::flaw::{Defect, Flaw};
+use crate::storage::log::format::run::Kind;
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo};
 
 /// Most bytes that are read at once, but for larger batches.
@@ -66,6 +67,8 @@ pub enum Proven {
 pub enum Depth {
     /// Headers and indexes. The contents of runs may be missing.
     Indexes,
+    /// Everything but the contents of batches that hold nothing else than snapshots.
+    Replay,
     /// Everything.
     Contents,
 }
@@ -301,6 +304,7 @@ impl Scan {
             Located::Missing(request) => return Some(request),
             Located::InOrder(summary) | Located::Behind(_, summary) => {
                 self.proven = self.proven.max(summary.head.flushed_upto);
+                self.skip_contents(&summary);
                 self.pass(&summary);
             }
             Located::Flawed(flaw) => self.search = Some(FlawSearch { flaw, at: self.at }),
@@ -318,7 +322,7 @@ impl Scan {
             Located::Missing(request) => return Some(OwnedStep::Read(request)),
             Located::InOrder(summary) => {
                 let proven = summary.head.batch <= self.proven;
-                if !proven || self.plan.depth == Depth::Contents {
+                if !proven || self.wants_contents(&summary) {
                     match self.whole(&summary) {
                         Err(Some(request)) => return Some(OwnedStep::Read(request)),
                         Err(None) if !proven => return Some(self.end(Tail::Unreadable)),
@@ -329,6 +333,8 @@ impl Scan {
                         }
                         Ok(_) | Err(None) => {}
                     }
+                } else {
+                    self.skip_contents(&summary);
                 }
                 self.pass(&summary);
                 return Some(OwnedStep::Batch(summary));
@@ -380,6 +386,22 @@ impl Scan {
         let end = ScanEnd { offset: self.at, next: self.next, tail };
         self.phase = Phase::Ended(end);
         OwnedStep::End(end)
+    }
+
+    fn wants_contents(&self, summary: &Summary) -> bool {
+        let batch = Batch::of(*summary, self.window_from(self.at));
+        match self.plan.depth {
+            Depth::Indexes => false,
+            Depth::Replay => batch.runs().any(|run| run.entry.kind != Kind::Snapshot),
+            Depth::Contents => true,
+        }
+    }
+
+    /// Reading far ahead was in vain for a large batch, and probably is for the next.
+    fn skip_contents(&mut self, summary: &Summary) {
+        if summary.bytes >= PASS_BYTES_MIN {
+            self.ahead = AHEAD_BYTES_MIN;
+        }
     }
 
     fn pass(&mut self, summary: &Summary) {

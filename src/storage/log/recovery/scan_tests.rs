@@ -9,6 +9,7 @@ use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::format::batch::{Expect, Head, Next, parse};
 use crate::storage::log::format::builder::BatchBuilder;
 use crate::storage::log::format::flaw::Defect;
+use crate::storage::log::format::run::Kind;
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo};
 use crate::storage::log::message::Message;
 
@@ -34,13 +35,18 @@ impl Segment {
     /// Writes a batch that holds `blocks` blocks; `unflushed` batches before it were not known to be flushed.
     fn write(&mut self, blocks: usize, unflushed: u64) {
         let mut builder = BatchBuilder::default();
-        let mut buffer = AlignedBuf::new();
         let records = blocks.div_ceil(50);
         let payload = vec![self.next.batch.0 as u8; blocks * BLOCK_BYTES - 200 - 200 * records];
         let stream = Incarnation::new(1).expect("not zero");
         for (payload, seq) in payload.chunks(payload.len().div_ceil(records)).zip(self.next.batch.0..) {
             builder.message(stream, 1, &Message { seq, subject: b"s", payload, ..Message::default() });
         }
+        assert_eq!(self.append(builder, unflushed) as usize, blocks * BLOCK_BYTES);
+    }
+
+    /// Returns the bytes of the batch.
+    fn append(&mut self, mut builder: BatchBuilder, unflushed: u64) -> u32 {
+        let mut buffer = AlignedBuf::new();
         let head = Head {
             log: LogId(0),
             store_tag: TAG,
@@ -53,12 +59,12 @@ impl Segment {
             epoch: self.next.epoch,
         };
         let sealed = builder.seal(&head, &mut buffer);
-        assert_eq!(sealed.bytes as usize, blocks * BLOCK_BYTES);
         let at = self.at as usize;
         self.bytes[at..at + buffer.len()].copy_from_slice(&buffer);
         self.batches.push((self.at, sealed.bytes));
         self.at += sealed.bytes;
         self.next = Next { batch: self.next.batch.next(), chain: sealed.head_crc, epoch: self.next.epoch };
+        sealed.bytes
     }
 
     fn plan(&self) -> Plan {
@@ -150,6 +156,26 @@ fn five() -> Segment {
         segment.write(blocks, 0);
     }
     segment
+}
+
+/// The small batches make the scan read far ahead when it comes to the snapshots.
+#[test]
+fn a_replay_passes_over_snapshots() {
+    let mut segment = Segment::new(7, 32 << 20);
+    (0..40).for_each(|_| segment.write(25, 0));
+    for _ in 0..48 {
+        let mut builder = BatchBuilder::default();
+        for _ in 0..4 {
+            builder.control(Incarnation::new(1), Kind::Snapshot, &[7; 128 << 10]);
+        }
+        segment.append(builder, 0);
+    }
+    segment.write(25, 0);
+    let proven = Proven::All(BatchNo(FIRST + 88));
+    let scanned = scan(&segment.bytes, &Plan { depth: Depth::Replay, proven, end: segment.at, ..segment.plan() });
+    assert_eq!(scanned.batches.len(), 89);
+    assert!(scanned.unreadable_runs.iter().all(|batch| (FIRST + 40..FIRST + 88).contains(batch)), "{scanned:?}");
+    assert!(scanned.bytes_read < 10 << 20, "{} bytes", scanned.bytes_read);
 }
 
 #[test]
@@ -391,7 +417,7 @@ proptest! {
             Some(at) => &segment.bytes[..at.index(segment.bytes.len())],
             None => &segment.bytes[..],
         };
-        for depth in [Depth::Contents, Depth::Indexes] {
+        for depth in [Depth::Contents, Depth::Replay, Depth::Indexes] {
             let plan = Plan { depth, ..segment.plan() };
             let (mut next, mut proven) = (FIRST, FIRST - 1);
             let file = Bytes::copy_from_slice(bytes);
