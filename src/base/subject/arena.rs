@@ -32,17 +32,22 @@ impl<V> Arena<V> {
     }
 
     /// Returns the position of the value.
+    #[inline]
     pub(crate) fn push(&mut self, value: V) -> usize {
-        let is_full = self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK);
-        if is_full {
-            let capacity = if self.chunks.is_empty() { 1 } else { CHUNK };
-            self.chunks.reserve_first();
-            self.chunks.push(Vec::with_capacity(capacity));
+        if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK) {
+            self.add_chunk();
         }
         let last = self.chunks.len() - 1;
         let chunk = &mut self.chunks[last];
         chunk.push(value);
         last * CHUNK + chunk.len() - 1
+    }
+
+    #[cold]
+    fn add_chunk(&mut self) {
+        let capacity = if self.chunks.is_empty() { 1 } else { CHUNK };
+        self.chunks.reserve_first();
+        self.chunks.push(Vec::with_capacity(capacity));
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {

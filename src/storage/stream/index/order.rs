@@ -26,9 +26,9 @@ pub(crate) struct Order {
     free: u32,
 }
 
-/// The nodes from the root down to the last subject, while [`Order::append`] is all that has changed a tree.
+/// The nodes from the root down to the last subject, each with its bit, while [`Order::append`] is all that has changed a tree.
 #[derive(Default)]
-pub(crate) struct Edge(Vec<u32>);
+pub(crate) struct Edge(Vec<(u32, u32)>);
 
 impl Order {
     pub(crate) fn new() -> Self {
@@ -58,8 +58,8 @@ impl Order {
         self.link(above, new);
     }
 
-    /// Adds a subject behind all others, the last of which has the text `before`. Returns `false`, and changes nothing,
-    /// if it does not belong there.
+    /// Adds a subject behind all others, the last of which has the number before `id` and the text `before`. Returns
+    /// `false`, and changes nothing, if it does not belong there.
     #[inline]
     pub(crate) fn append(&mut self, Edge(edge): &mut Edge, id: u32, text: &[u8], before: Option<&[u8]>) -> bool {
         let Some(before) = before else {
@@ -70,15 +70,13 @@ impl Order {
         if bit_of(text, bit) == 0 {
             return false;
         }
-        let mut below = None;
-        while let Some(node) = edge.pop_if(|node| self.nodes[*node as usize].bit > bit) {
-            below = Some(node);
+        let mut below = (id - 1) | LEAF;
+        while let Some((node, _)) = edge.pop_if(|(_, parts_at)| *parts_at > bit) {
+            below = node;
         }
-        let above = edge.last().copied();
-        let below = below.unwrap_or_else(|| above.map_or(self.root, |node| self.nodes[node as usize].sides[1]));
-        let new = self.allocate(Node { bit, sides: [below, id | LEAF] });
-        self.link(above.map(|node| (node, 1)), new);
-        edge.push(new);
+        let new = self.nodes.push(Node { bit, sides: [below, id | LEAF] }) as u32;
+        self.link(edge.last().map(|(node, _)| (*node, 1)), new);
+        edge.push((new, bit));
         true
     }
 
@@ -202,6 +200,7 @@ fn bit_of(text: &[u8], bit: u32) -> usize {
 }
 
 /// The first bit in which two different texts differ.
+#[inline]
 fn parting(a: &[u8], b: &[u8]) -> u32 {
     let common = a.iter().zip(b).take_while(|(x, y)| x == y).count();
     let within = match (a.get(common), b.get(common)) {

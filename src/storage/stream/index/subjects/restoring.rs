@@ -11,21 +11,23 @@ use super::{Kept, Key, Slot, Subject, SubjectId, Subjects, VAGUE};
 use crate::base::subject::table::Loader;
 use crate::storage::stream::index::order::Edge;
 
-pub(crate) struct Restoring {
+pub(crate) struct Restoring<'a> {
     subjects: Subjects,
+    /// The text that was appended last.
+    before: Option<&'a [u8]>,
     /// `None` once a subject has come out of order.
     ascending: Option<(Loader<Key>, Edge)>,
 }
 
-impl Restoring {
+impl<'a> Restoring<'a> {
     /// For so many subjects.
     pub(crate) fn new(count: usize) -> Self {
-        Self { subjects: Subjects::new(), ascending: Some((Loader::new(count), Edge::default())) }
+        Self { subjects: Subjects::new(), before: None, ascending: Some((Loader::new(count), Edge::default())) }
     }
 
     /// Enters a subject. Returns `false` if it is there already, or there is no room.
     #[inline]
-    pub(crate) fn add(&mut self, text: &[u8], subject: Subject, older: VecDeque<Kept>) -> bool {
+    pub(crate) fn add(&mut self, text: &'a [u8], subject: Subject, older: VecDeque<Kept>) -> bool {
         if !self.subjects.has_room() {
             return false;
         }
@@ -45,12 +47,11 @@ impl Restoring {
     }
 
     #[inline]
-    fn append(&mut self, text: &[u8], slot: Slot) -> Option<SubjectId> {
+    fn append(&mut self, text: &'a [u8], slot: Slot) -> Option<SubjectId> {
         let (keys, edge) = self.ascending.as_mut()?;
         let subjects = &mut self.subjects;
         let id = subjects.len as SubjectId;
-        let before = id.checked_sub(1).map(|before| subjects.texts.get(subjects.slots[before as usize].text));
-        if !subjects.order.append(edge, id, text, before) {
+        if !subjects.order.append(edge, id, text, self.before.replace(text)) {
             return None;
         }
         let address = subjects.texts.insert(id, text);
