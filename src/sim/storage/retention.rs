@@ -166,6 +166,32 @@ fn a_purge_that_was_given_up_is_begun_anew() {
     assert!(world.get(of, 300).is_some() && world.get(of, 301).is_some(), "the newest two are kept");
 }
 
+/// Another purge reads further on, where the newer messages are.
+#[test]
+fn slices_go_oldest_first_whatever_else_is_read() {
+    let mut world = World::new(5, Faults::default(), Shape::Plain);
+    let config = stream::Config { durability: stream::Durability::Memory, ..stream::Config::default() };
+    let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+    for (subject, count) in [("key", 1), ("other", 1000), ("rare", 1), ("key", 20_000), ("rare", 1)] {
+        let message = Inbound { subject: subject.as_bytes(), ..Default::default() };
+        for _ in 0..count {
+            world.store.publish(&Clock::at(world.now), of, &message).expect("is taken");
+        }
+    }
+    world.settle();
+    let mut filters = vec![&b"rare"[..], b"key"];
+    while !filters.is_empty() {
+        filters.retain(|filter| {
+            let purge = stream::Purge { filter: Some(filter), ..stream::Purge::default() };
+            world.store.purge(&Clock::at(world.now), of, &purge).expect("is no error").is_none()
+        });
+        let stream = world.store.stream(of).expect("is there");
+        assert!(!stream.is_live(1) || stream.messages() > 21_000, "newer messages of the key have gone first");
+        world.step();
+    }
+    assert_eq!(messages(&mut world, of), 1000);
+}
+
 /// A purge may remove every other message of many. It does so in slices, of which a crash leaves the older ones.
 #[test]
 fn a_purge_removes_scattered_messages() {

@@ -60,7 +60,7 @@ impl Gather {
     }
 
     /// A living message that was read, or that an index has named.
-    pub(super) fn look_at(&mut self, known: &Known, subject: &[u8]) {
+    fn look_at(&mut self, known: &Known, subject: &[u8]) {
         if (self.next..=self.upto).contains(&known.seq) && selects(&self.filter, subject) {
             self.found.insert(known.seq);
             if self.known.len() < KNOWN_MAX {
@@ -83,13 +83,6 @@ impl Gather {
     pub(super) fn follow(&mut self, seq: u64, subject: &[u8]) {
         if self.purpose == Purpose::Rollup && selects(&self.filter, subject) {
             self.found.insert(seq);
-        }
-    }
-
-    /// A block has been read. `next_live` is the first message that the search has not looked at.
-    pub(super) fn advance(&mut self, block: &Block, next_live: u64) {
-        if block.from <= next_live {
-            self.next = self.next.max(block.upto + 1);
         }
     }
 }
@@ -184,8 +177,13 @@ impl Decider<'_> {
         CHANGE_BYTES + self.stream.subjects.text(known.subject).len()
     }
 
-    /// An index has named all messages that a search looks for, from where it was to the end of the reading.
+    /// Takes a reading that has all messages of its block that a search looks for. One that begins further on is of no
+    /// use: a slice from there would remove newer messages of a subject first, and bring back an older value.
     pub(super) fn take_matches(&mut self, place: usize, reading: &Reading) {
+        let next = self.draft.gathers[place].next;
+        if reading.block.upto < next || reading.block.from > self.next_live(next) {
+            return;
+        }
         for known in &reading.found {
             if self.is_live(known.seq) {
                 self.draft.gathers[place].look_at(known, self.stream.subjects.text(known.subject));

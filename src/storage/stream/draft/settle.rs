@@ -265,9 +265,7 @@ impl Decider<'_> {
         self.remove_found(now, reading, target, recorder);
         self.count(reading);
         for place in 0..self.draft.gathers.len() {
-            // It may have begun behind the block, or have got further by an index.
-            let next = self.next_live(self.draft.gathers[place].next);
-            self.draft.gathers[place].advance(&reading.block, next);
+            self.take_matches(place, reading);
         }
         let urgency = if self.draft.messages < messages { Urgency::Now } else { Urgency::RideAlong };
         self.record(&[], urgency, recorder);
@@ -290,7 +288,7 @@ impl Decider<'_> {
                 Target::Crowd(crowded) if **crowded == *subject && self.is_too_many(subject, seq) => {
                     self.evict(seq, Some(details), Cause::Other);
                 }
-                _ => self.draft.gathers.iter_mut().for_each(|gather| gather.look_at(known, subject)),
+                _ => {}
             }
         }
         if let Target::Crowd(subject) = target {
