@@ -162,6 +162,22 @@ fn a_purge_of_some_messages_gives_space_back() {
     filler.assert_recovers_by_deletion();
 }
 
+/// The accounts of these messages are as large as they are, and do not fit into the reserve.
+#[test]
+fn a_large_purge_with_a_filter_frees_a_full_disk() {
+    let mut filler = Filler::new(CAPACITY * 2 / 3, 10);
+    filler.fill();
+    let count = filler.messages();
+    assert!(count > 8192, "{count} messages");
+    let purge = Purge { filter: Some(b"*"), keep: 10, ..Purge::default() };
+    let purged = (0..100_000).find_map(|_| {
+        filler.world.step();
+        filler.world.store.purge(&Clock::at(filler.world.now), filler.of, &purge).expect("has room")
+    });
+    assert_eq!(purged.map(|purged| purged.count), Some(count - 10));
+    assert!((0..5).any(|_| filler.soon(Filler::publish)), "{:?}", filler.world.store.log());
+}
+
 #[test]
 fn removals_go_through_the_reserve_in_steps() {
     let limits = [

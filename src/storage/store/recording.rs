@@ -41,6 +41,13 @@ impl Recorder for StreamRecorder<'_> {
         }
     }
 
+    fn has_room_beside_reserve(&self, bytes: usize) -> bool {
+        match &self.destination {
+            Destination::Log(log) => log.has_room_beside_reserve(bytes),
+            Destination::Memory(..) | Destination::Nowhere => true,
+        }
+    }
+
     fn has_room_for_removals(&self, bytes: usize) -> bool {
         match &self.destination {
             Destination::Log(log) => log.has_room_for_removals(bytes),

@@ -207,6 +207,12 @@ pub trait Recorder {
     /// There is no room.
     fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full>;
 
+    /// Whether so many bytes leave alone the space that is kept for a full disk.
+    fn has_room_beside_reserve(&self, bytes: usize) -> bool {
+        let _ = bytes;
+        true
+    }
+
     /// Whether the next entry may hold about so many bytes of removals.
     fn has_room_for_removals(&self, bytes: usize) -> bool {
         let _ = bytes;

@@ -128,6 +128,12 @@ impl Log {
         self.space_beside_checkpoint(4) > footprint(self.checkpoints.size()) + self.unflushed() as u64
     }
 
+    /// Whether so many more bytes fit into the room that messages have.
+    #[must_use]
+    pub(crate) fn has_room_beside_reserve(&self, bytes: usize) -> bool {
+        self.unflushed() + bytes <= self.room
+    }
+
     /// Whether one entry may hold so many bytes of removals.
     #[must_use]
     pub(crate) fn has_room_for_removals(&self, bytes: usize) -> bool {

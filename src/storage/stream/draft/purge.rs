@@ -3,6 +3,9 @@
 //! Where subjects are not known message by message, the numbers are gathered first, by reading. What a rollup removes is
 //! one entry, and so is a purge, unless its filter matches more than a slice. Then it removes the oldest slice whenever
 //! it has gathered one, so that neither a turn nor its memory grows with the stream.
+//!
+//! A slice records the account of each message, which a full disk has no room for. There the rest goes in one entry that
+//! has only the numbers, and the accounts follow as space comes back.
 
 use super::removing::Details;
 use super::*;
@@ -20,6 +23,8 @@ const KNOWN_BYTES_MAX: usize = 512 << 10;
 const KNOWN_MAX: usize = 1 << 16;
 /// Messages that one entry of a purge with a filter removes at most.
 const PURGE_SLICE: usize = 8192;
+/// Room that the log must have beside its reserve for a purge to record accounts: a slice, and some to spare.
+const ACCOUNTS_ROOM_BYTES: usize = 2 * KNOWN_BYTES_MAX;
 /// Subjects that are looked at to find out where a search need begin and end.
 const BOUNDING_SUBJECTS_MAX: usize = 4096;
 /// Usual bytes of a recorded change, without its subject.
@@ -38,6 +43,8 @@ pub(super) struct Gather {
     found: Seqs,
     /// Details of those, which need no read after their removal.
     known: BTreeMap<u64, Known>,
+    /// The log was short of room, so there are no further slices.
+    is_at_once: bool,
     /// Messages that slices have removed.
     removed: u64,
     /// The next slice waits until the changes up to this number are applied.
@@ -71,7 +78,8 @@ impl Gather {
 
     /// Whether it has found more to remove than a slice. It reads no further then.
     pub(super) fn has_slice(&self) -> bool {
-        matches!(self.purpose, Purpose::Purge { keep } if self.found.len().saturating_sub(keep) > PURGE_SLICE as u64)
+        let Purpose::Purge { keep } = self.purpose else { return false };
+        !self.is_at_once && self.found.len().saturating_sub(keep) > PURGE_SLICE as u64
     }
 
     fn is_for(&self, filter: &[u8], purpose: Purpose, upto: u64) -> bool {
@@ -112,8 +120,16 @@ impl Decider<'_> {
                     }
                     None => {
                         let Some(place) = self.search_for(filter, purpose, upto) else { return Ok(None) };
-                        if self.draft.gathers[place].has_slice() {
-                            return self.purge_slice(place, recorder).map(|()| None);
+                        let gather = &mut self.draft.gathers[place];
+                        if !recorder.has_room_beside_reserve(ACCOUNTS_ROOM_BYTES) {
+                            (gather.is_at_once, gather.known) = (true, BTreeMap::new());
+                        }
+                        if gather.has_slice() {
+                            self.purge_slice(place, recorder);
+                            return Ok(None);
+                        }
+                        if !self.is_gathered(&self.draft.gathers[place]) {
+                            return Ok(None);
                         }
                         let gather = self.draft.gathers.swap_remove(place);
                         in_slices = gather.removed;
@@ -128,10 +144,10 @@ impl Decider<'_> {
     }
 
     /// Removes the oldest slice of what a search has found, once the slice before is committed.
-    fn purge_slice(&mut self, place: usize, recorder: &mut impl Recorder) -> Result<(), Full> {
+    fn purge_slice(&mut self, place: usize, recorder: &mut impl Recorder) {
         let gather = &self.draft.gathers[place];
         if gather.sliced_upto > self.draft.queue.applied() {
-            return Ok(());
+            return;
         }
         let (mut victims, mut bytes, mut next) = (Vec::new(), 0, 0);
         for seq in gather.found.ranges().flatten().take(PURGE_SLICE) {
@@ -145,10 +161,6 @@ impl Decider<'_> {
                 break;
             }
         }
-        if let Err(full) = self.reserve_for(&victims, recorder) {
-            self.draft.gathers.swap_remove(place);
-            return Err(full);
-        }
         let count = victims.len() as u64;
         self.evict_all(victims);
         self.record_request(recorder);
@@ -156,7 +168,6 @@ impl Decider<'_> {
         gather.found.remove_below(next);
         gather.known = gather.known.split_off(&next);
         (gather.removed, gather.sliced_upto) = (gather.removed + count, self.draft.queue.end());
-        Ok(())
     }
 
     /// The living messages that a search has found, ascending, without the newest `keep`.
@@ -303,6 +314,7 @@ impl Decider<'_> {
             last: last.min(upto),
             found: Seqs::default(),
             known: BTreeMap::new(),
+            is_at_once: false,
             removed: 0,
             sliced_upto: 0,
             is_wanted: true,
