@@ -479,9 +479,10 @@ impl Home {
         if let Err(error) = self.check_purge(of) {
             return self.leader.answers.refuse(context, &asker, &error);
         }
+        // A slice may go whatever the answer is.
+        self.note_growth(of);
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
             Ok(Applied { after, result: Outcome::Purged(purged) }) => {
-                self.note_growth(of);
                 self.sweep_schedules(context, of);
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
