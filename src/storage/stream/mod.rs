@@ -52,6 +52,7 @@ use std::sync::Arc;
 pub use config::{
     Accounting, Config, ConfigError, Counted, DUPLICATE_IDS_MAX, Discard, Durability, Marker, Parts, Retention,
 };
+pub(crate) use draft::SubjectSearch;
 pub use draft::{Changes, Decider, Draft};
 pub(crate) use index::places::{ENTRY_LOG_BYTES, entry_covers};
 pub(crate) use lookup::Extent;

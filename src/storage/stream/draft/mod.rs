@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `admit.rs` | whether a message is stored |
 //! | `purge.rs` | what a purge or a rollup removes |
+//! | `owed.rs` | the accounts that these leave for later |
 //! | `limits.rs` | what the limits on counts and bytes remove |
 //! | `aging.rs` | what has expired, and the markers that it leaves |
 //! | `recount.rs` | how many bytes damage has taken |
@@ -21,6 +22,7 @@ mod admit;
 mod aging;
 mod limits;
 mod overlay;
+mod owed;
 mod purge;
 mod queue;
 mod recount;
@@ -33,11 +35,13 @@ use smallvec::SmallVec;
 
 use self::limits::Lag;
 use self::overlay::Overlay;
+use self::owed::OwedFilters;
 use self::purge::Gather;
 pub use self::queue::Changes;
 use self::queue::Queue;
 use self::recount::Recount;
 use self::settle::BlockSearch;
+pub(crate) use self::settle::SubjectSearch;
 use super::change::Change;
 use super::index::subjects::SubjectView;
 use super::*;
@@ -93,6 +97,7 @@ pub struct Draft {
     /// What the block that was asked for is read for.
     search: Option<Box<BlockSearch>>,
     gathers: Vec<Gather>,
+    owed_filters: OwedFilters,
     recount: Option<Box<Recount>>,
     next_sweep: Tick,
     /// When the memory that the queue has grown by is given back.
@@ -136,6 +141,7 @@ impl Draft {
             missed_upto: 0,
             search: None,
             gathers: Vec::new(),
+            owed_filters: OwedFilters::default(),
             recount: None,
             next_sweep: Tick::MIN,
             shrinks_at: None,

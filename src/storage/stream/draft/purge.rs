@@ -18,13 +18,14 @@ const GATHERS_MAX: usize = 16;
 /// A search ends when nobody has asked for it for this long, or for twice as long.
 const SWEEP_NS: i64 = 5_000_000_000;
 /// Bytes of the accounts that are made with the removal. Those of further messages follow in slices.
-const KNOWN_BYTES_MAX: usize = 512 << 10;
+const KNOWN_BYTES_MAX: usize = if cfg!(test) { 512 } else { 512 << 10 };
 /// Messages whose details one search keeps: a slice, and what one answer of an index brings.
 const KNOWN_MAX: usize = 1 << 16;
-/// Messages that one entry of a purge with a filter removes at most.
+/// Messages that one entry of a purge with a filter removes at most, and the bytes of their accounts in a slice.
 const PURGE_SLICE: usize = 8192;
+const SLICE_BYTES: usize = 512 << 10;
 /// Room that the log must have beside its reserve for a purge to record accounts: a slice, and some to spare.
-const ACCOUNTS_ROOM_BYTES: usize = 2 * KNOWN_BYTES_MAX;
+const ACCOUNTS_ROOM_BYTES: usize = 2 * SLICE_BYTES;
 /// Subjects that are looked at to find out where a search need begin and end.
 const BOUNDING_SUBJECTS_MAX: usize = 4096;
 /// Usual bytes of a recorded change, without its subject.
@@ -96,7 +97,7 @@ impl Gather {
 }
 
 /// A message to be removed, and what the stream knows of it.
-type Victim = (u64, Option<Known>);
+pub(super) type Victim = (u64, Option<Known>);
 
 impl Decider<'_> {
     /// Removes messages, and counts them exactly. `None` if something has to be read first, or only a slice has gone:
@@ -157,10 +158,11 @@ impl Decider<'_> {
                 bytes += known.map_or(0, |known| self.account_bytes(&known));
                 victims.push((seq, known));
             }
-            if bytes > KNOWN_BYTES_MAX {
+            if bytes > SLICE_BYTES {
                 break;
             }
         }
+        self.draft.owed_filters.note(&gather.filter, &victims);
         let count = victims.len() as u64;
         self.evict_all(victims);
         self.record_request(recorder);
@@ -171,7 +173,7 @@ impl Decider<'_> {
     }
 
     /// The living messages that a search has found, ascending, without the newest `keep`.
-    fn victims_of(&self, gather: &Gather, keep: u64) -> Vec<Victim> {
+    fn victims_of(&mut self, gather: &Gather, keep: u64) -> Vec<Victim> {
         let live: u64 = gather.found.ranges().map(|range| self.live_in(range)).sum();
         let seqs = gather.found.ranges().flatten().filter(|seq| self.is_live(*seq));
         let mut bytes = 0;
@@ -180,7 +182,9 @@ impl Decider<'_> {
             bytes += known.map_or(0, |known| self.account_bytes(&known));
             (seq, known.filter(|_| bytes <= KNOWN_BYTES_MAX))
         };
-        seqs.take(live.saturating_sub(keep) as usize).map(victim).collect()
+        let victims: Vec<_> = seqs.take(live.saturating_sub(keep) as usize).map(victim).collect();
+        self.draft.owed_filters.note(&gather.filter, &victims);
+        victims
     }
 
     /// What the account of a living message takes at most. The subject of another one may have gone.

@@ -7,7 +7,7 @@ use crate::storage::stream::change::Cause;
 use crate::storage::stream::learning::Reading;
 
 /// Messages that one call removes at most, so that it does not last.
-const SLICE: usize = 4096;
+pub(super) const SLICE: usize = 4096;
 /// A message counts once more for each so many bytes of its subject, so that the record of a slice is small too.
 const SLICE_SUBJECT_BYTES: usize = 64;
 
@@ -41,8 +41,8 @@ enum Target {
 
 /// A block is wanted only for the messages of some subjects.
 #[derive(Debug)]
-pub(crate) struct SubjectSearch<'a> {
-    pub(crate) filter: &'a [u8],
+pub(crate) struct SubjectSearch {
+    pub(crate) filters: Vec<Box<[u8]>>,
     /// Where they may be: from the block on, or up to its end if the search goes backward.
     pub(crate) seqs: RangeInclusive<u64>,
     pub(crate) is_backward: bool,
@@ -83,7 +83,7 @@ impl Draft {
     }
 
     /// Says if [`Draft::supply_matches`] would do for the block that the last settle has asked for.
-    pub(crate) fn subject_search<'a>(&'a self, stream: &'a Stream) -> Option<SubjectSearch<'a>> {
+    pub(crate) fn subject_search(&self, stream: &Stream) -> Option<SubjectSearch> {
         let BlockSearch { block, target } = self.search.as_deref()?;
         // The next message of a frequent subject is near, and a list of all of them is long.
         let if_rare = |id| {
@@ -96,12 +96,13 @@ impl Draft {
                 (&**text, block.from..=if_rare(stream.subjects.find(text)?)?.last.max(block.upto), false)
             }
             Target::Last(id) => (stream.subjects.text(*id), if_rare(*id)?.first.min(block.from)..=block.upto, true),
-            Target::Owed | Target::Overdue | Target::Head | Target::Recount => return None,
+            Target::Owed => return self.owed_filters.search(&self.owed, block.from),
+            Target::Overdue | Target::Head | Target::Recount => return None,
         };
-        Some(SubjectSearch { filter, seqs, is_backward })
+        Some(SubjectSearch { filters: vec![filter.into()], seqs, is_backward })
     }
 
-    /// Details, without times, of all messages in `seqs` that the filter of the [`SubjectSearch`] selects, ascending. The
+    /// Details, without times, of all messages in `seqs` that the filters of the [`SubjectSearch`] select, ascending. The
     /// range begins, or ends, where that of the search does.
     pub(crate) fn supply_matches<'a>(
         &mut self,
@@ -123,7 +124,8 @@ impl Draft {
                 decider.remove_found(now, &reading, &target, recorder);
                 decider.record(&[], Urgency::Now, recorder);
             }
-            Target::Owed | Target::Overdue | Target::Head | Target::Recount => unreachable!("it has no filter"),
+            Target::Owed => self.on(stream).account_matches(&reading, recorder),
+            Target::Overdue | Target::Head | Target::Recount => unreachable!("it has no filter"),
         }
     }
 
@@ -192,6 +194,9 @@ impl Decider<'_> {
         if self.draft.queue.len() > 0 && self.draft.latest.is_none() {
             // That is applied at once, and the stream must not change between the wish for a block and its details.
             return Settled::AfterCommit;
+        }
+        if self.draft.owed.is_empty() {
+            self.draft.owed_filters = OwedFilters::default();
         }
         let wanted = self.wanted(vague, unknown_age);
         self.draft.search = None;

@@ -16,7 +16,7 @@ use crate::storage::log::index::{Bloom, Directory, Posting, Section, Sizes, Subj
 use crate::storage::log::{Detail, Incarnation, Position};
 use crate::storage::store::reads::cache::IndexItem;
 use crate::storage::store::{Store, Wake};
-use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream};
+use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream, SubjectSearch};
 
 /// When a turn has gone through so many bytes of parts, further questions wait for the next.
 const TURN_BYTES: usize = 128 << 10;
@@ -146,13 +146,14 @@ impl Store {
     ) -> Indexed<()> {
         let Some(slot) = self.slot(of) else { return Indexed::Unknown };
         let Some(search) = slot.draft.subject_search(&slot.stream) else { return Indexed::Unknown };
-        let filters = [search.filter.into()];
-        let (is_backward, mut from, mut upto) = (search.is_backward, *search.seqs.start(), *search.seqs.end());
-        let Lookup::Found { seq: nearest, .. } =
-            (if is_backward { slot.stream.prev(upto) } else { slot.stream.next(from) })
-        else {
-            return Indexed::Unknown;
+        let SubjectSearch { filters, seqs, is_backward } = search;
+        let (mut from, mut upto) = seqs.into_inner();
+        let nearest = match is_backward.then(|| slot.stream.prev(upto)) {
+            Some(Lookup::Found { seq, .. }) => Some(seq),
+            Some(_) => None,
+            None => slot.stream.next_needed(from),
         };
+        let Some(nearest) = nearest else { return Indexed::Unknown };
         if !(block.from..=block.upto).contains(&nearest) || !self.may_select(block) {
             return Indexed::Unknown;
         }
