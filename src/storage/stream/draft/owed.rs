@@ -10,6 +10,8 @@ use crate::storage::stream::learning::Reading;
 
 /// Messages of further filters are read.
 const FILTERS_MAX: usize = 16;
+/// A block with so many owed messages is read: an index would go through a long list again for each slice.
+const DENSE: u64 = 64;
 
 /// The filters by which owed messages were removed.
 #[derive(Debug, Default)]
@@ -29,10 +31,12 @@ impl OwedFilters {
         }
     }
 
-    /// What to ask an index for about a slice of the owed messages, the first of which is `from`.
-    pub(super) fn search(&self, owed: &Seqs, from: u64) -> Option<SubjectSearch> {
-        let last = owed.max().filter(|_| !self.filters.is_empty() && self.next <= from)?;
-        let mut width = SLICE as u64;
+    /// What to ask an index for about a slice of the owed messages, the first of which begins `block`.
+    pub(super) fn search(&self, owed: &Seqs, &Block { from, upto, .. }: &Block) -> Option<SubjectSearch> {
+        if self.filters.is_empty() || from < self.next || owed.count(from..=upto) >= DENSE {
+            return None;
+        }
+        let (last, mut width) = (owed.max()?, SLICE as u64);
         while width < last - from && owed.count(from..=from + width) < SLICE as u64 / 2 {
             width *= 2;
         }

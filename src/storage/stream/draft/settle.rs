@@ -96,7 +96,7 @@ impl Draft {
                 (&**text, block.from..=if_rare(stream.subjects.find(text)?)?.last.max(block.upto), false)
             }
             Target::Last(id) => (stream.subjects.text(*id), if_rare(*id)?.first.min(block.from)..=block.upto, true),
-            Target::Owed => return self.owed_filters.search(&self.owed, block.from),
+            Target::Owed => return self.owed_filters.search(&self.owed, block),
             Target::Overdue | Target::Head | Target::Recount => return None,
         };
         Some(SubjectSearch { filters: vec![filter.into()], seqs, is_backward })
