@@ -5,7 +5,7 @@
 //! it has gathered one, so that neither a turn nor its memory grows with the stream.
 //!
 //! A slice records the account of each message, which a full disk has no room for. There the rest goes in one entry that
-//! has only the numbers, and the accounts follow as space comes back.
+//! has only the numbers. The accounts follow as far as the reserve takes them, and only they make space come back.
 
 use super::removing::Details;
 use super::*;
