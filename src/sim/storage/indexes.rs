@@ -267,6 +267,16 @@ fn a_consumer_near_the_front_counts_what_it_has_passed() {
 }
 
 #[test]
+fn a_message_that_two_filters_match_counts_once() {
+    let mut world = World::with_streams(0, Faults::default(), [Config::default()]);
+    (0..200).for_each(|number| world.put(0, subject(number % 100), 10));
+    world.settle();
+    for (filters, count) in [(["e.1.>", "e.2.>"], 20), (["e.1.>", "e.*.21"], 10), (["e.1.1", "e.1.21"], 4)] {
+        assert_eq!(world.consume(0, &filters.map(String::from), 1).len(), count, "{filters:?}");
+    }
+}
+
+#[test]
 fn indexes_that_are_damaged_are_built_again() {
     let mut world = aged();
     world.options.cache_bytes = 100_000;

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::audience::Numbers;
+use crate::base::subject::literal_prefix;
 use crate::storage::log::PlacedRun;
 use crate::storage::store::reads::Fetched;
 use crate::storage::store::reads::indexed::Indexed;
@@ -41,8 +42,11 @@ impl Count {
     fn begin(self, stream: &Stream, draft: &Draft, filters: &[String], from: u64) -> Self {
         let last = stream.last_seq();
         let ahead = Self { matching: 0, next: from, upto: last, side: Side::Ahead };
-        let ([filter], true) = (filters, from <= last) else { return ahead };
-        if let Some(matching) = stream.count_matching(filter.as_bytes(), from) {
+        if from > last || !lie_apart(filters) {
+            return ahead;
+        }
+        let by_subjects = |from| filters.iter().map(|filter| stream.count_matching(filter.as_bytes(), from)).sum();
+        if let Some(matching) = by_subjects(from) {
             return Self { matching, next: last + 1, ..ahead };
         }
         // Consumers do not hear of messages that go because they are consumed, and lost ones still count on their subjects.
@@ -51,7 +55,7 @@ impl Count {
             && hears_all
             && stream.lost() == 0
             && stream.readable_from(from) > stream.readable_from(0) / 2
-            && let Some(matching) = stream.count_matching(filter.as_bytes(), 0)
+            && let Some(matching) = by_subjects(0)
         {
             return Self { matching, next: stream.first_seq(), upto: from - 1, side: Side::Behind };
         }
@@ -63,6 +67,13 @@ impl Count {
     fn again() -> Self {
         Self { side: Side::Ahead, ..Self::default() }
     }
+}
+
+/// Whether the filters begin differently. Then no subject counts twice, and none is looked at twice.
+fn lie_apart(filters: &[String]) -> bool {
+    let mut prefixes: Vec<_> = filters.iter().map(|filter| literal_prefix(filter.as_bytes())).collect();
+    prefixes.sort_unstable();
+    prefixes.windows(2).all(|pair| !pair[1].starts_with(pair[0]))
 }
 
 impl Store {
