@@ -410,7 +410,12 @@ impl World {
             let mut out = Outbox::default();
             self.take_in(index);
             let may_deliver = self.may_deliver;
-            let around = &mut Surroundings { may_deliver, turn_bytes: TURN_BYTES, interest: &mut AllBut(&self.deaf) };
+            let around = &mut Surroundings {
+                may_deliver,
+                turn_bytes: TURN_BYTES,
+                interest: &mut AllBut(&self.deaf),
+                backlogs: &[],
+            };
             let due = self.instances[index].service.turn(&self.clock, around, &mut out);
             let mut requests = Vec::new();
             self.instances[index].service.take_requests(&mut requests);

@@ -87,7 +87,7 @@ impl Hosted {
 
     fn turn(&mut self, may_deliver: bool, pace_bytes: usize, interest: &mut Listeners<'_>) {
         let turn_bytes = pace_bytes.clamp(TURN_BYTES / 64, TURN_BYTES);
-        let around = &mut Surroundings { may_deliver, turn_bytes, interest };
+        let around = &mut Surroundings { may_deliver, turn_bytes, interest, backlogs: &[] };
         let Due { again, deadline } = self.service.turn(&self.clock, around, &mut self.outbox);
         (self.is_due, self.deadline, self.wants_room) = (again, deadline, !may_deliver);
     }
@@ -329,6 +329,7 @@ impl Shard {
                     unheard.extend(letter.number.filter(|_| !is_heard));
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
+                ServiceAction::Frame { .. } => {}
                 ServiceAction::Stall { source, millis } if source.shard == self.id() => {
                     self.local.stall(source.conn, source.cid, millis);
                 }

@@ -48,16 +48,19 @@ pub(crate) mod interest;
 mod outbox;
 pub(crate) mod purpose;
 mod return_path;
+mod roster;
 pub(crate) mod signals;
 
 pub(crate) use backpressure::Backpressure;
-pub use outbox::Outbox;
+pub use outbox::{FRAME_BYTES_MAX, Outbox};
 pub(crate) use outbox::{Letter, ServiceAction, TURN_BYTES};
 pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
+pub use roster::{Peer, Roster};
 
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
 use crate::shard::Config;
 use crate::shard::memory::Figures;
 use crate::shard::routing::crossing::Awaited;
@@ -198,6 +201,17 @@ pub struct Surroundings<'a> {
     pub turn_bytes: usize,
     /// Who listens.
     pub interest: &'a mut dyn Interest,
+    /// The peers to which this shard has bytes that the socket has not taken yet, and how many.
+    pub backlogs: &'a [(ServerId, usize)],
+}
+
+impl Surroundings<'_> {
+    /// Bytes of frames to a peer that were not written when this turn of the service began. The service gets a turn when
+    /// a backlog has shrunk.
+    #[must_use]
+    pub fn link_backlog(&self, peer: ServerId) -> usize {
+        self.backlogs.iter().find(|(to, _)| *to == peer).map_or(0, |(_, bytes)| *bytes)
+    }
 }
 
 /// A part of the broker that lives in a shard; see the module.
@@ -241,6 +255,29 @@ pub trait Service {
     /// Somebody has begun or ceased to listen to a subject that is [watched](Outbox::watch).
     fn interest_changed(&mut self, account: AccountNo, subject: &[u8]) {
         let _ = (account, subject);
+    }
+
+    /// The servers with which this one can replicate have changed. Told on every shard, and once at the start if the
+    /// server has a cluster block.
+    fn roster_changed(&mut self, now: &Clock, roster: &Roster, out: &mut Outbox) {
+        let _ = (now, roster, out);
+    }
+
+    /// This shard can now, or can no longer, [send frames](Outbox::send_frame) to a peer. A link that is replaced goes
+    /// down, then up; no frame of the old one comes after it has gone down.
+    fn link_changed(&mut self, now: &Clock, peer: ServerId, is_up: bool, out: &mut Outbox) {
+        let _ = (now, peer, is_up, out);
+    }
+
+    /// Takes a frame of a peer, which is never empty and may hold anything. Those of one sending shard come in order:
+    /// on the shard of the same number if both servers have equally many, else on any.
+    fn frame(&mut self, now: &Clock, from: ServerId, frame: &[u8], out: &mut Outbox) {
+        let _ = (now, from, frame, out);
+    }
+
+    /// Lame duck mode begins. Clients have not been closed yet, and links stay until the service is stopped.
+    fn enter_lame_duck(&mut self, now: &Clock, out: &mut Outbox) {
+        let _ = (now, out);
     }
 
     /// Does what is left to do in this turn.

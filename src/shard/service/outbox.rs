@@ -3,10 +3,13 @@
 use super::{Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
+use crate::base::server_id::ServerId;
 use crate::wire::message::{Message, Tail, push_arguments};
 
 /// The most that [`Surroundings::turn_bytes`](super::Surroundings::turn_bytes) is.
 pub(crate) const TURN_BYTES: usize = 1 << 20;
+/// The longest frame between two servers.
+pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Actions that a service asks its shard for, in order.
 #[derive(Debug, Default)]
@@ -21,6 +24,7 @@ pub struct Outbox {
 enum RecordedAction {
     Publish(RecordedLetter),
     Relay { to: Option<u16>, source: Source, said_bytes: u32 },
+    Frame { to: ServerId, frame_bytes: u32 },
     Stall { source: Source, millis: u8 },
     SetSuspended { source: Source, is_on: bool },
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
@@ -60,6 +64,8 @@ pub(crate) enum ServiceAction<'a> {
         /// The text, which only the service understands.
         said: &'a [u8],
     },
+    /// Send a frame to a peer.
+    Frame { to: ServerId, frame: &'a [u8] },
     /// Read a connection more slowly.
     Stall {
         /// Which.
@@ -282,6 +288,19 @@ impl Outbox {
         self.entries.push(about);
     }
 
+    /// Sends a peer the frame that `write` appends. It is dropped if this shard's link to the peer is down.
+    ///
+    /// # Panics
+    /// If the frame is empty or longer than [`FRAME_BYTES_MAX`].
+    #[inline]
+    pub fn send_frame(&mut self, to: ServerId, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.bytes.len();
+        write(&mut self.bytes);
+        let frame_bytes = self.bytes.len() - start;
+        assert!((1..=FRAME_BYTES_MAX).contains(&frame_bytes), "a frame of {frame_bytes} bytes");
+        self.entries.push(RecordedAction::Frame { to, frame_bytes: frame_bytes as u32 });
+    }
+
     /// The actions in order.
     pub(crate) fn actions(&self) -> impl Iterator<Item = ServiceAction<'_>> {
         let mut rest = &self.bytes[..];
@@ -318,6 +337,7 @@ impl Outbox {
             RecordedAction::Relay { to, source, said_bytes } => {
                 ServiceAction::Relay { to, source, said: part(said_bytes) }
             }
+            RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
             RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
             RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {
