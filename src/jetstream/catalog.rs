@@ -21,6 +21,7 @@ use super::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
 use super::api::requests::{self, PageRequest, RestoreRequest};
 use super::api::subjects::Call;
 use super::channels::channel_of;
+use super::cluster::Assignment;
 use super::home::{Asker, post};
 use super::records::KnownStream;
 use super::relay::RelayMessage;
@@ -110,19 +111,47 @@ pub(super) enum Command {
         index: u32,
         name: String,
     },
+    /// In a cluster: this server is to have a replica like that. May come any number of times.
+    Assign {
+        assignment: Box<Assignment>,
+        /// The stream was placed while this process ran, so the server cannot have lost a replica of it.
+        is_fresh: bool,
+        /// Only for the stream's leader: who has created, updated or wants to restore the stream.
+        asker: Option<Asker>,
+    },
+    /// In a cluster: the stream with this number was deleted.
+    Withdraw {
+        account: String,
+        name: String,
+        number: u64,
+    },
 }
 
 impl Command {
-    /// The account and the name of the stream that it is about.
-    pub(super) fn stream(&self) -> (AccountNo, &str) {
-        match self {
+    /// The account and the name of the stream that it is about. `None` for those that name the account otherwise.
+    pub(super) fn stream(&self) -> Option<(AccountNo, &str)> {
+        Some(match self {
             Self::Create { asker, config, .. }
             | Self::Restore { asker, config, .. }
             | Self::Update { asker, config } => (asker.account, &config.name),
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
             Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
-        }
+            Self::Assign { .. } | Self::Withdraw { .. } => return None,
+        })
+    }
+
+    /// By what the log of its stream is found.
+    pub(super) fn place_key(&self, server: &Server) -> Vec<u8> {
+        let (account, name) = match self {
+            Self::Assign { assignment, .. } => (&*assignment.account, &*assignment.config.name),
+            Self::Withdraw { account, name, .. } => (&**account, &**name),
+            _ => {
+                let (account, name) = self.stream().expect("all others have the number of an account");
+                (server.accounts.get(account).map(|account| &*account.name).unwrap_or_default(), name)
+            }
+        };
+        place_key(&server.options, account, name.as_bytes())
     }
 }
 
@@ -234,11 +263,9 @@ pub(super) struct Office<'a> {
 
 impl Office<'_> {
     fn command(&mut self, command: Command) {
-        let (account, name) = command.stream();
         let changes = !matches!(command, Command::Show { .. } | Command::Describe { .. } | Command::Unshare { .. });
-        let change = changes.then(|| self.uncommitted.begin(account));
-        let account = self.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
-        let (shard, _) = self.places.of(&place_key(&self.server.options, account, name.as_bytes()));
+        let change = command.stream().filter(|_| changes).map(|(account, _)| self.uncommitted.begin(account));
+        let (shard, _) = self.places.of(&command.place_key(self.server));
         let source = Source::of_service(CATALOG);
         self.out.relay(Some(shard), source, |bytes| RelayMessage::Command(change, Box::new(command)).encode(bytes));
     }

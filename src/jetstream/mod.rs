@@ -61,6 +61,7 @@ pub(crate) mod api;
 mod audit;
 mod catalog;
 mod channels;
+pub(crate) mod cluster;
 mod home;
 mod records;
 pub(crate) mod relay;
@@ -98,4 +99,5 @@ struct Server {
     budget: Arc<Budget>,
     /// The clients of NATS Streaming are served too.
     serves_streaming: bool,
+    membership: cluster::Membership,
 }

@@ -1,6 +1,7 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
 use super::catalog::{Abandoned, ChannelNews, Command};
+use super::cluster::{HomeReport, Membership};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::shard::service::ReturnPath;
@@ -20,6 +21,9 @@ const PURGE: u8 = KINDS + 9;
 const PURGED: u8 = KINDS + 10;
 const COMMITTED: u8 = KINDS + 11;
 const ABANDONED: u8 = KINDS + 12;
+const UNLED: u8 = KINDS + 13;
+const HOME: u8 = KINDS + 14;
+const MEMBERSHIP: u8 = KINDS + 15;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +66,12 @@ pub(super) enum RelayMessage<'a> {
     Purged { number: u64 },
     /// To the catalog: a part of a list.
     Described { gather: u64, index: u32, info: &'a [u8] },
+    /// To the catalog's shard, in a cluster: a request that no home of this server answers.
+    Unled(Passed<'a>),
+    /// To the catalog's shard, in a cluster.
+    Home(HomeReport),
+    /// To all: the mode of the server or the names of the others have changed.
+    Membership(Box<Membership>),
 }
 
 impl<'a> RelayMessage<'a> {
@@ -96,6 +106,15 @@ impl<'a> RelayMessage<'a> {
                 out.push(ANSWERED);
                 out.extend_from_slice(&number.to_le_bytes());
                 out.extend_from_slice(answer);
+            }
+            Self::Unled(passed) => passed.encode(UNLED, out),
+            Self::Home(report) => {
+                out.push(HOME);
+                serde_json::to_writer(out, report).expect("plain strings and numbers always serialise");
+            }
+            Self::Membership(membership) => {
+                out.push(MEMBERSHIP);
+                serde_json::to_writer(out, membership).expect("plain strings and numbers always serialise");
             }
             Self::PurgeRequest(passed) => passed.encode(PURGE_REQUEST, out),
             Self::Purge { number, account } => {
@@ -135,6 +154,9 @@ impl<'a> RelayMessage<'a> {
                 let (number, answer) = rest.split_first_chunk()?;
                 Self::Answered { number: u64::from_le_bytes(*number), answer }
             }
+            UNLED => Self::Unled(Passed::decode(rest)?),
+            HOME => Self::Home(serde_json::from_slice(rest).ok()?),
+            MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),
             PURGE => {
                 let (number, account) = rest.split_first_chunk()?;

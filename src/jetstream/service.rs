@@ -273,6 +273,8 @@ impl JetStream {
                 let by_log = homes.map(|(home, log)| home.purge_account(context!(self, now, log, out), account));
                 self.purges.await_flush(number, by_log.collect());
             }
+            Some(RelayMessage::Unled(_) | RelayMessage::Home(_)) => {}
+            Some(RelayMessage::Membership(membership)) => self.server.membership = *membership,
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
                 self.audits.answered(now, &self.server, number, answer, out);
@@ -356,8 +358,7 @@ impl JetStream {
         command: Command,
         out: &mut Outbox,
     ) {
-        let (account, name) = command.stream();
-        let (_, log) = self.place_of(account, name.as_bytes());
+        let (_, log) = self.places.of(&command.place_key(&self.server));
         let place = self.home(log).expect("the catalog sends commands to the shard of the log");
         let pending = self.homes[place].hear(context!(self, now, logs[place], out), command);
         self.unreported.extend(change.map(|change| (change, place, pending)));

@@ -169,6 +169,7 @@ impl<'a> Instances<'a> {
             budget: Arc::default(),
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,
+            membership: Default::default(),
         };
         let is_catalog = shard == super::catalog::CATALOG;
         let catalog = is_catalog.then(|| Catalog::new(self.known.drain(..).map(|known| known.stream)));

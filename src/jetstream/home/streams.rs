@@ -101,7 +101,7 @@ fn shown(config: &StreamConfig) -> StreamConfig {
 impl Home {
     /// Carries out what the catalog has decided. Returns what commits that.
     pub(in crate::jetstream) fn hear(&mut self, context: &mut Context<'_>, command: Command) -> Pending {
-        let (account, name) = command.stream();
+        let Some((account, name)) = command.stream() else { return Pending::NONE };
         let name = name.to_owned();
         match command {
             Command::Create { asker, config, creation } | Command::Restore { asker, config, creation }
@@ -123,6 +123,7 @@ impl Home {
                 None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { asker, config, creation } => self.begin_restore(context, asker, config, creation),
+            Command::Assign { .. } | Command::Withdraw { .. } => {}
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
             Command::Describe { account, gather, index, name } => match self.find(account, name.as_bytes()) {
                 Some(of) => self.describe(context, gather, index, of, Barrier::default()),
