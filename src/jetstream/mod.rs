@@ -63,6 +63,7 @@ mod catalog;
 mod channels;
 pub(crate) mod cluster;
 mod home;
+mod peers;
 mod records;
 pub(crate) mod relay;
 pub(crate) mod report;

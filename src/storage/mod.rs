@@ -6,12 +6,14 @@
 //! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |
 //! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
 //! | [`store`] | a log with its streams and consumers: all that a protocol sees of storage |
+//! | [`replication`] | Raft groups, which keep the replicas of a stream on several servers alike |
 //! | [`shared`] | what JetStream and NATS Streaming share: the logs of a shard, and which of them has a stream |
 //!
 //! Their requests for files are carried out by [`crate::io::disk`], or by the simulator.
 
 pub mod consumer;
 pub mod log;
+pub(crate) mod replication;
 pub(crate) mod shared;
 pub mod store;
 pub mod stream;

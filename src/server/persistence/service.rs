@@ -6,15 +6,17 @@ use super::cache_size::CacheSize;
 use super::outlet;
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
+use crate::base::server_id::ServerId;
 use crate::jetstream::{self, JetStream};
 use crate::monitor::{ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::memory::{Budget, Figures, Use};
 use crate::shard::service::{
-    Due, Joined, LagState, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings,
+    Due, Joined, LagState, Outbox, Roster, Service, ServiceMessage, Source, Subscription, Surroundings,
 };
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
+use crate::storage::replication;
 use crate::storage::shared::SharedLog;
 use crate::streaming::Streaming;
 
@@ -100,6 +102,25 @@ impl Service for Persistence {
     fn unheard(&mut self, now: &Clock, number: u64, out: &mut Outbox) {
         if let Some(streaming) = &mut self.streaming {
             streaming.unheard(now, &mut self.logs, number, out);
+        }
+    }
+
+    fn roster_changed(&mut self, now: &Clock, roster: &Roster, out: &mut Outbox) {
+        if let Some(jetstream) = self.jetstream.as_mut().filter(|_| !self.stops) {
+            jetstream.roster_changed(now, &mut self.logs, roster, out);
+        }
+    }
+
+    fn link_changed(&mut self, now: &Clock, peer: ServerId, is_up: bool, out: &mut Outbox) {
+        if let Some(jetstream) = self.jetstream.as_mut().filter(|_| !self.stops) {
+            jetstream.link_changed(now, &mut self.logs, peer, is_up, out);
+        }
+    }
+
+    fn frame(&mut self, now: &Clock, from: ServerId, frame: &[u8], out: &mut Outbox) {
+        let Some(jetstream) = self.jetstream.as_mut().filter(|_| !self.stops) else { return };
+        if frame.first().is_some_and(|kind| *kind >= replication::FRAME_KINDS) {
+            jetstream.frame(now, &mut self.logs, from, frame, out);
         }
     }
 

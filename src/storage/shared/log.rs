@@ -1,6 +1,7 @@
 //! One log of a shard, with the store that all protocols share.
 
 use crate::storage::log::{Durable, LogId, Request};
+use crate::storage::replication::Groups;
 use crate::storage::store::{Notice, Store};
 
 /// One log.
@@ -8,6 +9,8 @@ use crate::storage::store::{Notice, Store};
 pub(crate) struct SharedLog {
     pub(crate) id: LogId,
     pub(crate) store: Store,
+    /// The Raft groups of the replicas in the store.
+    pub(crate) groups: Groups,
     /// How far it is flushed.
     pub(crate) proof: Option<Durable>,
     /// What is wrong with it.
@@ -18,7 +21,9 @@ pub(crate) struct SharedLog {
 
 impl SharedLog {
     pub(crate) fn new(id: LogId, store: Store) -> Self {
-        Self { id, store, proof: None, faults: Vec::new(), requests: Vec::new() }
+        // Forked from the thread's, so that `fastrand::seed` decides it.
+        let groups = Groups::open(id, &store, fastrand::Rng::new());
+        Self { id, store, groups, proof: None, faults: Vec::new(), requests: Vec::new() }
     }
 
     pub(crate) fn take_requests(&mut self, requests: &mut Vec<(LogId, Request)>) {

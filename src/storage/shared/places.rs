@@ -15,17 +15,17 @@ pub(crate) struct Places {
     shards: u16,
     /// Channels of before whose log is another one than the hash says, by name in small letters.
     elsewhere: HashMap<Box<str>, LogId, RandomState>,
+    /// The same by their hashes.
+    hashes_elsewhere: HashMap<u64, LogId, RandomState>,
 }
 
 impl Places {
     /// `known` are the channels that there are already, and the logs that have them.
     pub(crate) fn new<'a>(logs: u16, shards: u16, known: impl Iterator<Item = (&'a str, LogId)>) -> Self {
-        let mut places = Self { logs, shards, elsewhere: HashMap::default() };
-        let known = known.map(|(name, log)| (name.to_lowercase(), log));
-        let elsewhere = known.filter(|(name, log)| places.hashed(name.as_bytes()) != *log);
-        let elsewhere = elsewhere.map(|(name, log)| (name.into(), log)).collect();
-        places.elsewhere = elsewhere;
-        places
+        let known = known.map(|(name, log)| (name.to_lowercase().into_boxed_str(), log));
+        let elsewhere: HashMap<_, _, _> = known.filter(|(name, log)| jump(hash_of(name), logs) != log.0).collect();
+        let hashes_elsewhere = elsewhere.iter().map(|(name, log)| (hash_of(name), *log)).collect();
+        Self { logs, shards, elsewhere, hashes_elsewhere }
     }
 
     pub(crate) fn shards(&self) -> u16 {
@@ -46,19 +46,35 @@ impl Places {
     }
 
     fn look_up(&self, channel: &[u8]) -> LogId {
-        let is_small = channel.iter().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
-        let name = match std::str::from_utf8(channel) {
-            Ok(name) if is_small => Cow::Borrowed(name),
-            _ => Cow::Owned(String::from_utf8_lossy(channel).to_lowercase()),
-        };
-        self.elsewhere.get(&*name).copied().unwrap_or_else(|| self.hashed(name.as_bytes()))
+        let name = in_small_letters(channel);
+        self.elsewhere.get(&*name).copied().unwrap_or_else(|| LogId(jump(hash_of(&name), self.logs)))
     }
 
-    fn hashed(&self, name: &[u8]) -> LogId {
-        let mut hasher = FixedState::with_seed(SEED).build_hasher();
-        hasher.write(name);
-        LogId(jump(hasher.finish(), self.logs))
+    /// What [`Places::of_hash`] needs of a name. It does not depend on the number of logs, so other servers can use it.
+    pub(crate) fn hash(channel: &[u8]) -> u64 {
+        hash_of(&in_small_letters(channel))
     }
+
+    /// As [`Places::of`], by the hash of the name. Hash 0 is at home in log 0.
+    #[inline]
+    pub(crate) fn of_hash(&self, hash: u64) -> (u16, LogId) {
+        let log = self.hashes_elsewhere.get(&hash).copied().unwrap_or_else(|| LogId(jump(hash, self.logs)));
+        (self.shard_of(log), log)
+    }
+}
+
+fn in_small_letters(channel: &[u8]) -> Cow<'_, str> {
+    let is_small = channel.iter().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
+    match std::str::from_utf8(channel) {
+        Ok(name) if is_small => Cow::Borrowed(name),
+        _ => Cow::Owned(String::from_utf8_lossy(channel).to_lowercase()),
+    }
+}
+
+fn hash_of(name: &str) -> u64 {
+    let mut hasher = FixedState::with_seed(SEED).build_hasher();
+    hasher.write(name.as_bytes());
+    hasher.finish()
 }
 
 /// Part of where channels are: another one would move those that are not yet there, and no others.
@@ -99,6 +115,8 @@ mod tests {
         for name in &names {
             let (shard, log) = later.of(name.as_bytes());
             assert_eq!((shard, log), (log.0 % 2, three.of(name.as_bytes()).1), "{name}");
+            assert_eq!(later.of_hash(Places::hash(name.as_bytes())), (shard, log), "{name}");
         }
+        assert_eq!(later.of_hash(0), (0, LogId(0)));
     }
 }

@@ -1,0 +1,136 @@
+//! What the users of [`Groups`](super::Groups) name and are told.
+
+use crate::base::clock::{Tick, Time};
+use crate::base::server_id::ServerId;
+use crate::storage::log::Incarnation;
+
+/// A Raft group: the same on all servers that have a replica of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct GroupId {
+    /// The hash by which a server finds the log of its replica, however many logs it has.
+    pub(crate) place: u64,
+    /// Never used twice in a cluster.
+    pub(crate) number: u64,
+}
+
+impl GroupId {
+    /// The meta group. Its place is that of log 0.
+    pub(crate) const META: Self = Self { place: 0, number: 0 };
+}
+
+/// Why a replica is created, which decides whether its being empty can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Birth {
+    /// The group is new, and this server has never had a replica of it.
+    Fresh,
+    /// This server may have had a replica of the group, and lost it: the replica is in doubt.
+    Late,
+    /// The leader [adds](super::Groups::add_member) this server to a group that exists. It learns the members from the
+    /// leader, and takes no part until then.
+    Joining,
+}
+
+/// What has happened to a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    /// It leads, and has applied all entries: the stream may be changed.
+    Leads(Incarnation),
+    /// It is about to hand over: nothing new should be taken. What was decided until the end of this turn is still
+    /// committed and may be answered. `Follows` comes next.
+    Yields(Incarnation),
+    /// It has led, and does so no longer. What was not committed has an unknown outcome.
+    Follows(Incarnation),
+    /// Another server leads, or none is known to. Comes after `Follows`, and before `Leads`.
+    LeaderChanged(Incarnation),
+    /// It has been without a leader for longer than elections take. Comes once until there is a leader again.
+    QuorumLost(Incarnation),
+}
+
+impl Event {
+    /// The replica that it is about.
+    #[must_use]
+    pub(crate) fn of(self) -> Incarnation {
+        let (Self::Leads(of) | Self::Yields(of) | Self::Follows(of) | Self::LeaderChanged(of) | Self::QuorumLost(of)) =
+            self;
+        of
+    }
+}
+
+/// The part that a replica plays in Raft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It takes entries from a leader, or waits for one.
+    Follower,
+    /// It asks for votes.
+    Candidate,
+    /// It was elected.
+    Leader,
+}
+
+/// What a replica knows of its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Status {
+    /// The group.
+    pub(crate) id: GroupId,
+    /// The part of this replica.
+    pub(crate) role: Role,
+    /// The leader, if one is known.
+    pub(crate) leader: Option<ServerId>,
+    /// When this replica learned of that leader.
+    pub(crate) since: Option<Time>,
+    /// The current term.
+    pub(crate) term: u64,
+    /// Who has this replica's vote in that term.
+    pub(crate) vote: Option<ServerId>,
+    /// Its last entry.
+    pub(crate) last: u64,
+    /// The last entry that it knows to be committed.
+    pub(crate) commit: u64,
+    /// The last entry that it has applied.
+    pub(crate) applied: u64,
+    /// Whether it has a leader that it can reach; on the leader, whether it can reach a majority.
+    pub(crate) has_quorum: bool,
+    /// Whether it may have forgotten votes or entries, and has not made up for that yet.
+    pub(crate) is_in_doubt: bool,
+    /// Whether it is getting, or needs, a transfer.
+    pub(crate) is_catching_up: bool,
+    /// Whether the group sleeps.
+    pub(crate) is_asleep: bool,
+    /// All members, this server included, in the order of their ids.
+    pub(crate) members: Vec<MemberStatus>,
+}
+
+/// What a replica knows of a member of its group. Only the leader knows how far the others are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemberStatus {
+    /// The server.
+    pub(crate) id: ServerId,
+    /// Whether it votes; otherwise it is a learner.
+    pub(crate) is_voter: bool,
+    /// The last entry that it is known to have flushed.
+    pub(crate) matched: u64,
+    /// Whether it can be reached, and keeps up with the leader.
+    pub(crate) is_current: bool,
+    /// Whether the link to it is down or silent.
+    pub(crate) is_offline: bool,
+    /// When the server was last heard from.
+    pub(crate) last_heard: Option<Tick>,
+}
+
+/// Why a leader does not step down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StepDownError {
+    /// This replica does not lead.
+    NotLeader,
+    /// No other voter can be reached and is fit to lead.
+    NoSuccessor,
+}
+
+/// The links of a shard to the other servers, as far as replication needs them.
+pub(crate) trait Transport {
+    /// Sends a frame: the bytes that `write` appends. It may be lost only together with its link.
+    fn send(&mut self, to: ServerId, write: impl FnOnce(&mut Vec<u8>));
+
+    /// Bytes for a server that have not left yet.
+    fn backlog(&self, to: ServerId) -> usize;
+}
