@@ -21,6 +21,12 @@ pub(crate) struct StreamRecord<'a> {
     /// Its messages have not all come yet: if the server ends before that, it is to be deleted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_restoring: bool,
+    /// The number that a cluster has given it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) number: Option<u64>,
+    /// The revision of its assignment that `config` is of; none until its first leader has announced it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<u64>,
 }
 
 /// The same, read.
@@ -32,6 +38,8 @@ pub(crate) struct KnownStream {
     pub(crate) salt: Option<u64>,
     #[serde(default)]
     pub(crate) is_restoring: bool,
+    pub(crate) number: Option<u64>,
+    pub(crate) revision: Option<u64>,
     /// It is a channel of NATS Streaming, see [`super::channels`].
     #[serde(skip)]
     pub(crate) is_channel: bool,
@@ -55,7 +63,7 @@ pub(crate) struct KnownConsumer {
 
 impl<'a> StreamRecord<'a> {
     pub(crate) fn new(account: &'a str, created: Time, config: &'a StreamConfig) -> Self {
-        Self { account, created, config, salt: None, is_restoring: false }
+        Self { account, created, config, salt: None, is_restoring: false, number: None, revision: None }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

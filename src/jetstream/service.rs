@@ -490,6 +490,7 @@ impl JetStream {
             Call::ResetConsumer { stream, name } => home.asked_to_reset(context, asker, stream, name, headers, payload),
             Call::PauseConsumer { stream, name } => home.asked_to_pause(context, &asker, stream, name, payload),
             Call::UnpinConsumer { stream, name } => home.asked_to_unpin(context, &asker, stream, name, payload),
+            Call::StepDown { .. } => refuse(context, &asker, &errors::CLUSTER_REQUIRED),
             Call::Next { stream, name } => {
                 let (subject, reply, body) = (subject.into(), asker.reply, payload.into());
                 let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());

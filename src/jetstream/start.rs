@@ -57,7 +57,16 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
         Some(known(
             log.id,
             of,
-            KnownStream { account, created, config, salt: None, is_restoring: false, is_channel: true },
+            KnownStream {
+                account,
+                created,
+                config,
+                salt: None,
+                is_restoring: false,
+                number: None,
+                revision: None,
+                is_channel: true,
+            },
         ))
     });
     let channels = channels.collect::<Vec<_>>();

@@ -79,6 +79,11 @@ pub(crate) enum Call<'a> {
         stream: &'a str,
         name: &'a str,
     },
+    /// Another replica is to lead a stream, and with it this consumer.
+    StepDown {
+        stream: &'a str,
+        consumer: Option<&'a str>,
+    },
     /// What only a cluster can do; the type of its answer.
     OfCluster(&'static str),
 }
@@ -106,7 +111,7 @@ impl<'a> Call<'a> {
             [b"STREAM", b"PURGE", name] => Self::PurgeStream(text(name)?),
             [b"STREAM", b"MSG", b"GET", name] => Self::GetMessage(text(name)?),
             [b"STREAM", b"MSG", b"DELETE", name] => Self::DeleteMessage(text(name)?),
-            [b"STREAM", b"LEADER", b"STEPDOWN", _] => Self::OfCluster("stream_leader_stepdown_response"),
+            [b"STREAM", b"LEADER", b"STEPDOWN", name] => Self::StepDown { stream: text(name)?, consumer: None },
             [b"STREAM", b"PEER", b"REMOVE", _] => Self::OfCluster("stream_remove_peer_response"),
             [b"STREAM", b"PEER", b"EVACUATE", _] => Self::OfCluster("stream_evacuate_peer_response"),
             [b"STREAM", b"CANCEL_MOVE", _] => Self::OfCluster("stream_cancel_move_response"),
@@ -119,7 +124,9 @@ impl<'a> Call<'a> {
             [b"CONSUMER", b"DURABLE", b"CREATE", stream, name] => {
                 Self::CreateDurable { stream: text(stream)?, name: text(name)? }
             }
-            [b"CONSUMER", b"LEADER", b"STEPDOWN", _, _] => Self::OfCluster("consumer_leader_stepdown_response"),
+            [b"CONSUMER", b"LEADER", b"STEPDOWN", stream, name] => {
+                Self::StepDown { stream: text(stream)?, consumer: Some(text(name)?) }
+            }
             [b"CONSUMER", b"PEER", b"REMOVE", _, _] => Self::OfCluster("consumer_remove_peer_response"),
             [b"CONSUMER", b"PEER", b"EVACUATE", _, _] => Self::OfCluster("consumer_evacuate_peer_response"),
             [b"CONSUMER", b"CREATE", stream] => Self::CreateConsumer { stream: text(stream)?, name: None, filter: b"" },
@@ -163,6 +170,7 @@ impl<'a> Call<'a> {
             | Self::PauseConsumer { stream, .. }
             | Self::UnpinConsumer { stream, .. }
             | Self::SnapshotStream(stream)
+            | Self::StepDown { stream, .. }
             | Self::Next { stream, .. } => Some(stream),
         }
     }
@@ -199,6 +207,8 @@ impl<'a> Call<'a> {
             Self::ResetConsumer { .. } => "consumer_reset_response",
             Self::PauseConsumer { .. } => "consumer_pause_response",
             Self::UnpinConsumer { .. } => "consumer_unpin_response",
+            Self::StepDown { consumer: None, .. } => "stream_leader_stepdown_response",
+            Self::StepDown { .. } => "consumer_leader_stepdown_response",
             Self::OfCluster(answer_type) => answer_type,
             Self::SnapshotStream(_) => "stream_snapshot_response",
             Self::RestoreStream(_) => "stream_restore_response",

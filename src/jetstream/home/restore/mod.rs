@@ -35,7 +35,7 @@ impl Home {
     ) {
         let Some(account) = context.server.accounts.get(asker.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
-        let record = StreamRecord { account: &name, created, config: &config, salt: None, is_restoring: true };
+        let record = StreamRecord { is_restoring: true, ..StreamRecord::new(&name, created, &config) };
         let engine = while_restoring(&config);
         let applied =
             context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
@@ -101,7 +101,7 @@ impl Home {
             Change::LiftLimits => {
                 let StreamEntry { account_name: account, created, config, .. } = &*self.streams[&of];
                 let meta =
-                    &StreamRecord { account, created: *created, config, salt: None, is_restoring: true }.encode();
+                    &StreamRecord { is_restoring: true, ..StreamRecord::new(account, *created, config) }.encode();
                 let config = stream::Config {
                     max_messages: None,
                     max_bytes: None,
