@@ -68,11 +68,14 @@ pub(crate) fn users() -> (Config, String) {
 /// Has a server read its file again, and returns what it says of that.
 pub(crate) fn reload(server: &Server) -> String {
     const ENDS: [&str; 2] = ["Reloaded server configuration (", "Failed to reload server configuration: "];
-    let before = server.stderr().len();
+    let logged: Vec<_> = server.processes().map(|process| (process, process.stderr().len())).collect();
     server.signal(libc::SIGHUP);
-    wait_for("the reload is over", PATIENCE, || {
-        let said = server.stderr().split_off(before);
-        let is_over = said.ends_with('\n') && ENDS.iter().any(|end| said.contains(end));
-        is_over.then_some(said)
-    })
+    let said = logged.into_iter().map(|(process, before)| {
+        wait_for("the reload is over", PATIENCE, || {
+            let said = process.stderr().split_off(before);
+            let is_over = said.ends_with('\n') && ENDS.iter().any(|end| said.contains(end));
+            is_over.then_some(said)
+        })
+    });
+    said.collect()
 }

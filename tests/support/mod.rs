@@ -9,16 +9,21 @@
 //! With `LEAT_TEST_IO=epoll` Leat is started without the system calls of io_uring, as in a container with the engine's
 //! default profile.
 //!
+//! With `LEAT_TEST_REPLICAS=3` a server with JetStream is one of a cluster and its streams are [`replicated`]. Tests that
+//! are about a cluster start a [`cluster::Cluster`].
+//!
 //! Nothing here waits for a fixed time: whatever takes time is awaited by condition with [`wait_until`] or by a read
 //! with a deadline.
 
 #![allow(dead_code, unused_imports, unused_macros, reason = "each test crate uses its own part of the harness")]
 
 mod client;
+pub(crate) mod cluster;
 pub(crate) mod config;
 mod http;
 pub(crate) mod js_api;
 pub(crate) mod jwt;
+pub(crate) mod replicated;
 pub(crate) mod sandbox;
 pub(crate) mod seccomp;
 mod server;

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use super::client::{Client, PATIENCE};
 use super::http::{HttpReply, http_get};
+use super::replicated::{self, Proxy};
 use super::sandbox::Sandbox;
 use super::seccomp::Answer;
 use super::{seccomp, wait_for, wait_until};
@@ -204,12 +205,34 @@ impl ServerBuilder {
 
     /// Starts the server and waits until it accepts clients.
     pub(crate) fn start(self) -> Server {
+        let Some(replicas) = replicated::replicas().filter(|_| self.has_jetstream()) else { return self.start_alone() };
+        let mut servers = replicated::members(&self, replicas).into_iter().map(Self::start_alone);
+        let mut server = servers.next().expect("a cluster has servers");
+        server.companions = servers.collect();
+        server.proxy = Some(Proxy::start(server.addr, replicas));
+        server.open_proxy();
+        server
+    }
+
+    fn start_alone(self) -> Server {
         let dir = TempDir::new().expect("a temporary directory should be creatable");
-        let child = self.spawn(dir.path(), "-1", "-1");
-        let mut server =
-            Server { child, settings: self, dir, addr: unknown_addr(), monitor_addr: None, websocket_addr: None };
+        let mut server = Server {
+            child: self.spawn(dir.path(), "-1", "-1"),
+            settings: self,
+            dir,
+            addr: unknown_addr(),
+            monitor_addr: None,
+            websocket_addr: None,
+            companions: Vec::new(),
+            proxy: None,
+        };
         server.await_ready();
         server
+    }
+
+    fn has_jetstream(&self) -> bool {
+        let mut files = self.args.windows(2).filter(|pair| pair[0] == "-c").map(|pair| read_text(Path::new(&pair[1])));
+        self.args.iter().any(|arg| arg == "-js") || files.any(|text| text.contains("store_dir"))
     }
 
     /// Starts a server that is expected to refuse its settings, and waits for its end.
@@ -306,6 +329,9 @@ pub(crate) struct Server {
     addr: SocketAddr,
     monitor_addr: Option<SocketAddr>,
     websocket_addr: Option<SocketAddr>,
+    /// The other servers of the cluster that `LEAT_TEST_REPLICAS` asks for, and the proxy before this one.
+    companions: Vec<Server>,
+    proxy: Option<Proxy>,
 }
 
 impl Server {
@@ -331,12 +357,12 @@ impl Server {
 
     /// The address that clients connect to.
     pub(crate) fn addr(&self) -> SocketAddr {
-        self.addr
+        self.proxy.as_ref().map_or(self.addr, |proxy| proxy.addr)
     }
 
     /// The URL that client libraries connect to.
     pub(crate) fn url(&self) -> String {
-        format!("nats://{}", self.addr)
+        format!("nats://{}", self.addr())
     }
 
     /// The process id.
@@ -398,8 +424,14 @@ impl Server {
         wait_until(&format!("the log contains {text:?}"), PATIENCE, || self.stderr().contains(text));
     }
 
+    /// This server and its companions.
+    pub(super) fn processes(&self) -> impl Iterator<Item = &Server> {
+        std::iter::once(self).chain(&self.companions)
+    }
+
     /// Sends a signal to the process.
     pub(crate) fn signal(&self, signal: i32) {
+        self.companions.iter().for_each(|companion| companion.signal(signal));
         let pid = libc::pid_t::try_from(self.pid()).expect("a process id fits pid_t");
         // SAFETY: kill has no memory effects; the process is our child and not yet reaped, so the id is still its own.
         assert_eq!(unsafe { libc::kill(pid, signal) }, 0, "the server should take a signal");
@@ -407,6 +439,9 @@ impl Server {
 
     /// Waits for the process to end; none when it is still running after `limit`.
     pub(crate) fn wait_exit(&mut self, limit: Duration) -> Option<ExitStatus> {
+        for companion in &mut self.companions {
+            companion.wait_exit(limit)?;
+        }
         wait_exit(&mut self.child, limit)
     }
 
@@ -420,11 +455,13 @@ impl Server {
     /// Ends the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         kill(&mut self.child);
+        self.companions.iter_mut().for_each(Server::kill);
     }
 
     /// Kills the process and starts it again with the same settings, directory and ports.
     pub(crate) fn restart_same_port(&mut self) {
-        kill(&mut self.child);
+        self.kill();
+        self.proxy.iter().for_each(|proxy| proxy.set_open(false));
         if self.settings.announces_in_log() {
             fs::remove_file(self.dir.path().join("stderr")).expect("the log of the former run should be removable");
         }
@@ -432,6 +469,15 @@ impl Server {
         let port = self.addr.port().to_string();
         self.child = self.settings.spawn(self.dir.path(), &port, &monitor_port.to_string());
         self.await_ready();
+        self.companions.iter_mut().for_each(Server::restart_same_port);
+        self.open_proxy();
+    }
+
+    fn open_proxy(&self) {
+        if let Some(proxy) = &self.proxy {
+            replicated::await_leaders(self.processes());
+            proxy.set_open(true);
+        }
     }
 
     /// The resident memory of the process.
@@ -444,7 +490,7 @@ impl Server {
 
     /// Connects a client that has read its INFO and sent nothing.
     pub(crate) fn connect(&self) -> Client {
-        Client::connect(self.addr)
+        Client::connect(self.addr())
     }
 
     /// Connects a quiet client: neither verbose nor pedantic.
