@@ -74,7 +74,8 @@
 //! **Other servers.** Routes, gateways and leafnode connections are made on a thread of their own ([`topology`]): it
 //! listens, dials, shakes hands and gossips, and hands each finished connection to a shard with the settings that were
 //! agreed on. There the other server is a *neighbour* ([`shard::neighbours`]), a connection with the same buffers and
-//! stall gate as a client's.
+//! stall gate as a client's. Leats that replicate streams also have *links* ([`shard::peers`]), over which their
+//! services exchange frames, core to core.
 //!
 //! **Other threads.** Control, signals, monitoring, the system account and log output each have a thread. They
 //! exchange orders and plain values with the shards, and no message waits for them.
@@ -104,6 +105,7 @@
 //! |---|---|
 //! | home | the streams of one log |
 //! | neighbour | a route, gateway or leafnode connection |
+//! | peer, link | a server with which this one replicates streams; the connections that carry their frames |
 //! | sibling | another shard of this server |
 //! | card | the descriptor of a neighbour that all shards share |
 //! | abroad | remote interest |

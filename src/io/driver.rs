@@ -24,7 +24,8 @@ use crate::io::disk::store_directory::StoreDirectory;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::connection::secure::{Failure, Severity};
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Instruction};
-use crate::shard::service::Service;
+use crate::shard::peers::EstablishedLink;
+use crate::shard::service::{Roster, Service};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::shard::{Config, Next, ServerState, Shard};
@@ -61,6 +62,14 @@ pub(crate) enum Order {
     Instruct(u64, Instruction),
     /// Tell clients of the cluster.
     SetCluster(Arc<ClusterNotice>),
+    /// Take over this shard's connections of a replication link.
+    AdoptLink(Vec<Link>, Box<EstablishedLink>),
+    /// Close the replication link that has this id.
+    CloseLink(u64),
+    /// Tell the service of its peers.
+    SetRoster(Arc<Roster>),
+    /// Answered with 1 while the service hands work over to peers, else with 0.
+    CountHandovers(Sender<usize>),
     /// Close the connections to servers that have got everything; answered with the number of the others.
     LeaveNeighbours(Sender<usize>),
     /// Answer a monitoring request.
@@ -312,6 +321,12 @@ impl Driver {
             Order::AdoptNeighbour(link, established) => adopt_neighbour(shard, sockets, link, *established),
             Order::Instruct(id, instruction) => shard.instruct(sockets, id, instruction),
             Order::SetCluster(cluster) => shard.set_cluster(cluster),
+            Order::AdoptLink(connections, established) => adopt_link(shard, sockets, connections, *established),
+            Order::CloseLink(id) => shard.close_link(sockets, id),
+            Order::SetRoster(roster) => shard.set_roster(sockets, &roster),
+            Order::CountHandovers(answer) => {
+                let _ = answer.send(usize::from(shard.is_service_handing_over()));
+            }
             Order::LeaveNeighbours(answer) => {
                 let _ = answer.send(shard.leave_neighbours(sockets));
             }
@@ -329,7 +344,7 @@ impl Driver {
                 self.stop_listening()?;
                 let _ = done.send(());
             }
-            Order::AnnounceLameDuck => shard.announce_lame_duck(),
+            Order::AnnounceLameDuck => shard.announce_lame_duck(sockets),
             Order::CloseSome(count) => shard.close_some(sockets, count),
             Order::DrainInput(done) => {
                 shard.drain_input();
@@ -425,6 +440,21 @@ fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Link, establi
         Ok(()) => drop(shard.adopt_neighbour(sockets, established)),
         Err(error) => tracing::error!("Error watching a connection to {peer}: {error}"),
     }
+}
+
+fn adopt_link(shard: &mut Shard, sockets: &mut Sockets, connections: Vec<Link>, established: EstablishedLink) {
+    for (slot, connection) in shard.next_link_slots().zip(connections) {
+        if let Some(stream) = connection.stream()
+            && let Ok(peer) = stream.peer_addr()
+        {
+            prepare(stream, peer);
+        }
+        // The first read of an empty slot fails, which closes the link.
+        if let Err(error) = sockets.insert(slot, connection) {
+            tracing::error!("Error watching a replication link: {error}");
+        }
+    }
+    shard.adopt_link(sockets, established);
 }
 
 /// Sets up the socket of a new connection.

@@ -224,6 +224,11 @@ impl Server {
         self.order_all(|| Order::AnnounceLameDuck);
     }
 
+    /// Waits until services have handed their work over to other servers, for at most `time`.
+    pub(crate) fn await_handover(&self, time: Duration) {
+        self.repeat_order(Order::CountHandovers, Instant::now() + time, || true);
+    }
+
     /// Closes up to `count` connections of the shard that has most.
     pub(crate) fn close_some(&self, count: usize) {
         let shard = self.shared.fullest_shard();

@@ -23,6 +23,8 @@ pub(crate) struct World {
     /// What the calendar is ahead of `time`.
     pub(super) ahead: Time,
     pub(super) sockets: Vec<Socket>,
+    /// Those of replication links.
+    links: Vec<Socket>,
     pub(super) undecided: Vec<(ConnSlot, u64, Check)>,
     pub(super) requests: Vec<(LogId, RequestId)>,
     pub(super) answers: Vec<Answer>,
@@ -45,6 +47,7 @@ impl World {
             time: 0,
             ahead: EPOCH,
             sockets: Vec::new(),
+            links: Vec::new(),
             undecided: Vec::new(),
             requests: Vec::new(),
             answers: Vec::new(),
@@ -54,7 +57,8 @@ impl World {
 
     /// Puts a new socket into a slot.
     pub(crate) fn open(&mut self, slot: ConnSlot) {
-        self.sockets.resize_with(self.sockets.len().max(slot.0 as usize + 1), Socket::default);
+        let sockets = self.table(slot);
+        sockets.resize_with(sockets.len().max(slot.number() + 1), Socket::default);
         *self.socket(slot) = Socket::default();
     }
 
@@ -65,7 +69,11 @@ impl World {
     }
 
     pub(crate) fn socket(&mut self, slot: ConnSlot) -> &mut Socket {
-        &mut self.sockets[slot.0 as usize]
+        &mut self.table(slot)[slot.number()]
+    }
+
+    fn table(&mut self, slot: ConnSlot) -> &mut Vec<Socket> {
+        if slot.is_of_link() { &mut self.links } else { &mut self.sockets }
     }
 }
 

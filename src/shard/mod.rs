@@ -21,7 +21,8 @@
 //! 2. What other shards have sent: first their interest, then their messages, oldest batch first.
 //! 3. Each connection that has something to read: receive, look at the rings again (next section), then parse and
 //!    execute. A read is bounded, and so is the number of reads in a turn, so that a turn stays short.
-//! 4. If a service lives in the shard: it gets what has come for it, and what it wants is done ([`service`]).
+//! 4. If a service lives in the shard: it gets the frames of [`peers`] and what else has come for it, and what it wants
+//!    is done ([`service`]).
 //! 5. The end of the turn: changed interest to all shards, message batches to all shards, doorbells to those that
 //!    sleep, and only then writes to sockets, one for each connection that has output.
 //!
@@ -63,6 +64,7 @@ mod ledger;
 pub mod links;
 pub mod memory;
 pub mod neighbours;
+pub(crate) mod peers;
 mod reload;
 pub(crate) mod routing;
 pub(crate) mod rules;
@@ -94,6 +96,7 @@ use self::neighbours::Neighbours;
 use self::neighbours::delivery::PENDING_FACTOR;
 use self::neighbours::handover::ClusterNotice;
 use self::neighbours::replies::Directory;
+use self::peers::Peers;
 use self::routing::account::Account;
 use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
@@ -346,6 +349,8 @@ pub struct Shard {
     neighbours: Neighbours,
     /// What clients are told of those.
     cluster: Arc<ClusterNotice>,
+    /// Replication links.
+    peers: Peers,
     local: Local,
     admission: Admission,
     /// Connections that may have something to read or room to write.
@@ -425,6 +430,7 @@ impl Shard {
             siblings,
             accounts,
             neighbours: Neighbours::default(),
+            peers: Peers::default(),
             admission: Admission::default(),
             cluster: Arc::default(),
             local,

@@ -19,6 +19,23 @@ impl ConnSlot {
     pub(crate) const SERVICE_PUBLICATION: Self = Self(u32::MAX - 2);
     /// A service as the sender of a [request](super::service::Purpose::Request).
     pub(crate) const SERVICE_REQUEST: Self = Self(u32::MAX - 3);
+    /// Marks the connections of [replication links](super::peers), which are numbered apart from the others.
+    const LINK: u32 = 1 << 31;
+
+    pub(crate) fn of_link(number: u32) -> Self {
+        Self(Self::LINK | number)
+    }
+
+    #[inline]
+    pub(crate) fn is_of_link(self) -> bool {
+        self.0 & Self::LINK != 0
+    }
+
+    /// Its number among the slots of its kind.
+    #[inline]
+    pub(crate) fn number(self) -> usize {
+        (self.0 & !Self::LINK) as usize
+    }
 }
 
 /// Place of a subscription in its shard.

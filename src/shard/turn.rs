@@ -51,7 +51,11 @@ impl Shard {
         self.now = io.now();
         self.local.now = self.now;
         for slot in woken.drain(..) {
-            self.make_ready(slot);
+            if slot.is_of_link() {
+                self.peers.wake(slot);
+            } else {
+                self.make_ready(slot);
+            }
         }
         let had_work = !self.ready.is_empty();
         self.begin_service_turn(io);
@@ -66,6 +70,9 @@ impl Shard {
             self.serve(io, slot, reads);
         }
         self.serving = serving;
+        if !self.peers.is_empty() {
+            self.read_links(io);
+        }
         let served = self.run_service(io);
         self.finish(io);
         let worked = had_work || looked || served;
@@ -73,7 +80,7 @@ impl Shard {
             self.busy_at = self.now;
             self.is_trimmed = false;
         }
-        if !self.ready.is_empty() || self.siblings.has_input() || self.service_goes_on() {
+        if !self.ready.is_empty() || self.siblings.has_input() || self.service_goes_on() || self.links_go_on() {
             return Next::Again;
         }
         Next::Sleep { deadline: self.next_deadline(), worked }
@@ -89,17 +96,24 @@ impl Shard {
             // A sibling that sleeps must hear of whatever found room just now: it was not there when this turn rang.
             let moved = !broken(Rule::SilentRecheck) && self.siblings.ring(io);
             let may_speak = !self.must_keep_silent() && !self.local.dirty.is_empty();
-            if moved || may_speak || !self.ready.is_empty() {
+            if moved || may_speak || !self.ready.is_empty() || self.links_go_on() {
                 return true;
             }
         }
         self.siblings.has_input()
     }
 
+    fn links_go_on(&self) -> bool {
+        self.peers.has_work() && !self.siblings.is_spilled()
+    }
+
     fn next_deadline(&self) -> Option<u64> {
         let trim = self.keeps_buffers().then_some(self.busy_at + TRIM_AFTER);
         let admission = self.admission.deadline();
-        [self.timers.next(), trim, admission, self.service_due_at(), self.replies_due_at()].into_iter().flatten().min()
+        [self.timers.next(), trim, admission, self.service_due_at(), self.replies_due_at(), self.peers.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Whether there may be buffers for reuse. Timers write too, without making the shard busy.
@@ -171,6 +185,9 @@ impl Shard {
         }
         self.settle(io);
         self.siblings.ring(io);
+        if !self.peers.is_empty() && !self.siblings.is_spilled() {
+            self.write_links(io);
+        }
         self.flush_dirty(io);
         self.keep_to_budget(io);
         // Writing found connections that are broken or slow, or have caught up: other shards hear of it at once.

@@ -9,6 +9,8 @@ use crate::config::access::permissions::{self, Direction, SubjectRule, SubjectRu
 
 /// The protocol with accounts. The next one would announce message tracing.
 const PROTOCOL: i32 = 2;
+/// See [`Replication::version`].
+const REPLICATION_VERSION: u32 = 1;
 /// The `gateway_cmd` of an INFO that tells of another cluster.
 pub(super) const GATEWAY_GOSSIP: u8 = 1;
 
@@ -32,6 +34,10 @@ pub(super) struct Info {
     pub(super) jetstream: bool,
     /// It has streams of its own. Only Leat says so.
     pub(super) has_streams: bool,
+    /// It can replicate them. Only Leat says so, and only on routes.
+    pub(super) replication: Option<Replication>,
+    /// The connection is no route, but part of a replication link.
+    pub(super) link: Option<LinkRequest>,
     /// The cluster id of its NATS Streaming. Only Leat says so.
     pub(super) streaming_id: String,
     /// The domain of its streams.
@@ -77,6 +83,26 @@ pub(super) struct Info {
     pub(super) connect_info: bool,
     pub(super) remote_account: String,
     pub(super) acc_is_sys: bool,
+}
+
+/// What a server needs to know of another to replicate streams with it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Replication {
+    /// Of links and their frames. Only servers of the same version replicate.
+    pub(super) version: u32,
+    pub(super) shards: u16,
+    /// Its configuration has `server_name`, and the name of the cluster.
+    pub(super) has_server_name: bool,
+    pub(super) has_cluster_name: bool,
+}
+
+/// The place of a connection in a replication link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LinkRequest {
+    /// The same for all connections of one link.
+    pub(super) attempt: u64,
+    pub(super) number: usize,
 }
 
 /// Permissions of one direction, as INFO has them.
@@ -134,6 +160,11 @@ impl Info {
         }
     }
 
+    /// The same on routes, the only connections over which streams are replicated.
+    pub(super) fn on_routes(settings: &Settings) -> Self {
+        Self { replication: Replication::of(settings), ..Self::of(settings) }
+    }
+
     /// Gossip of a cluster.
     pub(super) fn of_gateway(server_id: String, name: &str, gateway_urls: Vec<String>) -> Self {
         Self { server_id, gateway: name.to_owned(), gateway_urls, gateway_cmd: GATEWAY_GOSSIP, ..Self::default() }
@@ -147,6 +178,18 @@ impl Info {
 
     pub(super) fn line(&self) -> Vec<u8> {
         line("INFO", self)
+    }
+}
+
+impl Replication {
+    /// `None` without JetStream.
+    pub(super) fn of(Settings { info, options, .. }: &Settings) -> Option<Self> {
+        info.jetstream.then(|| Self {
+            version: REPLICATION_VERSION,
+            shards: u16::try_from(options.cores.len()).unwrap_or(u16::MAX),
+            has_server_name: info.server_name != info.server_id,
+            has_cluster_name: options.cluster_name().is_some(),
+        })
     }
 }
 

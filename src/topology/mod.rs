@@ -1,4 +1,5 @@
-//! Which other servers this one is connected to: routes, gateways and leafnodes, until they carry messages.
+//! Which other servers this one is connected to: routes, gateways, leafnodes and replication links, until they
+//! carry messages.
 //!
 //! One thread listens, dials, shakes hands and gossips. It hands each connection to a shard together with the
 //! [link settings](crate::shard::neighbours::handover) that were agreed on, and hears from there what else the other
@@ -66,6 +67,9 @@ impl Topology {
         gateways::announce(&settings, &overview);
         services::announce(&settings);
         shards.tell_clients(overview.notice());
+        if overview.roster.is_routed {
+            shards.tell_services(&overview.roster);
+        }
         let (settings, overview) = (watch::Sender::new(Arc::new(settings)), watch::Sender::new(overview));
         Self { shards, settings, overview, listeners, running: None }
     }

@@ -9,10 +9,13 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::overview::Overview;
 use super::settings::Settings;
 use super::transport::Finished;
+use crate::base::server_id::ServerId;
 use crate::io::driver::Order;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
+use crate::shard::peers::EstablishedLink;
+use crate::shard::service::Roster;
 
 /// Events of one connection that wait for this thread. The shard closes a connection that has more.
 const EVENTS_QUEUED: usize = 4096;
@@ -112,6 +115,31 @@ impl Node {
         self.shards.order(connection.shard, Order::Instruct(connection.id, instruction));
     }
 
+    /// Hands connection `n` of a replication link to shard `n`, modulo their number. Gives the way by which the first
+    /// shard on which the link ends says why.
+    pub(super) fn adopt_link(
+        &self,
+        id: u64,
+        peer: ServerId,
+        connections: Vec<Finished>,
+    ) -> mpsc::Receiver<&'static str> {
+        let mut shares: Vec<_> = self.shards.orders.iter().map(|_| (Vec::new(), Vec::new())).collect();
+        for (number, Finished { link, unread, .. }) in connections.into_iter().enumerate() {
+            shares[number % self.shards.orders.len()].extend([(link, unread)]);
+        }
+        let (ended, reasons) = mpsc::channel(1);
+        for (shard, (sockets, unread)) in shares.into_iter().enumerate() {
+            let established = EstablishedLink { id, peer, unread, ended: ended.clone() };
+            self.shards.order(shard, Order::AdoptLink(sockets, Box::new(established)));
+        }
+        reasons
+    }
+
+    /// Has all shards close a replication link.
+    pub(super) fn close_link(&self, id: u64) {
+        (0..self.shards.orders.len()).for_each(|shard| self.shards.order(shard, Order::CloseLink(id)));
+    }
+
     /// Decides a login that takes long, such as one with a password hash, on another thread. `None` if that is ending.
     pub(super) async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let turn = self.computations.clone().acquire_owned().await.ok()?;
@@ -127,6 +155,11 @@ impl Shards {
     pub(super) fn tell_clients(&self, notice: ClusterNotice) {
         let notice = Arc::new(notice);
         (0..self.orders.len()).for_each(|shard| self.order(shard, Order::SetCluster(notice.clone())));
+    }
+
+    pub(super) fn tell_services(&self, roster: &Roster) {
+        let roster = Arc::new(roster.clone());
+        (0..self.orders.len()).for_each(|shard| self.order(shard, Order::SetRoster(roster.clone())));
     }
 
     pub(super) fn order(&self, shard: usize, order: Order) {
@@ -145,6 +178,9 @@ pub(super) fn update(overview: &watch::Sender<Overview>, shards: &Shards, change
         let notice = overview.notice();
         if notice != before.notice() {
             shards.tell_clients(notice);
+        }
+        if overview.roster != before.roster {
+            shards.tell_services(&overview.roster);
         }
         *overview != before
     });

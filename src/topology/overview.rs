@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::listen::{Listener, Listeners, reachable};
 use super::settings::Settings;
 use crate::shard::neighbours::handover::ClusterNotice;
+use crate::shard::service::Roster;
 
 /// This server's place among the others. URLs are `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub(crate) struct Overview {
     /// Why configured routes and gateways are refused for a service that this server has too, by what is dialled. The
     /// server is not ready while there are any.
     pub(crate) conflicts: BTreeMap<String, String>,
+    /// What services are told of those that replicate with this server.
+    pub(super) roster: Roster,
     pub(crate) is_lame_duck: bool,
     /// Clients may know of other servers. They keep those if they are told an empty list.
     pub(super) has_had_members: bool,
@@ -70,6 +73,11 @@ impl Overview {
             overview.own.leafnode = reachable(link.advertise.as_deref(), link.host(), port).into_iter().next();
         }
         overview.follow(settings);
+        if let Some(cluster) = options.routing() {
+            let (cluster_name, all_routes_answered) =
+                (overview.cluster_name.clone().unwrap_or_default(), cluster.routes.is_empty());
+            overview.roster = Roster { cluster_name, is_routed: true, all_routes_answered, peers: Vec::new() };
+        }
         overview
     }
 

@@ -1,4 +1,7 @@
-//! JetStream and NATS Streaming among several servers. Neither is replicated, so a request must reach only one of each.
+//! JetStream and NATS Streaming among several servers: who replicates with whom, and who is refused.
+//!
+//! The Leats of one cluster that have JetStream of the same domain form one system. Any other two servers with the same
+//! service would both answer a request, so they are not connected.
 
 use std::io;
 
@@ -7,6 +10,7 @@ use super::greeting::Failure;
 use super::node::Node;
 use super::settings::Settings;
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
+use crate::config::values::SHARDS_MAX;
 
 /// Requests to JetStream that name no domain.
 const JETSTREAM_API: &str = "$JS.API.>";
@@ -25,7 +29,12 @@ pub(super) fn announce(settings: &Settings) {
     }
     if info.jetstream {
         let domain = info.domain.as_ref().map(|domain| format!(" (domain {domain:?})")).unwrap_or_default();
-        tracing::info!("JetStream{domain} serves the clients of all servers from this one; streams are not replicated");
+        let replicas = if options.routing().is_some() {
+            "together with the other Leats of this cluster that have it"
+        } else {
+            "from this one; streams are not replicated over gateways"
+        };
+        tracing::info!("JetStream{domain} serves the clients of all servers {replicas}");
     }
     if let Some(streaming) = &options.streaming {
         let id = &streaming.cluster_id;
@@ -46,7 +55,7 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
         "" => tracing::info!("JetStream is served by {name:?}"),
         domain => tracing::info!("JetStream of domain {domain:?} is served by {name:?}"),
     }
-    if let Some(other) = others.find(|other| both_answer(other, joined))
+    if let Some(other) = others.find(|other| both_answer(other, joined) && !replicate(other, joined))
         && !stores(own)
     {
         tracing::warn!(
@@ -60,9 +69,10 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
 /// Refuses a server whose services could not be told from those of this one, or of another member of its cluster.
 pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
     let both = format!("Servers {:?} and {:?} {BOTH_HAVE}", own.server_name, theirs.server_name);
-    let text = if both_answer(own, theirs) && own.domain == theirs.domain {
+    let obstacle = obstacle(own, theirs).filter(|_| both_answer(own, theirs) && own.domain == theirs.domain);
+    let text = if let Some(obstacle) = obstacle {
         format!(
-            "{both} JetStream, and streams are not replicated: switch it off on one, or give each its own domain with \
+            "{both} JetStream, and {obstacle}; to keep them apart, switch it off on one, or give each its own domain with \
              jetstream {{ domain: ... }}"
         )
     } else if !own.streaming_id.is_empty() && own.streaming_id == theirs.streaming_id {
@@ -71,6 +81,33 @@ pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::violation(text))
+}
+
+/// Whether these two form one JetStream.
+pub(super) fn replicate(one: &Info, other: &Info) -> bool {
+    one.domain == other.domain && obstacle(one, other).is_none()
+}
+
+/// Why two servers with JetStream of one domain cannot replicate, if they cannot.
+fn obstacle(one: &Info, other: &Info) -> Option<&'static str> {
+    if !one.gateway.is_empty() || !other.gateway.is_empty() {
+        return Some("streams are not replicated over gateways");
+    }
+    match one.replication.zip(other.replication) {
+        None if one.jetstream || other.jetstream => Some("streams are not replicated between Leat and nats-server"),
+        Some((one, other))
+            if one.version == other.version && usize::from(one.shards.max(other.shards)) <= SHARDS_MAX =>
+        {
+            if !one.has_server_name || !other.has_server_name {
+                Some("a jetstream cluster requires `server_name` to be set on each")
+            } else if !one.has_cluster_name || !other.has_cluster_name {
+                Some("a jetstream cluster requires `cluster.name` to be set on each")
+            } else {
+                None
+            }
+        }
+        _ => Some("streams are not replicated between their versions of Leat"),
+    }
 }
 
 /// Makes this server not ready if the handshake with the configured `peer` has failed, on either side, because of a
@@ -96,9 +133,10 @@ pub(super) fn may_be_partitioned(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
 }
 
-/// What does not pass between these two: each answers the requests of its own clients that name no domain.
+/// What does not pass between two servers of different domains: each answers the requests of its own clients that name
+/// none.
 pub(super) fn kept_apart(own: &Info, theirs: &Info) -> Option<SubjectRules> {
-    denied((stores(own) && stores(theirs)).then(|| JETSTREAM_API.to_owned()))
+    denied((stores(own) && stores(theirs) && !replicate(own, theirs)).then(|| JETSTREAM_API.to_owned()))
 }
 
 /// The subjects on which the services of this server take requests, where no other server's should.

@@ -5,11 +5,13 @@
 //! [`headers`] finds fields in a block of headers, [`errors`] has the texts that clients compare.
 //!
 //! [`cluster`] is the protocol between servers. Both may travel inside [`tls`] and [`websocket`] frames; [`s2`]
-//! compresses links between servers, and snapshots. [`jwt`] reads the signed tokens of operators, accounts and users.
+//! compresses links between servers, and snapshots. Replication links carry [`frames`]. [`jwt`] reads the signed tokens
+//! of operators, accounts and users.
 
 pub(crate) mod cluster;
 pub(crate) mod connect;
 pub(crate) mod errors;
+pub(crate) mod frames;
 pub(crate) mod headers;
 pub mod info;
 mod json;

@@ -1,4 +1,4 @@
-//! A server that cannot join those in its configuration, because each has its own JetStream, is not ready and says why.
+//! A server that cannot join those in its configuration, because their JetStream cannot be one, is not ready and says why.
 
 use crate::gateways::gateway;
 use crate::nodes::Kind::Leat;
@@ -12,7 +12,7 @@ fn await_health(site: &Site, status: u16) {
 }
 
 #[test]
-fn replicas_that_refuse_each_other_are_alive_but_not_ready() {
+fn unnamed_replicas_that_refuse_each_other_are_alive_but_not_ready() {
     let ports = [(); 3].map(|()| free_port());
     let text = cluster("no_advertise: true", &ports) + JETSTREAM;
     let sites = [0, 1, 2].map(|number| Site::start_at(Leat(1 + number % 2), ports[number], &text));
@@ -20,7 +20,7 @@ fn replicas_that_refuse_each_other_are_alive_but_not_ready() {
         await_health(site, 503);
         let readiness = site.server.get("/healthz?js-server-only=true");
         assert_eq!(readiness.status, 503);
-        assert!(readiness.body.contains("both have JetStream, and streams are not replicated"), "{}", readiness.body);
+        assert!(readiness.body.contains("requires `server_name` to be set"), "{}", readiness.body);
         assert_eq!(site.server.get("/healthz?js-enabled-only=true").status, 200);
         site.server.await_stderr("Not ready while 127.0.0.1:");
     }

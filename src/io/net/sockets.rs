@@ -118,6 +118,33 @@ struct Socket {
     read_on: bool,
 }
 
+/// Sockets by slot: those of connections, and those of replication links.
+#[derive(Debug, Default)]
+struct SocketTable([Vec<Option<Socket>>; 2]);
+
+impl SocketTable {
+    #[inline]
+    fn get(&self, slot: ConnSlot) -> Option<&Option<Socket>> {
+        self.0[usize::from(slot.is_of_link())].get(slot.number())
+    }
+
+    #[inline]
+    fn get_mut(&mut self, slot: ConnSlot) -> Option<&mut Option<Socket>> {
+        self.0[usize::from(slot.is_of_link())].get_mut(slot.number())
+    }
+
+    fn put(&mut self, slot: ConnSlot, socket: Socket) {
+        let sockets = &mut self.0[usize::from(slot.is_of_link())];
+        sockets.resize_with(sockets.len().max(slot.number() + 1), || None);
+        sockets[slot.number()] = Some(socket);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (ConnSlot, &Option<Socket>)> {
+        let [connections, links] = &self.0;
+        (0..).map(ConnSlot).zip(connections).chain((0..).map(ConnSlot::of_link).zip(links))
+    }
+}
+
 /// What a look at the poller has found beside connections: listeners that may have connections, a bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Found(u32);
@@ -135,7 +162,7 @@ pub(crate) struct ListenerNumber(u8);
 
 /// Sockets by slot, their readiness, the clock, and the doorbells of all shards.
 pub(crate) struct Sockets {
-    slots: Vec<Option<Socket>>,
+    slots: SocketTable,
     generation: u32,
     /// Of the logs of the shard's service, if it has one.
     files: Option<Files>,
@@ -183,7 +210,7 @@ impl Sockets {
         let mut poller = Poller::new(io)?;
         poller.watch(bells[usize::from(shard)].descriptor(), BELL)?;
         Ok(Self {
-            slots: Vec::new(),
+            slots: SocketTable::default(),
             generation: 0,
             files: None,
             answers: Vec::new(),
@@ -236,11 +263,7 @@ impl Sockets {
 
     /// Puts an accepted connection, in non-blocking mode, into `slot`.
     pub(crate) fn insert(&mut self, slot: ConnSlot, link: Link) -> io::Result<()> {
-        let at = slot.0 as usize;
-        if self.slots.len() <= at {
-            self.slots.resize_with(at + 1, || None);
-        }
-        debug_assert!(self.slots[at].is_none(), "a slot is closed before it is used again");
+        debug_assert!(self.slots.get(slot).is_none_or(Option::is_none), "a slot is closed before it is used again");
         if !matches!(link, Link::Plain(_) | Link::Greeting(..)) {
             // Its layers may hold input of which the socket knows nothing.
             self.yielded.push(slot);
@@ -253,7 +276,7 @@ impl Sockets {
         if let Some(stream) = link.stream() {
             self.poller.watch(stream.as_raw_fd(), token(slot, generation))?;
         }
-        self.slots[slot.0 as usize] = Some(Socket { link, generation, read_on: false });
+        self.slots.put(slot, Socket { link, generation, read_on: false });
         Ok(())
     }
 
@@ -265,7 +288,7 @@ impl Sockets {
     /// Hands the socket of a connection that has been greeted, or is to be greeted later, over for its handshake.
     pub(crate) fn hand_over(&mut self, slot: ConnSlot) -> io::Result<()> {
         let generation = self.next_generation();
-        let (Some(handshakes), Some(socket)) = (&self.handshakes, self.slots.get_mut(slot.0 as usize)) else {
+        let (Some(handshakes), Some(socket)) = (&self.handshakes, self.slots.get_mut(slot)) else {
             return Err(io::ErrorKind::NotConnected.into());
         };
         // The new generation makes what the poller has told of the old watch nobody's.
@@ -285,7 +308,7 @@ impl Sockets {
 
     /// Whether the connection that was handed over under these names still waits for its handshake.
     pub(crate) fn is_away(&self, slot: ConnSlot, generation: u32) -> bool {
-        let socket = self.slots.get(slot.0 as usize).and_then(Option::as_ref);
+        let socket = self.slots.get(slot).and_then(Option::as_ref);
         socket.is_some_and(|socket| socket.generation == generation && matches!(socket.link, Link::Away(_)))
     }
 
@@ -326,7 +349,7 @@ impl Sockets {
                 }
                 Token(bits) => {
                     let (slot, generation) = (ConnSlot(bits as u32), (bits >> 32) as u32);
-                    let socket = self.slots.get_mut(slot.0 as usize).and_then(Option::as_mut);
+                    let socket = self.slots.get_mut(slot).and_then(Option::as_mut);
                     let Some(socket) = socket.filter(|socket| socket.generation == generation) else { continue };
                     let Some(stream) = socket.link.stream() else { continue };
                     socket.read_on |= event.read_on;
@@ -349,7 +372,7 @@ impl Io for Sockets {
 
     fn recv(&mut self, slot: ConnSlot, buf: &mut [u8]) -> Recv {
         let Self { slots, scratch, .. } = self;
-        let Some(Socket { link, read_on, .. }) = slots.get_mut(slot.0 as usize).and_then(Option::as_mut) else {
+        let Some(Socket { link, read_on, .. }) = slots.get_mut(slot).and_then(Option::as_mut) else {
             return Recv::Failed;
         };
         link.recv(*read_on, buf, scratch)
@@ -357,7 +380,7 @@ impl Io for Sockets {
 
     fn send(&mut self, slot: ConnSlot, bufs: &[IoSlice<'_>]) -> Sent {
         let Self { slots, scratch, yielded, .. } = self;
-        let Some(Socket { link, .. }) = slots.get_mut(slot.0 as usize).and_then(Option::as_mut) else {
+        let Some(Socket { link, .. }) = slots.get_mut(slot).and_then(Option::as_mut) else {
             return Sent::Failed;
         };
         match link {
@@ -384,13 +407,13 @@ impl Io for Sockets {
     }
 
     fn farewell(&mut self, slot: ConnSlot, reason: CloseReason) {
-        if let Some(Some(socket)) = self.slots.get_mut(slot.0 as usize) {
+        if let Some(Some(socket)) = self.slots.get_mut(slot) {
             socket.link.farewell(reason, &mut self.scratch);
         }
     }
 
     fn close(&mut self, slot: ConnSlot) {
-        if let Some(mut socket) = self.slots.get_mut(slot.0 as usize).and_then(Option::take) {
+        if let Some(mut socket) = self.slots.get_mut(slot).and_then(Option::take) {
             socket.link.close();
             // Without this an io_uring would keep the socket open. If it fails the kernel ends the watch with the
             // poller.
@@ -403,7 +426,7 @@ impl Io for Sockets {
     }
 
     fn measured(&mut self, slot: ConnSlot, rtt: Duration) -> Option<&'static str> {
-        match &mut self.slots.get_mut(slot.0 as usize)?.as_mut()?.link {
+        match &mut self.slots.get_mut(slot)?.as_mut()?.link {
             Link::Compressed(layer) => Some(layer.measured(rtt)),
             _ => None,
         }
@@ -418,7 +441,7 @@ impl Io for Sockets {
     }
 
     fn has_ended(&mut self, slot: ConnSlot) -> bool {
-        let socket = self.slots.get(slot.0 as usize).and_then(Option::as_ref);
+        let socket = self.slots.get(slot).and_then(Option::as_ref);
         socket.and_then(|socket| socket.link.stream()).is_none_or(has_ended)
     }
 
@@ -471,10 +494,10 @@ impl Drop for Sockets {
     /// An io_uring keeps open what it polls until the kernel has torn it down, milliseconds after the end of the
     /// process. Clients are to notice at once.
     fn drop(&mut self) {
-        for (slot, socket) in self.slots.iter().enumerate() {
+        for (slot, socket) in self.slots.iter() {
             if let Some(socket) = socket
                 && let Some(stream) = socket.link.stream()
-                && self.poller.forget(stream.as_raw_fd(), token(ConnSlot(slot as u32), socket.generation)).is_err()
+                && self.poller.forget(stream.as_raw_fd(), token(slot, socket.generation)).is_err()
             {
                 return;
             }

@@ -3,8 +3,8 @@
 use smallvec::SmallVec;
 
 use crate::base::clock::Time;
+use crate::base::server_id::name_hash;
 use crate::base::subject::tokens;
-use crate::shard::neighbours::replies::name_hash;
 
 /// Begins the subjects of requests.
 pub(crate) const API: &[u8] = b"$JS.API.";

@@ -13,12 +13,15 @@ use crate::server::Server;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Shortest pause: with many clients several are closed at once.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
+/// Longest wait for other servers to take over the streams that this one leads.
+const HANDOVER_TIME: Duration = Duration::from_secs(2);
 
 /// Returns when all clients are gone, the time is up, or SIGINT came.
 pub(crate) fn run(server: &Server, options: &Options, events: &Receiver<ControlEvent>, logging: &Logging) {
     tracing::info!("Entering lame duck mode, stop accepting new clients");
     server.stop_listening();
     server.announce_lame_duck();
+    server.await_handover(HANDOVER_TIME);
     if server.shared().connections() == 0 {
         return;
     }

@@ -351,8 +351,9 @@ impl Shard {
         self.read_buffer = buffer;
     }
 
-    /// Tells all clients that understand it that the server is about to close.
-    pub(crate) fn announce_lame_duck(&mut self) {
+    /// Tells all clients that understand it that the server is about to close, and the service.
+    pub(crate) fn announce_lame_duck<I: Io>(&mut self, io: &mut I) {
+        self.call_service(io, |service, now, out| service.enter_lame_duck(now, out));
         self.inform_clients();
     }
 

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::filter::Filter;
 use super::handover::{LinkSettings, Role};
-use super::replies::{NameHash, name_hash};
+use super::replies::NameHash;
+use crate::base::server_id::name_hash;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 

@@ -13,15 +13,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
-use sha2::{Digest as _, Sha256};
 
 use super::card::{Card, Holder, Passage, Side, Stake};
 use super::handover::{Role, RouteAccounts};
 use crate::auth::AccountNo;
+use crate::base::server_id::name_hash;
 use crate::base::subject::{self, Index};
 use crate::shard::Shard;
 use crate::shard::io::Io;
-use crate::shard::routing::crossing::digit;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
@@ -38,12 +37,6 @@ const YOUNG_MAX: usize = 256 << 10;
 
 /// Names a cluster or a server in a prefix.
 pub(crate) type NameHash = [u8; HASH_BYTES];
-
-/// A name as `N` letters and digits, the same on all servers.
-pub(crate) fn name_hash<const N: usize>(name: &str) -> [u8; N] {
-    let digest = Sha256::digest(name.as_bytes());
-    std::array::from_fn(|at| digit(digest[at].into()))
-}
 
 /// The prefix, which is empty if there is none, and the rest.
 #[inline]

@@ -16,7 +16,7 @@ use super::intake::{ServiceInput, Waiting};
 use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::signals::Signal;
-use super::{Due, Letter, Outbox, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES};
+use super::{Due, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard::Shard;
@@ -25,6 +25,7 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::card::Passage;
+use crate::shard::peers::Peers;
 use crate::shard::reload::know_account;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
 use crate::shard::routing::deliver::Publisher;
@@ -80,14 +81,22 @@ impl Hosted {
         self.is_due = true;
     }
 
+    /// Tells it something at once, unless it is being stopped.
+    pub(crate) fn call(&mut self, call: impl FnOnce(&mut dyn Service, &Clock, &mut Outbox)) {
+        if !self.is_stopping {
+            call(&mut *self.service, &self.clock, &mut self.outbox);
+            self.is_due = true;
+        }
+    }
+
     fn read_clocks<I: Io>(&mut self, io: &mut I) {
         let now = Tick::from_nanos(io.now());
         self.clock.set(now, io.calendar());
     }
 
-    fn turn(&mut self, may_deliver: bool, pace_bytes: usize, interest: &mut Listeners<'_>) {
+    fn turn(&mut self, may_deliver: bool, pace_bytes: usize, interest: &mut Listeners<'_>, peers: &mut Peers) {
         let turn_bytes = pace_bytes.clamp(TURN_BYTES / 64, TURN_BYTES);
-        let around = &mut Surroundings { may_deliver, turn_bytes, interest, backlogs: &[] };
+        let around = &mut Surroundings { may_deliver, turn_bytes, interest, backlogs: peers.backlogs() };
         let Due { again, deadline } = self.service.turn(&self.clock, around, &mut self.outbox);
         (self.is_due, self.deadline, self.wants_room) = (again, deadline, !may_deliver);
     }
@@ -152,6 +161,45 @@ impl Shard {
     #[must_use]
     pub(crate) fn has_service(&self) -> bool {
         self.service.is_some()
+    }
+
+    /// Tells the service something that does not come through the intake, behind what waits there.
+    pub(crate) fn call_service<I: Io>(&mut self, io: &mut I, call: impl FnOnce(&mut dyn Service, &Clock, &mut Outbox)) {
+        self.attend_service(io);
+        if let Some(hosted) = &mut self.service {
+            hosted.read_clocks(io);
+            hosted.call(call);
+        }
+        self.carry_out_calls(io);
+    }
+
+    /// Does what the service wants after [`Hosted::call`]. Nothing leaves before the end of the turn.
+    pub(crate) fn carry_out_calls<I: Io>(&mut self, io: &mut I) {
+        let Some(mut hosted) = self.service.take() else { return };
+        let withheld = std::mem::replace(&mut self.withholds, true);
+        self.carry_out(io, &mut hosted);
+        self.withholds = withheld;
+        self.service = Some(hosted);
+    }
+
+    /// The service is to have a turn.
+    pub(crate) fn wake_service(&mut self) {
+        if let Some(hosted) = &mut self.service {
+            hosted.is_due = true;
+        }
+    }
+
+    pub(crate) fn set_roster<I: Io>(&mut self, io: &mut I, roster: &Roster) {
+        self.call_service(io, |service, now, out| service.roster_changed(now, roster, out));
+    }
+
+    /// See [`Service::is_handing_over`].
+    pub(crate) fn is_service_handing_over(&self) -> bool {
+        self.service.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())
+    }
+
+    pub(crate) fn is_service_stopping(&self) -> bool {
+        self.service.as_ref().is_some_and(|hosted| hosted.is_stopping)
     }
 
     /// Lets the service tell waiting clients that the server shuts down.
@@ -221,7 +269,7 @@ impl Shard {
                     access: &self.config.access,
                     awaited: &self.awaited,
                 };
-                hosted.turn(!self.siblings.is_spilled(), self.local.pace_bytes, interest);
+                hosted.turn(!self.siblings.is_spilled(), self.local.pace_bytes, interest, &mut self.peers);
                 self.carry_out(io, &mut hosted);
             } else {
                 self.tell(io, &mut hosted);
@@ -329,7 +377,7 @@ impl Shard {
                     unheard.extend(letter.number.filter(|_| !is_heard));
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
-                ServiceAction::Frame { .. } => {}
+                ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
                 ServiceAction::Stall { source, millis } if source.shard == self.id() => {
                     self.local.stall(source.conn, source.cid, millis);
                 }

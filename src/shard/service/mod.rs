@@ -33,6 +33,9 @@
 //! mid-turn, the intake is handed over first. While this shard waits for room in a ring the service is told not to
 //! deliver: responses are bounded by what was read, deliveries are not.
 //!
+//! Services on different servers exchange *frames*, over [links](crate::shard::peers) of their own. Frames are handed over
+//! as they are read, behind whatever waits in the intake.
+//!
 //! A service gets a [`crate::base::clock::Clock`] with each call. Whatever waits counts on the monotonic clock; the
 //! calendar labels messages, and may be set at any time.
 //!
@@ -52,11 +55,13 @@ mod roster;
 pub(crate) mod signals;
 
 pub(crate) use backpressure::Backpressure;
-pub use outbox::{FRAME_BYTES_MAX, Outbox};
+pub use outbox::Outbox;
 pub(crate) use outbox::{Letter, ServiceAction, TURN_BYTES};
 pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
 pub use roster::{Peer, Roster};
+
+pub use crate::wire::frames::FRAME_BYTES_MAX;
 
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
@@ -207,7 +212,7 @@ pub struct Surroundings<'a> {
 
 impl Surroundings<'_> {
     /// Bytes of frames to a peer that were not written when this turn of the service began. The service gets a turn when
-    /// a backlog has shrunk.
+    /// a backlog of 64 KiB or more has shrunk.
     #[must_use]
     pub fn link_backlog(&self, peer: ServerId) -> usize {
         self.backlogs.iter().find(|(to, _)| *to == peer).map_or(0, |(_, bytes)| *bytes)
@@ -278,6 +283,11 @@ pub trait Service {
     /// Lame duck mode begins. Clients have not been closed yet, and links stay until the service is stopped.
     fn enter_lame_duck(&mut self, now: &Clock, out: &mut Outbox) {
         let _ = (now, out);
+    }
+
+    /// Whether it is still handing work over to peers. The end of lame duck mode waits for that, for a short time.
+    fn is_handing_over(&self) -> bool {
+        false
     }
 
     /// Does what is left to do in this turn.

@@ -4,12 +4,11 @@ use super::{Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
 use crate::base::server_id::ServerId;
+use crate::wire::frames::FRAME_BYTES_MAX;
 use crate::wire::message::{Message, Tail, push_arguments};
 
 /// The most that [`Surroundings::turn_bytes`](super::Surroundings::turn_bytes) is.
 pub(crate) const TURN_BYTES: usize = 1 << 20;
-/// The longest frame between two servers.
-pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Actions that a service asks its shard for, in order.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ pub struct Roster {
     /// Every configured route has been connected at least once since the start, or leads to this server itself. The
     /// server behind a route that has answered is among the peers by then, if it is one.
     pub all_routes_answered: bool,
-    /// Those to which there is a route now, ordered by id, without this server. Their links come up a moment later.
+    /// Those to which there is a route or a link now, ordered by id, without this server. The link follows the route.
     pub peers: Vec<Peer>,
 }
 

@@ -14,12 +14,12 @@ use tokio::sync::mpsc;
 
 use super::notation::{bytes, words};
 use crate::auth::AccountNo;
+use crate::base::server_id::name_hash;
 use crate::shard::Next;
 use crate::shard::fake::{Rig, Socket};
 use crate::shard::neighbours::handover::{
     Established, Event, LeafSettings, LinkSettings, Role, RouteAccounts, RouteSettings,
 };
-use crate::shard::neighbours::replies::name_hash;
 use crate::shard::slots::ConnSlot;
 use crate::sim::scenarios::access::options;
 use crate::wire::cluster::{Command, Dialect, Step, parse};

@@ -4,7 +4,7 @@
 //! and is given up when its server has gone.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::handshake::duplicate;
+use super::members::Member;
 use super::{InForce, ROUTE, Routes, Slot, gossip};
 use crate::config::links::ServerUrl;
 use crate::topology::dial::{self, Attempts, PAUSE};
@@ -72,6 +73,7 @@ impl Routes {
             self.diallers.borrow_mut().remove(address);
             dialler.task.get().inspect(|task| task.abort());
             tracing::info!("Removed route {address}");
+            self.answered.borrow_mut().remove(address);
             services::clear_conflict(&self.node, address);
             let id = dialler.server.borrow();
             if !self.is_configured(&id) {
@@ -101,6 +103,25 @@ impl Routes {
     /// Whether an address of the configuration leads to this server.
     pub(super) fn is_configured(&self, id: &str) -> bool {
         self.diallers.borrow().values().any(|dialler| dialler.is_explicit.get() && *dialler.server.borrow() == id)
+    }
+
+    /// Notes the configured addresses that lead to `members`, and tells whether all have answered by now.
+    pub(super) fn have_all_answered(&self, in_force: &InForce, members: &BTreeMap<String, Member>) -> bool {
+        let (diallers, mut answered) = (self.diallers.borrow(), self.answered.borrow_mut());
+        let connected =
+            diallers.iter().filter(|(_, it)| it.is_explicit.get() && members.contains_key(&*it.server.borrow()));
+        answered.extend(connected.map(|(address, _)| address.clone()));
+        in_force.cluster.routes.iter().all(|url| answered.contains(&url.address()))
+    }
+
+    /// Ends the pauses of the addresses that have never answered: a server that has just dialled may be behind one, and
+    /// JetStream waits for them.
+    pub(super) fn hurry_unanswered(&self) {
+        let (diallers, answered) = (self.diallers.borrow(), self.answered.borrow());
+        for (_, dialler) in diallers.iter().filter(|(address, it)| it.is_explicit.get() && !answered.contains(*address))
+        {
+            dialler.wake.notify_waiters();
+        }
     }
 
     /// The dialler of an address, which is started if there is none.
@@ -232,6 +253,13 @@ impl Routes {
         let mut addresses = dial::resolve(&url.host, url.port).await.map_err(Attempt::Unreachable)?;
         dialler.own_addresses.borrow_mut().retain(|own| addresses.contains(own));
         addresses.retain(|address| !dialler.own_addresses.borrow().contains(address));
+        // A name of this server may have an address of the other IP version too, on which it does not listen.
+        let is_own_version =
+            |address: &SocketAddr| dialler.own_addresses.borrow().iter().any(|own| own.is_ipv4() == address.is_ipv4());
+        let is_itself = !dialler.own_addresses.borrow().is_empty() && !addresses.iter().any(is_own_version);
+        if is_itself && dialler.is_explicit.get() && self.answered.borrow_mut().insert(url.address()) {
+            self.reconcile();
+        }
         if addresses.is_empty() {
             return Err(Attempt::OnlyItself);
         }

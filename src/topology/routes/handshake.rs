@@ -26,7 +26,7 @@ use super::{InForce, ROUTE, Routes, Slot};
 use crate::config::cluster::POOL_SIZE_MAX;
 use crate::config::compression::Agreement;
 use crate::config::links::ServerUrl;
-use crate::topology::documents::{Connect, Info};
+use crate::topology::documents::{Connect, Info, LinkRequest};
 use crate::topology::greeting::{Failure, Greeting};
 use crate::topology::listen::Accepted;
 use crate::topology::login::{self, Login};
@@ -40,6 +40,13 @@ pub(super) struct Agreed {
     pub(super) theirs: Info,
     pub(super) compression: Agreement,
     pub(super) login: Login,
+}
+
+/// What an accepted connection has turned out to be.
+enum Answered {
+    Route(Box<Agreed>),
+    /// Part of a replication link of the server with this id.
+    Link(String, LinkRequest, Login),
 }
 
 /// A slot that no other dialler takes, as long as this lives.
@@ -64,12 +71,13 @@ impl Routes {
         let Some(mut greeting) = Greeting::accept(&self.node, ROUTE, (stream, peer), tls).await else { return };
         tracing::info!("{greeting} - Route connection created");
         match self.answer(&mut greeting, &in_force).await {
-            Ok(agreed) => self.admit(greeting, agreed, in_force, None),
+            Ok(Answered::Route(agreed)) => self.admit(greeting, *agreed, in_force, None),
+            Ok(Answered::Link(id, request, login)) => self.accept_link(greeting, (&id, request), login, in_force).await,
             Err(failure) => greeting.fail(failure).await,
         }
     }
 
-    async fn answer(&self, greeting: &mut Greeting, in_force: &InForce) -> Result<Agreed, Failure> {
+    async fn answer(&self, greeting: &mut Greeting, in_force: &InForce) -> Result<Answered, Failure> {
         let (cluster, mut own) = (&in_force.cluster, self.info(in_force));
         greeting.say(&own.line()).await?;
         let (login, connect) = Login::read(&self.node, greeting, &cluster.link, &cluster.routes).await?;
@@ -82,6 +90,9 @@ impl Routes {
         }
         self.check_name(&connect.cluster, connect.cluster_dynamic)?;
         let mut theirs = greeting.read_info().await?;
+        if let Some(request) = theirs.link {
+            return Ok(Answered::Link(theirs.server_id, request, login));
+        }
         let compression = cluster.compression.agree(&theirs.compression, greeting.elapsed());
         let compression = compression.map_err(Failure::violation)?;
         if compression.compresses() {
@@ -97,7 +108,8 @@ impl Routes {
             timeout_at(greeting.deadline, decided).await.map_err(|_| duplicate())?;
         }
         let (id, slot) = claim;
-        self.is_free(&id, &slot).then_some(Agreed { slot, own, theirs, compression, login }).ok_or_else(duplicate)
+        let agreed = self.is_free(&id, &slot).then_some(Agreed { slot, own, theirs, compression, login });
+        Ok(Answered::Route(Box::new(agreed.ok_or_else(duplicate)?)))
     }
 
     /// Says CONNECT to the server at `url`, and reads its INFO. If only the server with the id `sought` is meant, no
@@ -141,7 +153,7 @@ impl Routes {
         }
         let compression = cluster.compression.agree(&theirs.compression, greeting.elapsed());
         let compression = compression.map_err(Failure::violation)?;
-        self.check_identity(&Info::of(settings), &theirs)?;
+        self.check_identity(&Info::on_routes(settings), &theirs)?;
         let own = self.info(in_force);
 
         let id = theirs.server_id.clone();

@@ -9,6 +9,7 @@ use tokio::task::spawn_local;
 
 use super::dialler::Dialler;
 use super::handshake::Agreed;
+use super::links::{Destination, Gathered};
 use super::{InForce, Routes, Slot, url};
 use crate::config::access::permissions::SubjectRules;
 use crate::config::cluster::PING_INTERVAL_MAX;
@@ -35,6 +36,8 @@ pub(super) struct Member {
     /// The other clusters that it has been told of, with their URLs.
     pub(super) told_gateways: BTreeMap<String, Vec<String>>,
     pub(super) is_leaving: bool,
+    /// The connections of a replication link that it is opening.
+    pub(super) gathered: Gathered,
     ip: IpAddr,
     /// The shard of its first route. The others follow.
     first_shard: usize,
@@ -54,7 +57,8 @@ pub(super) struct Route {
 pub(super) struct Basis {
     /// What the other server has said on this connection.
     pub(super) theirs: Info,
-    has_dialled: bool,
+    /// `None` if the other server has dialled.
+    dialled: Option<Destination>,
     compression: Agreement,
     /// The settings that only a handshake can apply, as they were then.
     pool_size: Option<u32>,
@@ -110,6 +114,10 @@ impl Routes {
         let mut members = self.members.borrow_mut();
         if !members.contains_key(&id) {
             services::announce_member(&own, &theirs, members.values().map(|member| &member.info));
+            self.link_to(&own, &theirs);
+            if own.has_streams {
+                self.hurry_unanswered();
+            }
         }
         let member = members.entry(id.clone()).or_insert_with(|| Member {
             info: Info::default(),
@@ -117,6 +125,7 @@ impl Routes {
             asked: BTreeSet::new(),
             told_gateways: BTreeMap::new(),
             is_leaving: false,
+            gathered: Gathered::default(),
             ip,
             first_shard: self.node.next_shard(),
         });
@@ -131,7 +140,8 @@ impl Routes {
             }
         };
         let (pool_size, wanted_compression) = (made_by.cluster.pool_size, made_by.cluster.compression.clone());
-        let basis = Basis { theirs, has_dialled: dialler.is_some(), compression, pool_size, wanted_compression };
+        let dialled = dialler.map(|it| Destination { url: it.url.borrow().clone(), address: greeting.address });
+        let basis = Basis { theirs, dialled, compression, pool_size, wanted_compression };
         let link_settings = self.link_settings(&slot, &basis, &member.asked);
         let shard = member.first_shard + place;
         let (connection, events) = self.node.adopt(greeting.id, greeting.finish(), link_settings.clone(), shard);
@@ -148,8 +158,9 @@ impl Routes {
         connection: Adopted,
         mut events: mpsc::Receiver<Event>,
         login: Login,
-        mut judged_by: Rc<InForce>,
+        made_by: Rc<InForce>,
     ) {
+        let (mut revoked, mut is_revoked) = (std::pin::pin!(self.until_revoked(&login, made_by)), false);
         loop {
             tokio::select! {
                 event = events.recv() => match event {
@@ -160,15 +171,9 @@ impl Routes {
                     Some(Event::Error(_) | Event::Closed(_)) => {}
                     None => break,
                 },
-                () = self.until(|| !Rc::ptr_eq(&judged_by, &self.in_force())) => {
-                    let before = std::mem::replace(&mut judged_by, self.in_force());
-                    let cluster = &judged_by.cluster;
-                    let pinned = cluster.link.tls.as_ref().map_or(&[][..], |tls| &tls.pinned_certs);
-                    if *cluster != before.cluster
-                        && let Some(reason) = login.review(&self.node, &cluster.link, &cluster.routes, pinned).await
-                    {
-                        self.node.instruct(connection, Instruction::Close(reason));
-                    }
+                reason = &mut revoked, if !is_revoked => {
+                    is_revoked = true;
+                    self.node.instruct(connection, Instruction::Close(reason));
                 }
             }
         }
@@ -185,6 +190,21 @@ impl Routes {
         self.reconcile();
     }
 
+    /// Waits for a reload after which a login, accepted under `judged_by`, no longer holds.
+    pub(super) async fn until_revoked(&self, login: &Login, mut judged_by: Rc<InForce>) -> CloseReason {
+        loop {
+            self.until(|| !Rc::ptr_eq(&judged_by, &self.in_force())).await;
+            let before = std::mem::replace(&mut judged_by, self.in_force());
+            let cluster = &judged_by.cluster;
+            let pinned = cluster.link.tls.as_ref().map_or(&[][..], |tls| &tls.pinned_certs);
+            if *cluster != before.cluster
+                && let Some(reason) = login.review(&self.node, &cluster.link, &cluster.routes, pinned).await
+            {
+                return reason;
+            }
+        }
+    }
+
     pub(super) fn close_all(&self, id: &str, reason: CloseReason) {
         if let Some(member) = self.members.borrow_mut().get_mut(id) {
             member.routes.values_mut().for_each(|route| route.close(&self.node, reason));
@@ -195,6 +215,7 @@ impl Routes {
     pub(super) fn reconcile(&self) {
         let (in_force, overview) = (self.in_force(), self.node.overview());
         let own = self.info(&in_force);
+        let roster = self.roster(&own);
         let mut members = self.members.borrow_mut();
         for member in members.values_mut() {
             for (place, (slot, route)) in member.routes.iter_mut().enumerate() {
@@ -212,6 +233,7 @@ impl Routes {
         self.node.update(|overview| {
             let urls = |member: &Member| member.urls(in_force.cluster.no_advertise);
             overview.members = members.iter().map(|(id, member)| (id.clone(), urls(member))).collect();
+            overview.roster = roster;
             overview.has_had_members |= !members.is_empty();
             overview.member_names = members.values().map(|member| member.info.server_name.clone()).collect();
             if overview.served.len() > SERVED_MAX {
@@ -247,7 +269,7 @@ impl Routes {
             }
             Slot::Account(name) => RouteAccounts::Dedicated(name.clone()),
         };
-        let apart = services::kept_apart(&Info::of(settings), theirs);
+        let apart = services::kept_apart(&Info::on_routes(settings), theirs);
         let rules = |own: &SubjectRules, announced: &Option<Rules>| {
             let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
             all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()
@@ -256,7 +278,7 @@ impl Routes {
             server_id: theirs.server_id.clone(),
             server_name: theirs.server_name.clone(),
             role: Role::Route(RouteSettings { accounts, has_origins: theirs.lnoc, has_origins_in_unsub: theirs.lnocu }),
-            has_dialled: basis.has_dialled,
+            has_dialled: basis.dialled.is_some(),
             is_configured: self.is_configured(&theirs.server_id),
             headers: theirs.headers && settings.info.headers,
             imports: rules(&cluster.permissions.publish, &theirs.export),
@@ -276,6 +298,12 @@ impl Member {
         if let Some(route) = self.routes.values().find(|route| !route.is_closing) {
             node.instruct(route.connection, Instruction::Say(info.line()));
         }
+    }
+
+    /// Where this server has dialled the first route, if it is the one that has. Both servers see the same first route.
+    pub(super) fn destination(&self) -> Option<Destination> {
+        let first = self.routes.get(&Slot::Single).or_else(|| self.routes.get(&Slot::Pool(0)))?;
+        first.basis.dialled.clone()
     }
 
     fn urls(&self, no_advertise: bool) -> Urls {

@@ -3,10 +3,12 @@
 //! Two servers have a route for each [`Slot`]. The `handshake` decides which slot a connection takes, `members` keeps
 //! who is connected by which, and a `dialler` for each address fills those that are empty. Whatever changes, be it by a
 //! reload, an INFO or a connection that ends, [`Routes::reconcile`] works out what follows and tells the differences.
+//! Between members that replicate streams, `links` adds connections that are no routes.
 
 mod dialler;
 mod gossip;
 mod handshake;
+mod links;
 mod members;
 
 use std::cell::RefCell;
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
-use super::documents::{Info, Rules};
+use super::documents::{Info, Replication, Rules};
 use super::gateways::Gateways;
 use super::greeting::Kind;
 use super::listen::{Listener, advertised};
@@ -25,9 +27,11 @@ use super::login;
 use super::node::Node;
 use super::overview::Overview;
 use super::settings::Settings;
+use crate::base::server_id::ServerId;
 use crate::config::cluster::ClusterOptions;
 use crate::config::host_and_port;
 use dialler::Dialler;
+use links::Link;
 use members::Member;
 
 const ROUTE: Kind = Kind { id: "rid", title: "Router", name: "route" };
@@ -45,7 +49,12 @@ pub(super) struct Routes {
     claims: RefCell<BTreeSet<(String, Slot)>>,
     /// By `host:port`.
     diallers: RefCell<BTreeMap<String, Rc<Dialler>>>,
-    /// Members or claims have changed.
+    /// The configured addresses that have led to a member, or to this server itself, since the start.
+    answered: RefCell<BTreeSet<String>>,
+    /// Replication links, and the ids of the members for which a task keeps one.
+    links: RefCell<BTreeMap<ServerId, Link>>,
+    linking: RefCell<BTreeSet<String>>,
+    /// Members, claims or links have changed.
     changed: Notify,
 }
 
@@ -79,6 +88,9 @@ impl Routes {
             members: RefCell::default(),
             claims: RefCell::default(),
             diallers: RefCell::default(),
+            answered: RefCell::default(),
+            links: RefCell::default(),
+            linking: RefCell::default(),
             changed: Notify::new(),
         });
         if let Some(listener) = listener {
@@ -110,7 +122,7 @@ impl Routes {
         self.reconcile();
     }
 
-    /// Waits until members and claims are so.
+    /// Waits until members, claims and links are so.
     async fn until(&self, is_so: impl Fn() -> bool) {
         while !is_so() {
             self.changed.notified().await;
@@ -138,6 +150,7 @@ impl Routes {
             compression: cluster.compression.mode.name().to_owned(),
             import: Rules::of(&cluster.permissions.publish),
             export: Rules::of(&cluster.permissions.subscribe),
+            replication: Replication::of(settings),
             lnoc: true,
             lnocu: true,
             route_pool_size: cluster.pool_size.map_or(0, i64::from),

@@ -26,7 +26,7 @@ fn two_of_one_name_are_refused_with_the_remedy() {
     ] {
         over_each_link(service, service, |first, second| {
             for site in [first, second] {
-                site.server.await_stderr("serves the clients of all servers from this one");
+                site.server.await_stderr("serves the clients of all servers");
                 site.server.await_stderr(remedy);
                 assert!(site.routes().is_empty() && !site.server.stderr().contains("registered"));
             }

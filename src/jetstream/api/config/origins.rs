@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::stream::{StreamConfig, is_zero_seq};
 use super::stream_rules::is_valid_name;
 use crate::auth::accounts::mapping::Mappings;
+use crate::base::server_id::name_hash;
 use crate::base::subject::{OverlapSet, intersection, is_subset, is_valid_literal, is_valid_subscription, overlaps};
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
 use crate::jetstream::api::errors::{ApiError, fixed};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS, spend_comparison};
 use crate::jetstream::api::time::WireTime;
-use crate::shard::neighbours::replies::name_hash;
 use crate::shard::service::purpose::ApiSubject;
 
 /// The header of requests and answers with the identity of a stream.

@@ -1,0 +1,1 @@
+//! Links of a shard whose sockets are buffers.
