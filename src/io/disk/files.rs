@@ -24,7 +24,7 @@ use crate::io::poller::Poller;
 use crate::io::poller::operations::{Ended, Finished};
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::index::{self, Source};
-use crate::storage::log::{Answer, DiskFault, IndexTask, LogId, Outcome, Request, RequestId, Slot};
+use crate::storage::log::{Answer, DiskFault, Format, IndexTask, LogId, Outcome, Request, RequestId, Slot};
 
 /// Files of one log that are kept open.
 const OPEN_FILES_MAX: usize = 256;
@@ -53,7 +53,7 @@ enum Task {
     Remove(Slot),
     /// With this content.
     Note(Vec<u8>),
-    RaiseFormat,
+    RaiseFormat(Format),
     BuildIndex(Slot, Source),
     WriteIndex(Slot, Bytes),
     RemoveIndex(Slot),
@@ -172,7 +172,7 @@ impl Files {
                 files.open.retain(|name, _| ![Name::Segment(slot), Name::Index(slot)].contains(name));
                 self.chore(log, id, Task::Remove(slot), answers);
             }
-            Request::RaiseFormat { id } => self.chore(log, id, Task::RaiseFormat, answers),
+            Request::RaiseFormat { id, to } => self.chore(log, id, Task::RaiseFormat(to), answers),
             Request::Note { id, content } => self.chore(log, id, Task::Note(content), answers),
             Request::Commit { id, slot, offset, data } => match files.file(Name::Segment(slot)) {
                 Ok(file) => {
@@ -369,9 +369,10 @@ impl Chore {
                 directory.remove_index(slot);
                 Ok(Product::Replaced(Name::Index(slot)))
             }
-            Task::RaiseFormat => {
-                identity::allow_compression(directory.path()).map(|()| Product::Nothing).map_err(|error| {
-                    tracing::warn!("Streams are not compressed, as the format of the store cannot be raised: {error}");
+            Task::RaiseFormat(to) => {
+                identity::allow(directory.path(), to).map(|()| Product::Nothing).map_err(|error| {
+                    let what = if to == Format::Compressed { "compressed" } else { "replicated" };
+                    tracing::warn!("Streams are not {what}, as the format of the store cannot be raised: {error}");
                     DiskFault::Io(libc::EIO)
                 })
             }

@@ -12,17 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{IDENTITY, ON_ITS_WAY};
 use super::regular_file;
-use crate::storage::log::StoreId;
+use crate::storage::log::{Format, StoreId};
 
 /// No identity is longer.
 const IDENTITY_BYTES_MAX: usize = 4096;
 /// The format of a store, which tells whether it is encrypted.
 const PLAIN: u32 = 3;
 const ENCRYPTED: u32 = 4;
-/// The same for a store that may have compressed runs. It gets this format just before the first is written, so that
-/// earlier versions open all others.
+/// The same for a store that may have compressed runs, and for one that may have replicas too: see [`Format`].
 const COMPRESSED: u32 = 5;
 const COMPRESSED_ENCRYPTED: u32 = 6;
+const REPLICATED: u32 = 7;
+const REPLICATED_ENCRYPTED: u32 = 8;
 /// The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
 /// of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
 const EARLIER_PLAIN: u32 = 1;
@@ -48,8 +49,8 @@ pub(crate) struct Named {
     pub(crate) logs: u16,
     /// Its segments are encrypted, see [`super::encryption`].
     pub(crate) is_encrypted: bool,
-    /// It may have compressed runs.
-    pub(crate) is_compressed: bool,
+    /// What its logs may hold.
+    pub(crate) format: Format,
 }
 
 /// What a file says of the identity.
@@ -78,19 +79,21 @@ impl fmt::Display for IdentityError {
             Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
             Self::Later(path, format) => {
                 let path = path.display();
-                write!(f, "{path}: format {format} is later than {COMPRESSED_ENCRYPTED}, which this version knows")
+                write!(f, "{path}: format {format} is later than {REPLICATED_ENCRYPTED}, which this version knows")
             }
         }
     }
 }
 
 impl Identity {
-    pub(crate) fn new(Named { store, logs, is_encrypted, is_compressed }: Named) -> Self {
-        let format = match (is_compressed, is_encrypted) {
-            (false, false) => PLAIN,
-            (false, true) => ENCRYPTED,
-            (true, false) => COMPRESSED,
-            (true, true) => COMPRESSED_ENCRYPTED,
+    pub(crate) fn new(Named { store, logs, is_encrypted, format }: Named) -> Self {
+        let format = match (format, is_encrypted) {
+            (Format::Plain, false) => PLAIN,
+            (Format::Plain, true) => ENCRYPTED,
+            (Format::Compressed, false) => COMPRESSED,
+            (Format::Compressed, true) => COMPRESSED_ENCRYPTED,
+            (Format::Replicated, false) => REPLICATED,
+            (Format::Replicated, true) => REPLICATED_ENCRYPTED,
         };
         let mut identity = Self { format, store: data_encoding::HEXLOWER.encode(&store.0), logs, checksum: 0 };
         identity.checksum = identity.sum();
@@ -127,16 +130,17 @@ pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
     if identity.checksum != identity.sum() {
         return Ok(IdentityFile::Damaged);
     }
-    let (is_compressed, is_encrypted) = match identity.format {
-        PLAIN | EARLIER_PLAIN => (false, false),
-        ENCRYPTED | EARLIER_ENCRYPTED => (false, true),
-        COMPRESSED => (true, false),
-        COMPRESSED_ENCRYPTED => (true, true),
+    let (format, is_encrypted) = match identity.format {
+        PLAIN | EARLIER_PLAIN => (Format::Plain, false),
+        ENCRYPTED | EARLIER_ENCRYPTED => (Format::Plain, true),
+        COMPRESSED => (Format::Compressed, false),
+        COMPRESSED_ENCRYPTED => (Format::Compressed, true),
+        REPLICATED => (Format::Replicated, false),
+        REPLICATED_ENCRYPTED => (Format::Replicated, true),
         later => return Err(IdentityError::Later(path, later)),
     };
     let id = data_encoding::HEXLOWER.decode(identity.store.as_bytes()).ok().and_then(|id| id.try_into().ok());
-    let named =
-        |id| IdentityFile::Sound(Named { store: StoreId(id), logs: identity.logs, is_encrypted, is_compressed });
+    let named = |id| IdentityFile::Sound(Named { store: StoreId(id), logs: identity.logs, is_encrypted, format });
     Ok(id.map_or(IdentityFile::Damaged, named))
 }
 
@@ -162,23 +166,24 @@ pub(crate) fn raise_format(directory: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// Gives the store of the log in `directory` the format with compressed runs. Every version refuses a store of which any
+/// Gives the store of the log in `directory` at least this format. Every version refuses a store of which any
 /// identity has a later format; the log's copy has it too, in case the store's own is lost.
 ///
 /// # Errors
 /// When a file cannot be read or written, or neither is sound.
-pub(crate) fn allow_compression(directory: &Path) -> Result<(), IdentityError> {
+pub(crate) fn allow(directory: &Path, format: Format) -> Result<(), IdentityError> {
     /// The logs of a store share its identity, and the name under which a new one is on its way.
     static WRITING: Mutex<()> = Mutex::new(());
     let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     let directories = [directory.parent().unwrap_or(directory), directory];
     let found = [read(directories[0])?, read(directories[1])?];
-    let named = found.iter().find_map(|found| if let IdentityFile::Sound(named) = found { Some(*named) } else { None });
+    let sound =
+        found.iter().filter_map(|found| if let IdentityFile::Sound(named) = found { Some(*named) } else { None });
+    let format = sound.clone().map(|named| named.format).fold(format, Format::max);
+    let named = sound.clone().next();
     let named = named.ok_or_else(|| IdentityError::Io(directory.join(IDENTITY), io::ErrorKind::InvalidData.into()))?;
     // Also one that says so already: whoever wrote it may not have got as far as the flush.
-    directories
-        .into_iter()
-        .try_for_each(|directory| Identity::new(Named { is_compressed: true, ..named }).write(directory))
+    directories.into_iter().try_for_each(|directory| Identity::new(Named { format, ..named }).write(directory))
 }
 
 /// How a store is used.
@@ -258,7 +263,7 @@ mod tests {
     fn a_flipped_bit_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).unwrap(), IdentityFile::Missing);
-        let named = |is_encrypted| Named { store: StoreId([0xA5; 16]), logs: 4, is_encrypted, is_compressed: false };
+        let named = |is_encrypted| Named { store: StoreId([0xA5; 16]), logs: 4, is_encrypted, format: Format::Plain };
         for is_encrypted in [true, false] {
             Identity::new(named(is_encrypted)).write(dir.path()).unwrap();
             assert_eq!(read(dir.path()).unwrap(), IdentityFile::Sound(named(is_encrypted)));
@@ -281,7 +286,7 @@ mod tests {
     fn earlier_formats_are_read_and_raised() {
         let dir = tempfile::tempdir().unwrap();
         for (format, is_encrypted, raised) in [(1, false, 3), (2, true, 4)] {
-            let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted, is_compressed: false };
+            let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted, format: Format::Plain };
             let mut earlier = Identity { format, ..Identity::new(named) };
             earlier.checksum = earlier.sum();
             earlier.write(dir.path()).unwrap();
@@ -298,12 +303,15 @@ mod tests {
         let log = dir.path().join("log-000");
         fs::create_dir(&log).unwrap();
         for (is_encrypted, format) in [(false, 5), (true, 6)] {
-            let named = Named { store: StoreId([1; 16]), logs: 1, is_encrypted, is_compressed: false };
+            let named = Named { store: StoreId([1; 16]), logs: 1, is_encrypted, format: Format::Plain };
             Identity::new(named).write(dir.path()).unwrap();
-            allow_compression(&log).unwrap();
+            allow(&log, Format::Compressed).unwrap();
             for directory in [dir.path(), &log] {
                 raise_format(directory).unwrap();
-                assert_eq!(read(directory).unwrap(), IdentityFile::Sound(Named { is_compressed: true, ..named }));
+                assert_eq!(
+                    read(directory).unwrap(),
+                    IdentityFile::Sound(Named { format: Format::Compressed, ..named })
+                );
                 let text = fs::read_to_string(directory.join(IDENTITY)).unwrap();
                 assert!(text.starts_with(&format!("{{\"format\":{format},")), "{text}");
             }
@@ -313,7 +321,7 @@ mod tests {
     #[test]
     fn a_later_format_is_told_from_damage() {
         let dir = tempfile::tempdir().unwrap();
-        let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, is_compressed: false };
+        let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, format: Format::Plain };
         let mut later = Identity { format: 7, ..Identity::new(named) };
         later.checksum = later.sum();
         later.write(dir.path()).unwrap();

@@ -258,7 +258,7 @@ impl Disk {
                 self.indexes.remove(&slot);
                 (id, Outcome::Done)
             }
-            Request::RaiseFormat { id } => {
+            Request::RaiseFormat { id, .. } => {
                 let fails = self.fails(self.faults.prepares);
                 self.allows_compression |= !fails;
                 (id, if fails { Outcome::Failed(DiskFault::Io(libc::EIO)) } else { Outcome::Done })

@@ -118,10 +118,10 @@ impl Log {
         self.segments.in_use.range(SegmentNo(no.0 + 1)..).next().map(|(no, _)| *no)
     }
 
-    /// Asks for the format that has compressed runs. The answer is for whoever asks, not for [`Log::completed`].
-    pub(crate) fn raise_format(&mut self, requests: &mut Vec<Request>) -> RequestId {
+    /// Asks for a format of the store. The answer is for whoever asks, not for [`Log::completed`].
+    pub(crate) fn raise_format(&mut self, to: super::Format, requests: &mut Vec<Request>) -> RequestId {
         let id = self.request_id();
-        requests.push(Request::RaiseFormat { id });
+        requests.push(Request::RaiseFormat { id, to });
         id
     }
 

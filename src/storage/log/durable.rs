@@ -8,9 +8,14 @@ use std::collections::VecDeque;
 
 /// What has been appended but perhaps not flushed yet: everything in one batch and before it.
 ///
-/// Counts the batches to be written, whatever number a batch gets on disk and however often writing it is tried.
+/// Counts the batches to be written, whatever number a batch gets on disk and however often writing it is tried. The leader
+/// of a replicated stream counts its entries instead, apart from the log and from all other tenures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pending(u64);
+
+/// Set in the numbers of a leader. Between it and [`COUNT`] is that of its tenure.
+const OF_GROUP: u64 = 1 << 63;
+const COUNT: u64 = (1 << 42) - 1;
 
 impl Pending {
     /// Waits for nothing: for what is kept in memory, and for streams that are flushed now and then only.
@@ -20,8 +25,19 @@ impl Pending {
     pub(super) const FIRST: Self = Self(1);
 
     /// What is appended to the batch after this one.
-    pub(super) fn next(self) -> Self {
+    pub(crate) fn next(self) -> Self {
         Self(self.0 + 1)
+    }
+
+    /// The first of a leader. Tenures that are two million apart share their numbers.
+    pub(crate) fn first_of_tenure(tenure: u64) -> Self {
+        Self(OF_GROUP | tenure << COUNT.count_ones() | 1)
+    }
+
+    /// Whether it waits for a group, and not for the log.
+    #[inline]
+    pub(crate) fn is_of_group(self) -> bool {
+        self.0 & OF_GROUP != 0
     }
 
     /// One for tests of what is above the log.
@@ -53,6 +69,12 @@ impl Durable {
         Self { upto }
     }
 
+    /// To be called where a leader applies what a quorum has flushed or confirmed, and nowhere else.
+    pub(in crate::storage) fn of_quorum(upto: Pending) -> Self {
+        assert!(upto.is_of_group(), "only the log proves its flushes");
+        Self { upto }
+    }
+
     /// One for tests of what is above the log.
     #[cfg(test)]
     pub(crate) fn of_nth(number: u64) -> Self {
@@ -62,7 +84,7 @@ impl Durable {
     /// Whether what waits for `pending` may go.
     #[must_use]
     pub fn covers(&self, pending: Pending) -> bool {
-        pending <= self.upto
+        pending <= self.upto && (!self.upto.is_of_group() || pending.is_none() || pending.0 > self.upto.0 & !COUNT)
     }
 }
 
@@ -119,6 +141,15 @@ impl<T> Waiting<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_proof_covers_only_its_own_tenure() {
+        let [earlier, own, later] = [1, 2, 3].map(Pending::first_of_tenure);
+        let proof = Durable::of_quorum(own.next());
+        assert!(proof.covers(own) && proof.covers(Pending::NONE));
+        assert!([earlier, later, Pending::FIRST].into_iter().all(|other| !proof.covers(other)));
+        assert!(!Durable::of_nth(1000).covers(own));
+    }
 
     #[test]
     fn nothing_leaves_before_its_proof_and_nothing_overtakes() {

@@ -154,4 +154,4 @@ pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slo
 pub(crate) use log::{Control, Entry};
 pub use log::{Event, Log, OpenSegment, Options, RecordBytes, Refused, Written};
 pub use message::Message;
-pub use request::{Answer, DiskFault, IndexTask, Outcome, Request, RequestId};
+pub use request::{Answer, DiskFault, Format, IndexTask, Outcome, Request, RequestId};

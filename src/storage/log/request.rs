@@ -12,6 +12,19 @@ use super::aligned::AlignedBuf;
 use super::ids::{LogId, Slot};
 use super::index::Source;
 
+/// What the logs of a store may hold. A store gets a later format just before the first such thing is written, so that
+/// earlier versions open all others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Format {
+    /// Plain runs.
+    #[default]
+    Plain,
+    /// Compressed runs too.
+    Compressed,
+    /// Replicas too.
+    Replicated,
+}
+
 /// Names a request in its answer; never used twice while a log is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestId(pub(crate) u64);
@@ -71,11 +84,13 @@ pub enum Request {
         /// The file's new content.
         content: Vec<u8>,
     },
-    /// Give the store the format that has compressed runs, unless it has that. [`Outcome::Done`] only if it is on disk.
-    /// Done in the background.
+    /// Give the store a format, unless it has that or a later one. [`Outcome::Done`] only if it is on disk. Done in the
+    /// background.
     RaiseFormat {
         /// Comes back with the outcome.
         id: RequestId,
+        /// Which.
+        to: Format,
     },
     /// Do something about the [index](super::index) of the segment in a slot.
     Index {
@@ -116,7 +131,7 @@ impl Request {
             | Self::Commit { id, .. }
             | Self::Read { id, .. }
             | Self::Remove { id, .. }
-            | Self::RaiseFormat { id }
+            | Self::RaiseFormat { id, .. }
             | Self::Index { id, .. }
             | Self::Note { id, .. } => *id,
         }

@@ -36,7 +36,9 @@ impl Store {
         config: stream::Config,
         meta: &[u8],
     ) -> Result<Pending, NotFound> {
-        self.slot(of).ok_or(NotFound)?;
+        let slot = self.slot(of).filter(|slot| !slot.is_follower()).ok_or(NotFound)?;
+        let durability = if slot.replica.is_some() { slot.stream.config().durability } else { config.durability };
+        let config = stream::Config { durability, ..config };
         self.prepare_retention(now, of, config.retention);
         let pending = self.append_meta(now, of, &config, meta);
         let slot = self.streams.get_mut(&of).ok_or(NotFound)?;
@@ -50,10 +52,10 @@ impl Store {
     }
 
     fn append_meta(&mut self, now: &Clock, of: Incarnation, config: &stream::Config, meta: &[u8]) -> Pending {
-        if config.is_memory() {
+        if config.is_memory() && self.replica(of).is_none() {
             return Pending::NONE;
         }
-        self.log.control(now, Some(of), Kind::StreamMeta, &encode_meta(config, meta), Urgency::Now)
+        self.record_control(now, of, Kind::StreamMeta, &encode_meta(config, meta), Urgency::Now)
     }
 
     /// Ends a stream and its consumers.
@@ -72,9 +74,12 @@ impl Store {
             let key = super::ConsumerKey { stream: of, number: *number };
             consumer.consumer.drain_events().for_each(|event| outlet.event(key, event));
         }
-        if slot.stream.config().is_memory() {
-            self.memory_bytes -= slot.memory.bytes();
+        self.memory_bytes -= slot.memory.bytes();
+        if slot.is_unrecorded() {
             return Ok(Pending::NONE);
+        }
+        if let Some(replica) = slot.replica.take() {
+            self.replica_deleted(*replica);
         }
         // The log uses their files again only when what was appended before is flushed.
         slot.stream.occupied().for_each(|(segment, bytes)| self.log.dead(segment, bytes));
@@ -105,7 +110,8 @@ impl Store {
     ) -> Result<Admitted, BatchRefused> {
         let refusal = |refused| BatchRefused { index: 0, refused };
         let (stream, draft, mut recorder) = self.decide(now, of).ok_or(refusal(NO_STREAM))?;
-        assert!(values.is_none() || !stream.config().is_memory(), "values would outlast a stream in memory");
+        let is_in_memory = matches!(recorder.destination, Destination::Memory(..));
+        assert!(values.is_none() || !is_in_memory, "values would outlast a stream in memory");
         let record = values.map(|values| (values.set(), values.record()));
         recorder.values = record.map(|(of, content)| Control { of, kind: Kind::Face, content });
         let (outcome, messages) = match messages {
@@ -117,7 +123,7 @@ impl Store {
         match &outcome {
             Ok(Admitted { duplicate: false, .. }) => {
                 if let Some(values) = values {
-                    self.key_values.apply(values);
+                    self.apply_values(values);
                 }
                 self.decided(of, messages);
             }
@@ -129,7 +135,7 @@ impl Store {
             }
             // The answer may wait for an entry that would ride along with a later commit.
             Ok(Admitted { after, .. }) | Err(BatchRefused { refused: Refused { after, .. }, .. }) => {
-                self.log.expedite(*after)
+                self.expedite_commit(of, *after)
             }
         }
         outcome
@@ -143,7 +149,7 @@ impl Store {
         let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
         let outcome = draft.on(stream).remove(seq, &mut recorder);
         self.decided(of, &[]);
-        outcome.inspect_err(|refused| self.log.expedite(refused.after))
+        outcome.inspect_err(|refused| self.expedite_commit(of, refused.after))
     }
 
     /// Removes one message and sees to it that it is overwritten on disk: in the background, when what else is needed
@@ -156,6 +162,11 @@ impl Store {
         let slot = self.slot(of).ok_or(NO_STREAM)?;
         if (slot.stream.last_seq() + 1..=slot.draft.last_seq()).contains(&seq) {
             return Ok(None);
+        }
+        if slot.replica.is_some() {
+            let after = self.remove(now, of, seq)?;
+            self.record_erasure(of, seq);
+            return Ok(Some(after));
         }
         let segments = slot.stream.segments_of(seq).collect::<Vec<_>>();
         if let Some(copy) = self.cleaner.moving(of, seq) {
@@ -229,19 +240,25 @@ impl Store {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).is_live(seq))
     }
 
-    /// A stream, its draft, and where its entries go. [`Store::decided`] comes after the decision.
+    /// A stream, its draft, and where its entries go. [`Store::decided`] comes after the decision. A follower has none.
     #[inline]
     pub(super) fn decide<'a>(
         &'a mut self,
         now: &'a Clock,
         of: Incarnation,
     ) -> Option<(&'a mut Stream, &'a mut Draft, StreamRecorder<'a>)> {
-        let Self { streams, log, marked, scratch, access, memory_bytes, .. } = self;
-        let StreamSlot { stream, draft, memory, .. } = streams.get_mut(&of)?.as_mut();
-        let destination = match access {
-            _ if stream.config().is_memory() => Destination::Memory(memory, memory_bytes),
-            Access::ReadWrite => Destination::Log(log),
-            Access::Read | Access::None => Destination::Nowhere,
+        let Self { streams, log, marked, scratch, access, memory_bytes, replicas, .. } = self;
+        let slot = streams.get_mut(&of).filter(|slot| !slot.is_follower())?;
+        let StreamSlot { stream, draft, memory, replica, .. } = slot.as_mut();
+        let is_memory = stream.config().is_memory();
+        let destination = match (replica.as_mut().and_then(|replica| replica.leader_mut()), access) {
+            (Some(leader), _) => {
+                leader.seal_if_large(replicas);
+                Destination::Group(leader, replicas, (!is_memory).then_some(log))
+            }
+            _ if is_memory => Destination::Memory(memory, memory_bytes),
+            (_, Access::ReadWrite) => Destination::Log(log),
+            (_, Access::Read | Access::None) => Destination::Nowhere,
         };
         Some((stream, draft, StreamRecorder { destination, now, of, values: None, marked, scratch }))
     }
@@ -260,7 +277,7 @@ impl Store {
         let pending = slot.draft.pending();
         if pending.is_none() {
             self.commit(of, None, stored);
-        } else if pending > slot.awaited {
+        } else if pending > slot.awaited && !pending.is_of_group() {
             // One call may have filled several batches, and each of them may be flushed alone.
             let before = std::mem::replace(&mut slot.awaited, pending);
             self.unproven.extend(slot.draft.pending_after(before).map(|pending| (pending, Wake::Stream(of))));
@@ -296,7 +313,7 @@ impl Store {
     /// Somebody waits for what the stream has decided: it does not ride along with a later commit.
     pub(super) fn expedite(&mut self, of: Incarnation) {
         if let Some(slot) = self.streams.get(&of) {
-            self.log.expedite(slot.draft.pending());
+            self.expedite_commit(of, slot.draft.pending());
         }
     }
 }

@@ -24,6 +24,8 @@ const MEASUREMENT_PAUSE_NS_PER_BYTE: i64 = 50;
 /// What a snapshot is of.
 pub(super) const OF_STREAM: u8 = 1;
 pub(super) const OF_SET: u8 = 2;
+pub(super) const OF_REPLICA: u8 = 3;
+pub(super) const OF_REPLICA_IN_MEMORY: u8 = 4;
 
 /// A checkpoint that is being written.
 #[derive(Debug)]
@@ -143,7 +145,7 @@ impl Store {
                 let Some(of) = snapshots.left.pop_front() else { return true };
                 // It may have ended meanwhile.
                 let snapshot = self.frame_snapshot(of);
-                if let Some(slot) = self.streams.get_mut(&of) {
+                if let Some(slot) = self.streams.get_mut(&of).filter(|slot| !slot.stream.config().is_memory()) {
                     slot.stream.begin_snapshot();
                 }
                 self.checkpoint.as_mut().expect("a checkpoint is under way").current = snapshot;
@@ -216,7 +218,7 @@ impl Store {
 
     /// The streams and sets that a checkpoint holds.
     fn checkpointed(&self) -> impl Iterator<Item = Incarnation> {
-        let streams = self.streams.iter().filter(|(_, slot)| !slot.stream.config().is_memory()).map(|(of, _)| *of);
+        let streams = self.streams.iter().filter(|(_, slot)| !slot.is_unrecorded()).map(|(of, _)| *of);
         streams.chain(self.key_values.sets())
     }
 
@@ -254,14 +256,22 @@ impl Store {
             self.key_values.snapshot(of, &mut whole);
             return Some(Snapshot { of, cutter: Cutter::new(whole, 0), behind: None, deleted: None });
         }
-        let StreamSlot { stream, meta, consumers, next_consumer, .. } = self.streams.get_mut(&of)?.as_mut();
+        let StreamSlot { stream, meta, consumers, next_consumer, replica, .. } = self.streams.get_mut(&of)?.as_mut();
         let (mut before, mut part, mut behind) = (vec![OF_STREAM], Vec::new(), Vec::new());
-        put_part(&mut before, &encode_meta(stream.config(), meta));
+        match replica {
+            Some(replica) => before = replica.snapshot(stream),
+            None => put_part(&mut before, &encode_meta(stream.config(), meta)),
+        }
+        if stream.config().is_memory() {
+            return Some(Snapshot { of, cutter: Cutter::new(before, 0), behind: None, deleted: None });
+        }
         let subjects = stream.frame_snapshot(&mut part, &mut behind);
         varint::put(&mut before, (part.len() + subjects + behind.len()) as u64);
         before.extend_from_slice(&part);
-        varint::put(&mut behind, (*next_consumer).into());
-        for (number, entry) in consumers {
+        if replica.is_none() {
+            varint::put(&mut behind, (*next_consumer).into());
+        }
+        for (number, entry) in consumers.iter_mut().filter(|_| replica.is_none()) {
             if entry.consumer.config().memory {
                 continue;
             }
@@ -278,7 +288,7 @@ impl Store {
     pub fn stop(&mut self, now: &Clock) {
         let mut content = Vec::new();
         for (of, slot) in &mut self.streams {
-            if slot.stream.config().is_memory() {
+            if slot.stream.config().is_memory() || slot.replica.is_some() {
                 continue;
             }
             for (number, entry) in &mut slot.consumers {

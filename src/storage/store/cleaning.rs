@@ -24,7 +24,7 @@ use super::{Stopping, Store};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
 use crate::storage::log::format::codec::Compressor;
-use crate::storage::log::{Durable, Incarnation, Outcome, Pending, RequestId, SegmentNo};
+use crate::storage::log::{Durable, Incarnation, Outcome, Pending, PlacedRun, RequestId, SegmentNo};
 
 /// Segments without messages that one turn retires while the disk is full.
 const RETIRED_AT_ONCE: usize = 16;
@@ -45,6 +45,8 @@ pub(super) struct Cleaner {
     is_reclaiming: bool,
     /// Runs whose copies are not flushed yet.
     copies: Vec<(Pending, Incarnation, RangeInclusive<u64>)>,
+    /// Messages in those runs that a replica has erased meanwhile.
+    erased_copies: Vec<(Incarnation, u64)>,
     survey: Survey,
     meter: Meter,
     format: Format,
@@ -102,6 +104,7 @@ impl Cleaner {
             work: None,
             is_reclaiming: false,
             copies: Vec::new(),
+            erased_copies: Vec::new(),
             survey: Survey::default(),
             meter: Meter::default(),
             format: Format::Unknown,
@@ -111,6 +114,9 @@ impl Cleaner {
     /// What was moved may be flushed now.
     pub(super) fn flushed(&mut self, proof: &Durable) {
         self.awake = true;
+        if self.copies.is_empty() {
+            self.erased_copies.clear();
+        }
         self.copies.retain(|(pending, ..)| !proof.covers(*pending));
     }
 
@@ -126,6 +132,19 @@ impl Cleaner {
     pub(super) fn moving(&self, of: Incarnation, seq: u64) -> Option<Pending> {
         let copy = self.copies.iter().find(|(_, stream, seqs)| *stream == of && seqs.contains(&seq));
         copy.map(|(pending, ..)| *pending)
+    }
+
+    /// A message is erased, and with it the copy that may be on its way.
+    pub(super) fn erase_copy(&mut self, of: Incarnation, seq: u64) {
+        if self.moving(of, seq).is_some() {
+            self.erased_copies.push((of, seq));
+        }
+    }
+
+    /// Whether a moved run that is flushed now holds such a copy.
+    pub(super) fn holds_erased(&self, run: &PlacedRun) -> bool {
+        let is_in = |(of, seq): &(Incarnation, u64)| *of == run.stream && (run.first_seq..=run.last_seq).contains(seq);
+        run.moved_from.is_some() && self.erased_copies.iter().any(is_in)
     }
 
     /// When it goes on, if it has anything to do.
@@ -212,7 +231,7 @@ impl Store {
     }
 
     fn is_held(&self, segment: SegmentNo) -> bool {
-        !self.log.is_full() && self.leases.keep(segment)
+        self.replicas.pins(segment) || !self.log.is_full() && self.leases.keep(segment)
     }
 
     /// What to take a step of now.
@@ -245,7 +264,7 @@ impl Store {
     }
 
     fn retire(&mut self, work: &mut Work, load: Load) {
-        if !self.is_committed(work.moved) {
+        if !self.is_flushed(work.moved) {
             if load == Load::Idle || self.log.awaits_cleaning() {
                 // There is no commit to ride along with.
                 self.log.expedite(work.moved);

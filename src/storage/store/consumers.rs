@@ -17,7 +17,7 @@ impl Store {
         origin: Origin,
         meta: &[u8],
     ) -> Result<Option<(ConsumerKey, Pending)>, consumer::Invalid> {
-        Ok(self.add_consumer(now, of, Consumer::new(now, config, origin)?, meta))
+        Ok(self.add_consumer(now, of, Consumer::new(now, self.fitted(of, config), origin)?, meta))
     }
 
     /// Creates a consumer that goes on where another one was.
@@ -32,7 +32,7 @@ impl Store {
         progress: &Progress,
         meta: &[u8],
     ) -> Result<Option<(ConsumerKey, Pending)>, consumer::Invalid> {
-        let mut consumer = Consumer::resumed(now, config, progress)?;
+        let mut consumer = Consumer::resumed(now, self.fitted(of, config), progress)?;
         let Some(slot) = self.streams.get_mut(&of) else { return Ok(None) };
         // The progress may be older than the messages.
         let (last, decider) = (slot.draft.last_seq(), slot.draft.on(&slot.stream));
@@ -48,6 +48,11 @@ impl Store {
         keys.iter().filter_map(|key| Some((key.number, self.consumer(*key)?.how_far()))).collect()
     }
 
+    /// All consumers of a replicated stream are recorded, or they would end with each election.
+    fn fitted(&self, of: Incarnation, config: consumer::Config) -> consumer::Config {
+        consumer::Config { memory: config.memory && self.replica(of).is_none(), ..config }
+    }
+
     fn add_consumer(
         &mut self,
         now: &Clock,
@@ -55,7 +60,7 @@ impl Store {
         mut consumer: Consumer,
         meta: &[u8],
     ) -> Option<(ConsumerKey, Pending)> {
-        let slot = self.streams.get_mut(&of)?;
+        let slot = self.streams.get_mut(&of).filter(|slot| !slot.is_follower())?;
         let number = slot.next_consumer;
         slot.next_consumer += 1;
         let key = ConsumerKey { stream: of, number };
@@ -64,16 +69,17 @@ impl Store {
         content.extend_from_slice(meta);
         let mark = consumer.first_record(&mut content);
         let mut entry = ConsumerSlot::new(consumer, meta);
-        let pending = if entry.consumer.config().memory || slot.stream.config().is_memory() {
+        let pending = if entry.consumer.config().memory || slot.is_unrecorded() {
             entry.consumer.flushed(mark);
             Pending::NONE
         } else {
-            let pending = self.log.control(now, Some(of), Kind::Consumer, &content, Urgency::Now);
+            let pending = self.record_control(now, of, Kind::Consumer, &content, Urgency::Now);
             entry.marks.push_back((pending, mark));
-            self.unproven.push_back((pending, Wake::Consumer(key)));
+            self.await_for_consumer(key, pending);
             pending
         };
         entry.made = pending;
+        let slot = self.streams.get_mut(&of)?;
         slot.audience.join(number, &entry.consumer.config().filters, entry.consumer.config().copies);
         slot.consumers.insert(number, entry);
         self.recount(key);
@@ -97,12 +103,12 @@ impl Store {
         slot.audience.leave(key.number, &entry.consumer.config().filters, entry.holds);
         entry.consumer.close();
         entry.consumer.drain_events().for_each(|event| outlet.event(key, event));
-        let in_memory = entry.consumer.config().memory || slot.stream.config().is_memory();
+        let in_memory = entry.consumer.config().memory || slot.is_unrecorded();
         self.interest_reduced(now, key.stream);
         if in_memory {
             return Ok(Pending::NONE);
         }
-        Ok(self.log.control(now, Some(key.stream), Kind::Consumer, &head(key.number, END), Urgency::Now))
+        Ok(self.record_control(now, key.stream, Kind::Consumer, &head(key.number, END), Urgency::Now))
     }
 
     /// How far a consumer is.
@@ -179,6 +185,7 @@ impl Store {
         config: consumer::Config,
         meta: &[u8],
     ) -> Result<Option<Pending>, consumer::Invalid> {
+        let config = self.fitted(key.stream, config);
         let Some(known) = self.consumer(key).map(Consumer::config) else { return Ok(None) };
         known.validate_change(&config)?;
         let filters_differ = known.filters != config.filters;
@@ -187,7 +194,7 @@ impl Store {
             self.interest_reduced(now, key.stream);
         }
         let Some(slot) = self.streams.get_mut(&key.stream) else { return Ok(None) };
-        let in_memory = slot.stream.config().is_memory() || config.memory;
+        let in_memory = slot.is_unrecorded() || config.memory;
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return Ok(None) };
         let filters = entry.consumer.config().filters.clone();
         entry.consumer.update(now, config)?;
@@ -205,12 +212,11 @@ impl Store {
             varint::put(&mut content, meta.len() as u64);
             content.extend_from_slice(meta);
             let mark = entry.consumer.first_record(&mut content);
-            let pending = self.log.control(now, Some(key.stream), Kind::Consumer, &content, Urgency::Now);
-            entry.marks.push_back((pending, mark));
-            self.unproven.push_back((pending, Wake::Consumer(key)));
-            pending
+            self.record_with_mark(now, key, &content, mark, Urgency::Now)
         };
-        entry.made = pending;
+        if let Some(entry) = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number)) {
+            entry.made = pending;
+        }
         if filters_differ {
             self.recount(key);
         }
@@ -286,6 +292,24 @@ impl Store {
             return Some(Pending::NONE);
         }
         Some(self.record(now, key, Urgency::Now))
+    }
+
+    /// Appends a record of a consumer, which gets its mark back when that is committed.
+    pub(super) fn record_with_mark(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        content: &[u8],
+        mark: consumer::Mark,
+        urgency: Urgency,
+    ) -> Pending {
+        let pending = self.record_control(now, key.stream, Kind::Consumer, content, urgency);
+        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
+        let marks = &mut slot.expect("the consumer has just made the record").marks;
+        debug_assert!(marks.back().is_none_or(|(last, _)| *last <= pending), "records are committed in order");
+        marks.push_back((pending, mark));
+        self.await_for_consumer(key, pending);
+        pending
     }
 
     /// Whether the disk takes what a consumer records. Its last space is for the deletes that give some back.

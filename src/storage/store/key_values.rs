@@ -1,4 +1,6 @@
 //! What protocol faces remember: values by key, durable like everything else.
+//!
+//! The leader of a replicated stream has a set with the stream's own number, whose changes go through its group.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +15,9 @@ const DELETE: u8 = 2;
 const SEVERAL: u8 = 3;
 /// Removes all values whose keys begin with the rest of the record.
 const DELETE_UNDER: u8 = 4;
+
+/// Values by key.
+pub(super) type Set = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Changes of a set that belong to an entry of a stream: see [`Store::append`].
 #[derive(Debug)]
@@ -107,18 +112,32 @@ impl Store {
         record: &[u8],
         urgency: Urgency,
     ) -> Result<Pending, NotFound> {
-        apply(self.key_values.sets.get_mut(&of).ok_or(NotFound)?, record).expect("the record was made here");
-        Ok(self.log.control(now, Some(of), Kind::Face, record, urgency))
+        apply(self.set_mut(of).ok_or(NotFound)?, record, &mut |_| ()).expect("the record was made here");
+        Ok(self.record_control(now, of, Kind::Face, record, urgency))
+    }
+
+    /// Sets values that were recorded with an entry of a stream.
+    pub(super) fn apply_values(&mut self, values: &Values) {
+        let set = self.set_mut(values.set).expect("values are of a set of this store");
+        apply(set, &values.record, &mut |_| ()).expect("the record was made here");
+    }
+
+    fn set(&self, of: Incarnation) -> Option<&Set> {
+        self.key_values.sets.get(&of).or_else(|| Some(&self.slot(of)?.leader()?.values))
+    }
+
+    fn set_mut(&mut self, of: Incarnation) -> Option<&mut Set> {
+        self.key_values.sets.get_mut(&of).or_else(|| Some(&mut self.streams.get_mut(&of)?.leader_mut()?.values))
     }
 
     /// The value of one key.
     pub(crate) fn value(&self, of: Incarnation, key: &[u8]) -> Option<&[u8]> {
-        self.key_values.sets.get(&of)?.get(key).map(Vec::as_slice)
+        self.set(of)?.get(key).map(Vec::as_slice)
     }
 
     /// The values of a set, in order of their keys.
     pub(crate) fn values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.key_values.sets.get(&of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
+        self.set(of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
     }
 
     /// Those of them whose keys begin with `prefix`, which is left out.
@@ -127,7 +146,7 @@ impl Store {
         of: Incarnation,
         prefix: [u8; N],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let values = self.key_values.sets.get(&of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
+        let values = self.set(of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
         values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
     }
 }
@@ -135,7 +154,7 @@ impl Store {
 /// The sets of a store.
 #[derive(Debug, Default)]
 pub(super) struct KeyValues {
-    sets: BTreeMap<Incarnation, BTreeMap<Vec<u8>, Vec<u8>>>,
+    sets: BTreeMap<Incarnation, Set>,
 }
 
 impl KeyValues {
@@ -149,12 +168,7 @@ impl KeyValues {
 
     /// Applies a record again.
     pub(super) fn replay(&mut self, of: Incarnation, record: &[u8]) -> Option<()> {
-        apply(self.sets.entry(of).or_default(), record)
-    }
-
-    pub(super) fn apply(&mut self, values: &Values) {
-        let set = self.sets.get_mut(&values.set).expect("values are of a set of this store");
-        apply(set, &values.record).expect("the record was made here");
+        apply(self.sets.entry(of).or_default(), record, &mut |_| ())
     }
 
     pub(super) fn snapshot(&self, of: Incarnation, out: &mut Vec<u8>) {
@@ -181,22 +195,30 @@ impl KeyValues {
     }
 }
 
-/// `None` for a record that makes no sense.
-fn apply(set: &mut BTreeMap<Vec<u8>, Vec<u8>>, record: &[u8]) -> Option<()> {
+/// Tells `changed` each key that a record concerns. `None` for a record that makes no sense.
+pub(super) fn apply(set: &mut Set, record: &[u8], changed: &mut dyn FnMut(&[u8])) -> Option<()> {
     let (&form, rest) = record.split_first()?;
     let mut reader = varint::Reader::new(rest);
     match form {
-        PUT => drop(set.insert(reader.bytes().ok()?.to_vec(), reader.rest().to_vec())),
-        DELETE => drop(set.remove(rest)),
+        PUT => {
+            let key = reader.bytes().ok()?;
+            set.insert(key.to_vec(), reader.rest().to_vec());
+            changed(key);
+        }
+        DELETE => {
+            set.remove(rest);
+            changed(rest);
+        }
         DELETE_UNDER => {
             let keys = set.range(rest.to_vec()..).map(|(key, _)| key).take_while(|key| key.starts_with(rest));
             for key in keys.cloned().collect::<Vec<_>>() {
                 set.remove(&key);
+                changed(&key);
             }
         }
         SEVERAL => {
             while !reader.rest().is_empty() {
-                apply(set, reader.bytes().ok().filter(|record| record.first() != Some(&SEVERAL))?)?;
+                apply(set, reader.bytes().ok().filter(|record| record.first() != Some(&SEVERAL))?, changed)?;
             }
         }
         _ => return None,
@@ -212,9 +234,9 @@ mod tests {
     fn one_record_removes_all_under_a_prefix() {
         let mut set = BTreeMap::new();
         for key in ["a", "b", "b1", "b2", "c"] {
-            apply(&mut set, &record_of(key.as_bytes(), Some(b""))).unwrap();
+            apply(&mut set, &record_of(key.as_bytes(), Some(b"")), &mut |_| ()).unwrap();
         }
-        apply(&mut set, &[DELETE_UNDER, b'b']).unwrap();
+        apply(&mut set, &[DELETE_UNDER, b'b'], &mut |_| ()).unwrap();
         assert_eq!(set.into_keys().collect::<Vec<_>>(), [b"a", b"c"]);
     }
 }

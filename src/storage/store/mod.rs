@@ -29,6 +29,8 @@
 //! **Indexes** of segments say where single messages are and which have a subject (`reads/indexed`). They are derived, and
 //! every question has an answer without them.
 //!
+//! **Replicas** are streams whose records are committed by a Raft group, and not by the log alone (`replica/`).
+//!
 //! **Turns.** [`Store::turn`] comes once per turn of the shard, after everything that the turn has brought: it lets
 //! streams settle and consumers deliver, in slices, and asks for the commit.
 //!
@@ -39,6 +41,7 @@ mod answers;
 mod changing;
 mod checkpoint;
 mod cleaning;
+mod consumer_replay;
 mod consumers;
 mod delivery;
 mod key_values;
@@ -47,6 +50,7 @@ mod notice;
 mod opening;
 mod reads;
 mod recording;
+mod replica;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
@@ -66,6 +70,7 @@ pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
 pub use reads::views::Barrier;
 pub(crate) use reads::views::Hold;
+pub use replica::{Chunk, EntryId, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
 pub use turn::Next;
 
 use crate::base::clock::{Clock, Tick, Time};
@@ -214,6 +219,8 @@ struct StreamSlot {
     compresses: bool,
     /// The last message that was got by its number: who asks for one near it reads in order.
     got: u64,
+    /// `None` for a stream without a group.
+    replica: Option<Box<Replica>>,
 }
 
 #[derive(Debug)]
@@ -249,6 +256,7 @@ pub struct Store {
     /// In boxes, as nodes of the map are half empty.
     streams: BTreeMap<Incarnation, Box<StreamSlot>>,
     key_values: KeyValues,
+    replicas: replica::Replicas,
     /// What the messages of all streams in memory take.
     memory_bytes: usize,
     dirty: VecDeque<Wake>,
@@ -323,6 +331,7 @@ impl Store {
             log,
             streams: BTreeMap::new(),
             key_values: KeyValues::default(),
+            replicas: replica::Replicas::default(),
             memory_bytes: 0,
             dirty: VecDeque::new(),
             timers: BTreeSet::new(),
@@ -414,6 +423,7 @@ impl Store {
         self.dirty.shrink_to_fit();
         self.unproven.shrink_to_fit();
         self.scratch = Vec::new();
+        self.streams.values_mut().filter_map(|slot| slot.leader_mut()).for_each(replica::Leadership::rest);
     }
 
     /// What a stream will be when all that is decided is committed: for decisions, never for readers.
@@ -536,6 +546,7 @@ impl StreamSlot {
             doubtful: Candidates::default(),
             compresses: false,
             got: u64::MAX,
+            replica: None,
         })
     }
 }

@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::checkpoint::{OF_SET, OF_STREAM};
-use super::delivery::candidates::{CANDIDATES, Candidates};
+use super::checkpoint::{OF_REPLICA, OF_REPLICA_IN_MEMORY, OF_SET, OF_STREAM};
+use super::consumer_replay::ConsumerReplay;
+use super::delivery::candidates::Candidates;
 use super::key_values::KeyValues;
-use super::{Access, CREATE, ConsumerKey, ConsumerSlot, DELTA, END, Options, Store, StreamSlot, decode_meta};
+use super::replica;
+use super::{Access, ConsumerKey, ConsumerSlot, Options, Store, StreamSlot, decode_meta};
 use crate::base::clock::Clock;
 use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint;
@@ -107,10 +109,13 @@ impl Store {
         let latest = latest.min(recovered.written_at);
         let now = &now.clone().go_on_from(latest);
         let mut opened = Self { latest_time: latest, access, ..Self::with_log(recovered.log, store, options) };
-        opening.streams.values_mut().for_each(|slot| slot.resume(now));
+        opening.streams.values_mut().filter(|slot| slot.replica.is_none()).for_each(|slot| slot.resume(now));
         opening.streams.retain(|_, slot| !slot.is_orphan() || slot.stream.messages() > 0);
         for slot in opening.streams.values() {
             slot.stream.occupied().for_each(|(segment, bytes)| opened.log.occupied(segment, bytes));
+            for run in slot.replica.iter().flat_map(|replica| replica.unapplied_runs()) {
+                opened.log.occupied(run.position.segment(), run.content_bytes.into());
+            }
         }
         opened.key_values = opening.key_values;
         opened.streams = opening.streams;
@@ -132,17 +137,12 @@ impl Store {
         if !is_damaged {
             opened.log.tidy_up_soon();
         }
+        // A flipped bit in the last batch looks like a torn one.
+        let has_loss = is_damaged || report.repairs.iter().any(|repair| matches!(repair, Repair::TornTail { .. }));
         for slot in opened.streams.values_mut() {
-            for (number, entry) in &mut slot.consumers {
-                entry.consumer.fit_to_stream(slot.stream.last_seq(), is_damaged);
-                slot.audience.join(*number, &entry.consumer.config().filters, entry.consumer.config().copies);
-            }
-            if is_damaged {
-                // Acknowledgements too: a checkpoint would hand them to a start that no longer sees the damage.
-                slot.doubtful = Candidates::default();
-            } else {
-                slot.doubtful.review_acknowledged();
-            }
+            slot.admit_consumers(is_damaged);
+            slot.replica_opened(has_loss);
+            slot.replica.iter().flat_map(|replica| replica.unapplied_runs()).for_each(|run| opened.replicas.pin(run));
         }
         for (of, slot) in &opened.streams {
             if slot.is_orphan() {
@@ -191,7 +191,7 @@ impl Store {
 
 impl StreamSlot {
     /// Begins to decide, and tells consumers what has gone.
-    fn resume(&mut self, now: &Clock) {
+    pub(super) fn resume(&mut self, now: &Clock) {
         let Self { stream, draft, consumers, .. } = self;
         *draft = Draft::new(stream);
         for ConsumerSlot { consumer, .. } in consumers.values_mut().map(Box::as_mut) {
@@ -200,6 +200,20 @@ impl StreamSlot {
             consumer.forget_gone(|seq| seq <= stream.last_seq() && !stream.is_live(seq));
             // When a message was stored is not in memory: the last one is no earlier.
             consumer.opened(now, |_| stream.last_time());
+        }
+    }
+
+    /// Fits the consumers that were just opened to the stream, and has its audience know them.
+    pub(super) fn admit_consumers(&mut self, is_damaged: bool) {
+        for (number, entry) in &mut self.consumers {
+            entry.consumer.fit_to_stream(self.stream.last_seq(), is_damaged);
+            self.audience.join(*number, &entry.consumer.config().filters, entry.consumer.config().copies);
+        }
+        if is_damaged {
+            // Acknowledgements too: a checkpoint would hand them to a start that no longer sees the damage.
+            self.doubtful = Candidates::default();
+        } else {
+            self.doubtful.review_acknowledged();
         }
     }
 
@@ -217,6 +231,7 @@ struct Opening {
     /// Streams that have had no new message since batches were lost.
     behind_gap: BTreeSet<Incarnation>,
     key_values: KeyValues,
+    replicas: replica::Recovery,
     senseless: u64,
 }
 
@@ -229,6 +244,7 @@ impl Opening {
     ) -> Result<(Self, Recovered), Refusal> {
         let mut opening = Self::default();
         let recovered = recover(files, id, store, options.log, &mut opening)?;
+        opening.replicas.end_entry(&mut opening.streams);
         opening.streams.values_mut().for_each(|slot| slot.stream.replayed(&mut Unobserved));
         Ok((opening, recovered))
     }
@@ -251,6 +267,10 @@ impl Opening {
         let (&what, mut rest) = snapshot.split_first()?;
         match what {
             OF_SET => return self.key_values.restore(of, rest),
+            OF_REPLICA | OF_REPLICA_IN_MEMORY => {
+                self.streams.insert(of, replica::restore(of, what, rest)?);
+                return Some(());
+            }
             OF_STREAM => {}
             _ => return None,
         }
@@ -293,39 +313,19 @@ impl Opening {
             Kind::Removal => {
                 self.ensure_stream(of);
                 let slot = self.streams.get_mut(&of)?;
+                if !self.replicas.takes_removal(slot) {
+                    return Some(());
+                }
                 let sizes = if self.orphans.contains(&of) { Sizes::Unknown } else { Sizes::Recorded };
                 slot.stream.replay_changes(record, sizes, &mut Unobserved).ok()?;
             }
-            Kind::Consumer => self.replay_consumer(of, record)?,
+            Kind::Consumer => {
+                let Some(slot) = self.streams.get_mut(&of) else { return Some(()) };
+                let StreamSlot { stream, consumers, next_consumer, doubtful, .. } = slot.as_mut();
+                ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(record)?;
+            }
             Kind::Face => self.key_values.replay(of, record)?,
             _ => {}
-        }
-        Some(())
-    }
-
-    fn replay_consumer(&mut self, of: Incarnation, mut record: &[u8]) -> Option<()> {
-        let Some(slot) = self.streams.get_mut(&of) else { return Some(()) };
-        let number = u32::try_from(varint::take(&mut record)?).ok()?;
-        slot.next_consumer = slot.next_consumer.max(number + 1);
-        let (&form, mut rest) = record.split_first()?;
-        match form {
-            CREATE => {
-                let meta = take_part(&mut rest)?;
-                let consumer = Consumer::restore(rest).ok()?;
-                slot.consumers.insert(number, ConsumerSlot::new(consumer, meta));
-            }
-            DELTA if number == CANDIDATES => slot.doubtful.replay(rest)?,
-            DELTA => {
-                let Some(entry) = slot.consumers.get_mut(&number) else { return Some(()) };
-                let acknowledged = entry.consumer.replay(rest).ok()?;
-                entry.consumer.drain_events().for_each(drop);
-                slot.replay_acks(number, &acknowledged);
-            }
-            END => {
-                slot.consumers.remove(&number);
-                slot.replay_consumer_end();
-            }
-            _ => return None,
         }
         Some(())
     }
@@ -346,24 +346,33 @@ impl Visitor for Opening {
         _: Effect,
         messages: &mut dyn Iterator<Item = Result<(Message<'a>, u32), Flaw>>,
     ) {
-        self.ensure_stream(run.stream);
-        let Some(slot) = self.streams.get_mut(&run.stream) else { return };
-        if slot.stream.wants(run) && self.behind_gap.remove(&run.stream) {
-            slot.stream.replay_gap(run);
-        }
         let mut flawed = false;
-        let sound = messages.map_while(|message| message.inspect_err(|_| flawed = true).ok());
-        slot.stream.replay(run, sound, &mut Unobserved);
+        let mut sound = messages.map_while(|message| message.inspect_err(|_| flawed = true).ok());
+        if !self.replicas.messages(&mut self.streams, run, sound.by_ref().map(|(message, _)| message)) {
+            self.ensure_stream(run.stream);
+            let Some(slot) = self.streams.get_mut(&run.stream) else { return };
+            if slot.stream.wants(run) && self.behind_gap.remove(&run.stream) {
+                slot.stream.replay_gap(run);
+            }
+            slot.stream.replay(run, sound, &mut Unobserved);
+        }
         self.senseless += u64::from(flawed);
     }
 
     fn piece(&mut self, run: &PlacedRun) {
-        if let Some(slot) = self.streams.get_mut(&run.stream) {
+        if !self.replicas.piece(run)
+            && let Some(slot) = self.streams.get_mut(&run.stream)
+        {
             slot.stream.placed(run, &mut Unobserved);
         }
     }
 
     fn control(&mut self, run: &PlacedRun, effect: Effect, record: &[u8]) {
+        self.replicas.end_entry(&mut self.streams);
+        if run.kind == Kind::RaftMark {
+            self.senseless += u64::from(self.replicas.record(&mut self.streams, run.stream, effect, record).is_none());
+            return;
+        }
         // The snapshot of a stream lacks what was not committed, and recognises the rest.
         let is_news = effect == Effect::Whole || matches!(run.kind, Kind::StreamMeta | Kind::Removal);
         if is_news && self.replay(run, record).is_none() {
@@ -372,6 +381,9 @@ impl Visitor for Opening {
     }
 
     fn damaged(&mut self, run: &PlacedRun, _: Effect, _: Flaw) {
+        if self.streams.get(&run.stream).is_some_and(|slot| slot.replica.is_some()) {
+            return self.replicas.damaged(&mut self.streams, run);
+        }
         if run.kind == Kind::StreamMeta {
             self.config_lost(run.stream);
         }
@@ -383,10 +395,11 @@ impl Visitor for Opening {
     }
 
     fn gap(&mut self) {
+        self.replicas.gap(&mut self.streams);
         self.behind_gap.extend(self.streams.keys());
         // Any stream may have been updated in what is lost. That matters without limits too: an update completes a restore
         // or an import, and faces delete what is certainly incomplete.
-        for slot in self.streams.values_mut() {
+        for slot in self.streams.values_mut().filter(|slot| slot.replica.is_none()) {
             slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
         }
     }
@@ -400,7 +413,7 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// What streams need of each segment, and which messages consumers lack, is looked at when all is read.
-struct Unobserved;
+pub(super) struct Unobserved;
 
 impl Observer for Unobserved {
     fn dead(&mut self, _: SegmentNo, _: u64) {}

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use super::delivery::audience::Removed;
 use super::memory::MemoryMessages;
 use super::reads::cache::DecodedRun;
+use super::replica::{Leadership, Replicas};
 use crate::base::clock::Clock;
 use crate::storage::log::{self, Control, Incarnation, Kind, Log, Message, Pending, SegmentNo};
 use crate::storage::stream::{Entry, Full, Marked, Observer, RecordBytes, Recorder};
@@ -27,6 +28,8 @@ pub(super) enum Destination<'a> {
     Log(&'a mut Log),
     /// The stream lives in memory: only its messages are kept, and added to the store's bytes of those.
     Memory(&'a mut MemoryMessages, &'a mut usize),
+    /// The stream leads a group. The log is asked for room, unless the stream lives in memory.
+    Group(&'a mut Leadership, &'a mut Replicas, Option<&'a mut Log>),
     /// The store is only read.
     Nowhere,
 }
@@ -35,23 +38,23 @@ impl Recorder for StreamRecorder<'_> {
     #[inline]
     fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full> {
         match &mut self.destination {
-            Destination::Log(log) => log.reserve(messages).map_err(|_| Full),
-            Destination::Memory(..) => Ok(()),
+            Destination::Log(log) | Destination::Group(.., Some(log)) => log.reserve(messages).map_err(|_| Full),
+            Destination::Memory(..) | Destination::Group(.., None) => Ok(()),
             Destination::Nowhere => Err(Full),
         }
     }
 
     fn has_room_beside_reserve(&self, bytes: usize) -> bool {
         match &self.destination {
-            Destination::Log(log) => log.has_room_beside_reserve(bytes),
-            Destination::Memory(..) | Destination::Nowhere => true,
+            Destination::Log(log) | Destination::Group(.., Some(log)) => log.has_room_beside_reserve(bytes),
+            Destination::Memory(..) | Destination::Group(.., None) | Destination::Nowhere => true,
         }
     }
 
     fn has_room_for_removals(&self, bytes: usize) -> bool {
         match &self.destination {
-            Destination::Log(log) => log.has_room_for_removals(bytes),
-            Destination::Memory(..) | Destination::Nowhere => true,
+            Destination::Log(log) | Destination::Group(.., Some(log)) => log.has_room_for_removals(bytes),
+            Destination::Memory(..) | Destination::Group(.., None) | Destination::Nowhere => true,
         }
     }
 
@@ -66,6 +69,22 @@ impl Recorder for StreamRecorder<'_> {
                     record_bytes.push(0);
                 }
                 return Pending::NONE;
+            }
+            Destination::Group(leader, replicas, _) => {
+                self.scratch.clear();
+                if changes.count() > messages.len() {
+                    changes.encode(self.scratch);
+                }
+                if !self.scratch.is_empty() {
+                    leader.control(Kind::Removal, self.scratch);
+                } else if messages.is_empty() && self.values.is_none() {
+                    return Pending::NONE;
+                }
+                record_bytes.extend(messages.iter().map(|message| leader.message(message)));
+                if let Some(Control { kind, content, .. }) = self.values.take() {
+                    leader.control(kind, content);
+                }
+                return leader.recorded(self.now.tick(), urgency, replicas);
             }
             Destination::Nowhere => return Pending::NONE,
         };

@@ -72,7 +72,8 @@ impl Store {
             self.log.begin_erasing(now);
             self.cleaner.awake = true;
         }
-        if self.access == Access::ReadWrite {
+        let may_write = self.access == Access::ReadWrite && self.has_format(now);
+        if may_write {
             self.watch_checkpoint_size();
             self.go_on_with_checkpoint(now);
             self.clean(now);
@@ -99,9 +100,10 @@ impl Store {
         // Nothing is cleaned during a stop: the cleaner's deadline would stay in the past, and the shard would spin.
         let cleaning = self.cleaner.deadline().map(|due| due.max(now.tick()));
         let cleaning = [cleaning, self.log.idle_at(), self.log.erasing_due()].into_iter().flatten().min();
-        let deadlines = [timer, self.log.deadline(), cleaning.filter(|_| tidies), indexing, self.next_retry()];
+        let of_log = [self.log.deadline(), cleaning.filter(|_| tidies)].map(|due| due.filter(|_| may_write));
+        let deadlines = [timer, of_log[0], of_log[1], indexing, self.next_retry(), self.replicas.deadline()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
-        let again = self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
+        let again = may_write && self.checkpoint_goes_on() || !self.dirty.iter().all(is_held) || self.has_proposals();
         let again = self.cache.end_turn() || again;
         Next { again, deadline: deadlines.into_iter().flatten().min() }
     }
@@ -126,7 +128,7 @@ impl Store {
     /// Takes note of how a request ended.
     pub fn completed(&mut self, now: &Clock, id: RequestId, outcome: Outcome, outlet: &mut impl Outlet) {
         self.has_found |= self.get_reads.ended(id);
-        if self.cleaner.completed(now, id, &outcome) {
+        if self.cleaner.completed(now, id, &outcome) || self.replicas.completed(now, id, &outcome) {
             return;
         }
         if self.indexes.awaits(id) {
@@ -148,7 +150,7 @@ impl Store {
                         }
                     }
                     self.proven(&proof);
-                    self.placed(&runs, &parts);
+                    self.placed(now, &runs, &parts);
                     outlet.flushed(&proof);
                 }
                 LogEvent::Read { id, outcome } => self.read_ended(now, id, outcome),
@@ -162,19 +164,23 @@ impl Store {
         }
     }
 
-    fn placed(&mut self, runs: &[PlacedRun], parts: &[(usize, TransactionPart)]) {
+    fn placed(&mut self, now: &Clock, runs: &[PlacedRun], parts: &[(usize, TransactionPart)]) {
         let mut parts = parts.iter().peekable();
         for (index, run) in runs.iter().enumerate() {
             let part = parts.next_if(|(of, _)| *of == index).map(|(_, part)| part);
             if run.kind != Kind::Messages {
                 continue;
             }
+            if self.cleaner.holds_erased(run) {
+                self.log.erase(now, &[run.position.segment()]);
+            }
             match part {
                 None => self.place(run),
                 Some(part) => {
                     self.parts.entry(part.transaction).or_default().push(*run);
                     if part.commits {
-                        for run in self.parts.remove(&part.transaction).into_iter().flatten() {
+                        let runs = self.parts.remove(&part.transaction).unwrap_or_default();
+                        for run in self.entry_flushed(now, part.transaction, runs) {
                             self.place(&run);
                         }
                     }
@@ -183,7 +189,7 @@ impl Store {
         }
     }
 
-    fn place(&mut self, run: &PlacedRun) {
+    pub(super) fn place(&mut self, run: &PlacedRun) {
         let Some((stream, _, mut observer)) = self.observe(run.stream) else {
             // The stream has ended while it was on its way.
             return self.log.dead(run.position.segment(), u64::from(run.content_bytes));
@@ -205,26 +211,29 @@ impl Store {
                     self.commit(of, Some(proof), &[]);
                     self.wake(wake);
                 }
-                Wake::Consumer(key) => {
-                    let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
-                    let Some(entry) = slot else { continue };
-                    let mut waited = !entry.begins_after.is_none() && proof.covers(entry.begins_after);
-                    if waited {
-                        entry.begins_after = Pending::NONE;
-                    }
-                    while let Some((_, mark)) = pop_covered(&mut entry.marks, proof) {
-                        waited |= entry.consumer.flushed(mark);
-                    }
-                    if entry.marks.is_empty() {
-                        // It may rest from now on, with many others.
-                        entry.marks = VecDeque::new();
-                    }
-                    if waited {
-                        self.wake(Wake::Consumer(key));
-                    }
-                }
+                Wake::Consumer(key) => self.consumer_proven(key, proof),
                 Wake::Cleaner => {}
             }
+        }
+    }
+
+    /// Something is committed that a consumer has waited for.
+    pub(super) fn consumer_proven(&mut self, key: ConsumerKey, proof: &Durable) {
+        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
+        let Some(entry) = slot else { return };
+        let mut waited = !entry.begins_after.is_none() && proof.covers(entry.begins_after);
+        if waited {
+            entry.begins_after = Pending::NONE;
+        }
+        while let Some((_, mark)) = pop_covered(&mut entry.marks, proof) {
+            waited |= entry.consumer.flushed(mark);
+        }
+        if entry.marks.is_empty() {
+            // It may rest from now on, with many others.
+            entry.marks = VecDeque::new();
+        }
+        if waited {
+            self.wake(Wake::Consumer(key));
         }
     }
 

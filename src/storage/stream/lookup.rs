@@ -353,6 +353,12 @@ impl Extent {
         None
     }
 
+    /// Leaves out the messages up to `seq`.
+    pub(crate) fn skip_upto(&mut self, seq: u64) {
+        self.blocks.retain(|block| block.upto > seq);
+        self.blocks.iter_mut().for_each(|block| block.from = block.from.max(seq + 1));
+    }
+
     /// Goes on after the message that [`Extent::front`] has named.
     pub(crate) fn advance(&mut self) {
         if let Some(block) = self.blocks.front_mut() {

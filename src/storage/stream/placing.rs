@@ -36,6 +36,11 @@ impl Stream {
         }
     }
 
+    /// The next run gets an entry of the index to itself, because runs before it hold other messages with its numbers.
+    pub(crate) fn end_stretch(&mut self) {
+        self.index.end_tail();
+    }
+
     fn place_new(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         // Its entry is applied first.
         assert!(run.last_seq <= self.last, "message {} is placed, and the last one is {}", run.last_seq, self.last);

@@ -37,12 +37,7 @@ impl Stream {
         observer: &mut impl Observer,
     ) {
         for (message, record) in messages {
-            self.apply_early(message.seq.saturating_sub(1), observer);
-            if message.seq > self.last {
-                let subject = self.config.accounting.subject_of(message.subject);
-                let stored = self.config.stored(&Message { subject, ..message });
-                self.apply(Change::Store(Stored { record, ..stored }), observer);
-            }
+            self.replay_message(&message, record, observer);
         }
         if run.moved_from.is_none() {
             self.take_numbers(run.last_seq);
@@ -53,6 +48,23 @@ impl Stream {
             self.apply(Change::Remove { first: self.first, last: run.first_live - 1, cause: Cause::Other }, observer);
         }
         self.placed(run, observer);
+        self.tidy();
+    }
+
+    /// One message with the bytes of its record. It is [placed](Stream::placed) later.
+    #[inline]
+    pub(crate) fn replay_message(&mut self, message: &Message<'_>, record: u32, observer: &mut impl Observer) {
+        self.apply_early(message.seq.saturating_sub(1), observer);
+        if message.seq > self.last {
+            let subject = self.config.accounting.subject_of(message.subject);
+            let stored = self.config.stored(&Message { subject, ..*message });
+            self.apply(Change::Store(Stored { record, ..stored }), observer);
+        }
+    }
+
+    /// All messages and changes of a replica's entry have been told.
+    pub(crate) fn end_entry(&mut self, observer: &mut impl Observer) {
+        self.apply_early(u64::MAX, observer);
         self.tidy();
     }
 

@@ -22,7 +22,7 @@ use crate::io::disk::layout::{self, IDENTITY, IMPORTED, KEY, LOCK, NOTE, directo
 use crate::io::disk::log_directory::LogDirectory;
 use crate::io::disk::regular_file;
 use crate::io::disk::regular_file::flush_directory;
-use crate::storage::log::{LogId, StoreId};
+use crate::storage::log::{Format, LogId, StoreId};
 
 /// Only the owner has access to the directories of a store.
 pub(crate) const DIRECTORY_MODE: u32 = 0o700;
@@ -154,12 +154,14 @@ impl StoreDirectory {
             IdentityFile::Damaged | IdentityFile::Missing => None,
         });
         // Only the copies of logs that have compressed runs say so.
-        let in_copy = copies.iter().any(|(_, told)| matches!(told, IdentityFile::Sound(named) if named.is_compressed));
+        let format_of =
+            |told: &IdentityFile| if let IdentityFile::Sound(named) = told { Some(named.format) } else { None };
+        let in_copy = copies.iter().filter_map(|(_, told)| format_of(told)).max().unwrap_or_default();
         let mut oddities = Vec::new();
         let named = match (main, from_copies) {
-            (IdentityFile::Sound(named), _) => Named { is_compressed: named.is_compressed || in_copy, ..named },
+            (IdentityFile::Sound(named), _) => Named { format: named.format.max(in_copy), ..named },
             (IdentityFile::Damaged | IdentityFile::Missing, Some(named)) => {
-                let named = Named { is_compressed: in_copy, ..named };
+                let named = Named { format: in_copy, ..named };
                 whole(path, &copies, named)?;
                 Identity::new(named).write(path)?;
                 oddities.push(Oddity::Rewritten(path.join(IDENTITY)));
@@ -264,7 +266,7 @@ impl StoreDirectory {
 fn create(path: &Path, logs: u16) -> Result<Named, Unusable> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Unusable::Io(path.to_owned(), io::Error::other(error)))?;
-    let named = Named { store: StoreId(bytes), logs, is_encrypted: false, is_compressed: false };
+    let named = Named { store: StoreId(bytes), logs, is_encrypted: false, format: Format::Plain };
     let identity = Identity::new(named);
     for log in 0..logs {
         let directory = log_path(path, log);

@@ -107,7 +107,7 @@ fn a_store_that_is_not_whole_is_not_opened() {
     assert_eq!(refusal(path), "store has logs, but store.json and all copies of it are damaged or missing");
     identities.iter().for_each(|name| fs::write(path.join(name), &sound).unwrap());
 
-    let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, is_compressed: false };
+    let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, format: Format::Plain };
     Identity::new(named).write(&path.join("log-002")).unwrap();
     assert_eq!(refusal(path), "store/log-002 belongs to another store");
     fs::write(path.join("log-002/store.json"), &sound).unwrap();

@@ -2,6 +2,8 @@
 //!
 //! The layout is drawn in the [module above](super).
 
+use std::ops::RangeInclusive;
+
 use super::flaw::{Defect, Flaw};
 use super::run::RunEntry;
 use super::varint::{self, Reader, VARINT_BYTES_MAX};
@@ -158,6 +160,12 @@ pub(crate) fn records_of_slice<'a>(content: &'a [u8], slice: &Slice, subject: &'
         subject: (!subject.is_empty()).then_some(subject),
         seen,
     }
+}
+
+/// Reads `count` whole messages that lie in no run, and whose time begins at zero.
+pub(crate) fn loose_records(content: &[u8], count: u32, seqs: RangeInclusive<u64>) -> Records<'_> {
+    let entry = Bounds { offset: 0, count, last_seq: *seqs.end(), fragment: false };
+    Records { rest: content, content, entry, seq: *seqs.start(), time: 0, subject: None, seen: 0 }
 }
 
 /// Reads the messages of a run that holds whole ones; a part of one is a flaw here.

@@ -45,7 +45,7 @@ pub enum Kind {
     /// For its batch header, which tells how far the log is flushed; and numbers of segments (LEB128) from which
     /// something has been removed that is to be overwritten.
     Mark = 10,
-    /// Positions of a replication group. Reserved.
+    /// What a replica has of its Raft group: state, entries without their messages, commits.
     RaftMark = 11,
 }
 

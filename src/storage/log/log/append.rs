@@ -69,8 +69,14 @@ impl Log {
     /// When there is no space for them.
     #[inline]
     pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Refused> {
+        self.reserve_bytes(messages.iter().map(body_bytes).sum())
+    }
+
+    /// As [`Log::reserve`], for messages of so many bytes.
+    #[inline]
+    pub(crate) fn reserve_bytes(&mut self, bytes: usize) -> Result<(), Refused> {
         // What is appended may be padded, and its index and the end of the segment take something too.
-        let wanted = self.closed_bytes + self.open.bytes_with(messages.iter().map(body_bytes).sum()) + 4 * BLOCK_BYTES;
+        let wanted = self.closed_bytes + self.open.bytes_with(bytes) + 4 * BLOCK_BYTES;
         if wanted <= self.assured {
             return Ok(());
         }
@@ -90,7 +96,7 @@ impl Log {
         let Entry { stream, first_live, messages, controls, urgency } = *entry;
         let is_small = controls.iter().map(|control| control.content.len()).sum::<usize>() <= RUN_BYTES;
         if !is_small || messages.len() > 1 || messages.iter().any(needs_fragments) {
-            return self.transaction(now, entry, record_bytes);
+            return self.transaction(now, entry, record_bytes).1;
         }
         if let [message] = messages {
             record_bytes.push(self.open.message(stream, first_live, message));
@@ -101,8 +107,38 @@ impl Log {
         self.appended(now, urgency)
     }
 
+    /// Appends an entry of a replica: its record, and its messages.
+    pub(crate) fn raft_entry(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        content: &[u8],
+        messages: &[Message<'_>],
+    ) -> (Transaction, Pending) {
+        let controls = &[Control { of, kind: Kind::RaftMark, content }];
+        let entry = Entry { stream: of, first_live: 0, messages, controls, urgency: Urgency::Now };
+        self.transaction(now, &entry, &mut RecordBytes::with_capacity(messages.len()))
+    }
+
+    /// What is appended next begins another batch.
+    pub(crate) fn end_batch(&mut self) {
+        if !self.open.is_empty() {
+            self.close_open();
+        }
+    }
+
+    /// Whether a commit is on its way, so that nothing else is written now.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.commit.is_some()
+    }
+
     /// Messages come last, so that the run which completes the transaction is one that streams are told the place of.
-    fn transaction(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
+    fn transaction(
+        &mut self,
+        now: &Clock,
+        entry: &Entry<'_>,
+        record_bytes: &mut RecordBytes,
+    ) -> (Transaction, Pending) {
         let Entry { stream, first_live, messages, controls, urgency } = *entry;
         let transaction = self.new_transaction();
         let shares = || {
@@ -134,7 +170,7 @@ impl Log {
             };
             record_bytes.push(bytes);
         }
-        pending
+        (transaction, pending)
     }
 
     /// Appends live messages of a segment that is being cleaned, as a run of their own: as many as that takes, which is
@@ -210,7 +246,7 @@ impl Log {
         };
         let entry =
             Entry { stream: of, first_live: 0, messages: &[], controls: &[Control { of, kind, content }], urgency };
-        self.transaction(now, &entry, &mut RecordBytes::new())
+        self.transaction(now, &entry, &mut RecordBytes::new()).1
     }
 
     /// Somebody waits for `pending`: records that would ride along with a later commit get one of their own.

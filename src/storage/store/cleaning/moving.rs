@@ -9,7 +9,9 @@ use super::{Phase, Work};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::codec;
 use crate::storage::log::log::Moved;
-use crate::storage::log::{Batch, Incarnation, Kind, Message, Outcome, RUN_BYTES, RequestId, Run, SegmentNo, records};
+use crate::storage::log::{
+    self, Batch, Incarnation, Kind, Message, Outcome, RUN_BYTES, RequestId, Run, SegmentNo, records,
+};
 use crate::storage::store::reads::Fetched;
 use crate::storage::store::{Store, Wake};
 use crate::storage::stream::Stream;
@@ -150,7 +152,8 @@ impl Store {
             Format::Failed(retry_at) if now.tick() < retry_at && is_optional => self.cleaner.put_off(retry_at),
             Format::Failed(retry_at) if now.tick() < retry_at => return Poll::Ready(false),
             Format::Unknown | Format::Failed(_) => {
-                self.cleaner.format = Format::Raising(self.log.raise_format(&mut self.requests));
+                self.cleaner.format =
+                    Format::Raising(self.log.raise_format(log::Format::Compressed, &mut self.requests));
             }
         }
         Poll::Pending
@@ -239,6 +242,9 @@ impl Store {
     fn may_hold_erased(&mut self, segment: SegmentNo, of: Incarnation, messages: &[Message<'_>]) -> bool {
         let is_erased = self.log.is_to_be_erased(segment) && self.log.removal_room() > 0;
         let Some(slot) = self.streams.get_mut(&of).filter(|_| is_erased) else { return false };
+        if slot.is_follower() {
+            return messages.iter().any(|message| !slot.stream.is_live(message.seq));
+        }
         let decider = slot.draft.on(&slot.stream);
         messages.iter().any(|message| !decider.is_live(message.seq))
     }

@@ -100,22 +100,37 @@ impl Candidates {
         }
     }
 
+    /// The same, for one that has not been told of each.
+    pub(in crate::storage::store) fn forget_gone(&mut self, is_gone: impl Fn(u64) -> bool) {
+        self.acknowledged = self.acknowledged.iter().filter(|seq| !is_gone(*seq)).collect();
+    }
+
     /// The record of the sweep alone.
     pub(super) fn sweep_record(&self) -> Vec<u8> {
         let mut record = head(CANDIDATES, DELTA);
-        let Range { start, end } = hull(&self.sweep, &self.next_sweep);
-        varint::put(&mut record, start);
-        varint::put(&mut record, end);
+        self.encode_sweep(&mut record);
         record
     }
 
     /// The record of all candidates, if there are any.
     pub(super) fn full_record(&self) -> Option<Vec<u8>> {
         (!self.acknowledged.is_empty() || !self.sweep.is_empty()).then(|| {
-            let mut record = self.sweep_record();
-            self.acknowledged.serialize_into(&mut record).expect("a vector takes all bytes");
+            let mut record = head(CANDIDATES, DELTA);
+            self.encode(&mut record);
             record
         })
+    }
+
+    /// Appends that record without its head.
+    pub(in crate::storage::store) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_sweep(out);
+        self.acknowledged.serialize_into(out).expect("a vector takes all bytes");
+    }
+
+    fn encode_sweep(&self, out: &mut Vec<u8>) {
+        let Range { start, end } = hull(&self.sweep, &self.next_sweep);
+        varint::put(out, start);
+        varint::put(out, end);
     }
 
     /// Applies a record without its head; `None` if it is malformed.

@@ -19,6 +19,7 @@ use super::audience::Audience;
 use super::candidates::Candidates;
 use crate::base::clock::Clock;
 use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
+use crate::storage::store::consumer_replay::ConsumerReplay;
 use crate::storage::store::reads::Fetched;
 use crate::storage::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
 use crate::storage::stream::{Lookup, Retention};
@@ -72,15 +73,17 @@ impl StreamSlot {
         }
         is_needed(&self.consumers, &self.audience, seq, subject)
     }
+}
 
-    /// Whether a consumer's acknowledgements are reviewed once, by a sweep, and then forgotten. A copied job that a worker
-    /// still needs must outlast that worker. Only copiers that share a queue without workers wait for each other.
-    fn acks_lapse(&self, retention: Retention, number: u32) -> bool {
-        retention == Retention::WorkQueue
-            && self.consumers.get(&number).is_some_and(|entry| entry.consumer.config().copies)
-            && (self.consumers.len() == 1 || self.consumers.values().any(|entry| !entry.consumer.config().copies))
-    }
+/// Whether a consumer's acknowledgements are reviewed once, by a sweep, and then forgotten. A copied job that a worker
+/// still needs must outlast that worker. Only copiers that share a queue without workers wait for each other.
+fn acks_lapse(consumers: &BTreeMap<u32, Box<ConsumerSlot>>, retention: Retention, number: u32) -> bool {
+    retention == Retention::WorkQueue
+        && consumers.get(&number).is_some_and(|entry| entry.consumer.config().copies)
+        && (consumers.len() == 1 || consumers.values().any(|entry| !entry.consumer.config().copies))
+}
 
+impl ConsumerReplay<'_> {
     /// Recovery has met the end of a consumer. Released versions recorded no sweep beside it.
     pub(in crate::storage::store) fn replay_consumer_end(&mut self) {
         if self.stream.config().retention == Retention::Interest {
@@ -94,7 +97,7 @@ impl StreamSlot {
         if retention == Retention::Limits {
             return;
         }
-        let lapse = self.acks_lapse(retention, number);
+        let lapse = acks_lapse(self.consumers, retention, number);
         for &(mut from, last) in ranges {
             while let Some(seq) = self.stream.next_needed(from).filter(|seq| *seq <= last) {
                 if lapse {
@@ -124,7 +127,7 @@ impl Store {
             return;
         }
         let before = self.bytes_of(of);
-        let lapse = self.slot(of).is_some_and(|slot| slot.acks_lapse(retention, key.number));
+        let lapse = self.slot(of).is_some_and(|slot| acks_lapse(&slot.consumers, retention, key.number));
         let mut has_sweep = false;
         let Some(StreamSlot { stream, consumers, audience, doubtful, .. }) = self.streams.get_mut(&of).map(Box::as_mut)
         else {
@@ -204,14 +207,15 @@ impl Store {
     }
 
     fn record_sweep(&mut self, now: &Clock, of: Incarnation) {
-        if let Some(slot) = self.streams.get(&of).filter(|slot| !slot.stream.config().is_memory()) {
-            self.log.control(now, Some(of), Kind::Consumer, &slot.doubtful.sweep_record(), Urgency::RideAlong);
+        if let Some(slot) = self.streams.get(&of).filter(|slot| !slot.is_unrecorded()) {
+            self.record_control(now, of, Kind::Consumer, &slot.doubtful.sweep_record(), Urgency::RideAlong);
         }
     }
 
     /// Appends a stream's candidates behind its snapshot, which replaces the records that they came from.
     pub(in crate::storage::store) fn checkpoint_candidates(&mut self, now: &Clock, of: Incarnation) {
-        if self.retention(of) == Retention::Limits {
+        // The snapshot of a replica has its own.
+        if self.retention(of) == Retention::Limits || self.replica(of).is_some() {
             return;
         }
         // The snapshot may contain acknowledgements that no turn has applied yet.

@@ -13,7 +13,7 @@ use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
 use crate::base::clock::Clock;
 use crate::base::subject::matches;
 use crate::storage::consumer::{Event, FoundMessage, Step, Target, Want};
-use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
+use crate::storage::log::{Incarnation, Pending, Urgency};
 use crate::storage::stream::{Block, Inbound, Lookup, Retention};
 
 /// Deliveries of one consumer in one turn, so that others get theirs, and its receivers can say that it is too much.
@@ -59,14 +59,15 @@ impl Store {
     /// A consumer is new, or has another position or other filters: its matching messages are to be counted. The audience
     /// learns at once what it needs, since a review may come before its next turn.
     pub(super) fn recount(&mut self, key: ConsumerKey) {
+        let so_far = self.recorded_so_far(key.stream);
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.count = (!entry.consumer.config().filters.is_empty()).then(Count::default);
         entry.selected = None;
         if !slot.draft.consumed().is_none() {
-            entry.begins_after = self.log.pending();
-            self.log.expedite(entry.begins_after);
-            self.unproven.push_back((entry.begins_after, Wake::Consumer(key)));
+            entry.begins_after = so_far;
+            self.expedite_commit(key.stream, so_far);
+            self.await_for_consumer(key, so_far);
         }
         self.note_held(key);
         self.wake(Wake::Consumer(key));
@@ -366,7 +367,7 @@ impl Store {
     /// Appends what has happened to a consumer since the last time.
     pub(super) fn record(&mut self, now: &Clock, key: ConsumerKey, urgency: Urgency) -> Pending {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return Pending::NONE };
-        let in_memory = slot.stream.config().is_memory();
+        let in_memory = slot.is_unrecorded();
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return Pending::NONE };
         let in_memory = in_memory || entry.consumer.config().memory;
         let mut content = std::mem::take(&mut self.scratch);
@@ -379,11 +380,7 @@ impl Store {
             }
             Pending::NONE
         } else {
-            let pending = self.log.control(now, Some(key.stream), Kind::Consumer, &content, urgency);
-            debug_assert!(entry.marks.back().is_none_or(|(last, _)| *last <= pending), "records are flushed in order");
-            entry.marks.push_back((pending, mark));
-            self.unproven.push_back((pending, Wake::Consumer(key)));
-            pending
+            self.record_with_mark(now, key, &content, mark, urgency)
         };
         self.scratch = content;
         pending

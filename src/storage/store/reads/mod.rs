@@ -430,6 +430,9 @@ impl Store {
     pub(super) fn settle(&mut self, now: &Clock, of: Incarnation) {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.dirty = false;
+            if slot.is_follower() {
+                return;
+            }
         }
         if self.pause_for_room(of) {
             return;

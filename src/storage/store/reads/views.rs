@@ -102,7 +102,7 @@ impl Store {
     pub(crate) fn is_current(&mut self, of: Incarnation, barrier: &mut Barrier) -> bool {
         let expected = self.slot(of).map_or(Pending::NONE, |slot| slot.draft.expected());
         // What is committed stays readable while the disk takes no writes.
-        self.has_passed(barrier, expected) || self.log.fault().is_some()
+        self.has_passed(of, barrier, expected) || self.log.fault().is_some()
     }
 
     /// The same for a consumer's requests, which depend on publishes alone.
@@ -111,14 +111,10 @@ impl Store {
         !is_early || self.is_current(of, barrier)
     }
 
-    fn has_passed(&mut self, barrier: &mut Barrier, pending: Pending) -> bool {
+    fn has_passed(&mut self, of: Incarnation, barrier: &mut Barrier, pending: Pending) -> bool {
         let pending = *barrier.0.get_or_insert(pending);
-        self.log.expedite(pending);
-        self.is_committed(pending)
-    }
-
-    pub(in crate::storage::store) fn is_committed(&self, pending: Pending) -> bool {
-        pending.is_none() || self.proof.is_some_and(|proof| proof.covers(pending))
+        self.expedite_commit(of, pending);
+        self.is_committed(of, pending)
     }
 
     /// Exact numbers of a stream, with all that was decided before the first call with this barrier, and all that the
@@ -134,7 +130,7 @@ impl Store {
         let is_settled = slot.draft.is_settled() && !slot.doubtful.delays_state();
         let is_decided = barrier.0.is_some() || is_settled || self.is_stalled(of);
         let pending = slot.draft.pending();
-        if is_decided && !self.has_passed(barrier, pending) {
+        if is_decided && !self.has_passed(of, barrier, pending) {
             return Ok(None);
         }
         let state = is_decided.then(|| self.committed_state(of)).flatten();
@@ -211,12 +207,25 @@ impl Store {
     pub(crate) fn hold(&mut self, of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold> {
         let slot = self.slot(of)?;
         let extent = seqs.map_or_else(|| slot.stream.extent(), |seqs| slot.stream.extent_of(seqs.iter().copied()));
-        let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
-        let memory = in_memory.filter_map(|seq| slot.memory.first_from(seq).cloned()).collect();
         let segments = match seqs {
             Some(seqs) => seqs.iter().flat_map(|seq| slot.stream.segments_of(*seq)).collect(),
             None => slot.stream.occupied().map(|(segment, _)| segment).collect(),
         };
+        self.hold_extent(of, extent, segments)
+    }
+
+    /// Holds the messages of a stream that come after `seq`.
+    pub(in crate::storage::store) fn hold_after(&mut self, of: Incarnation, seq: u64) -> Option<Hold> {
+        let stream = self.stream(of)?;
+        let mut extent = stream.extent();
+        extent.skip_upto(seq);
+        self.hold_extent(of, extent, stream.occupied().map(|(segment, _)| segment).collect())
+    }
+
+    fn hold_extent(&mut self, of: Incarnation, extent: Extent, segments: BTreeSet<SegmentNo>) -> Option<Hold> {
+        let slot = self.slot(of)?;
+        let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
+        let memory = in_memory.filter_map(|seq| slot.memory.first_from(seq).cloned()).collect();
         Some(Hold { of, extent, memory, near: None, lease: self.leases.take(segments) })
     }
 

@@ -115,8 +115,24 @@ impl Draft {
     /// A draft without changes. Limits apply with the next settle.
     #[must_use]
     pub fn new(stream: &Stream) -> Self {
-        let mut draft = Self {
-            config: Arc::clone(&stream.config),
+        let mut draft = Self::with_config(stream, Arc::clone(&stream.config));
+        draft.on(stream).find_crowded();
+        if stream.counts_lost_bytes {
+            draft.on(stream).recount_for(&(1..=stream.last));
+        }
+        draft
+    }
+
+    /// A draft that removes nothing by itself: for a copy of a stream whose limits are enforced elsewhere.
+    #[must_use]
+    pub(crate) fn without_limits(stream: &Stream) -> Self {
+        let config = Config { sealed: true, retention: Retention::Limits, ..stream.config.fallback() };
+        Self::with_config(stream, config.shared())
+    }
+
+    fn with_config(stream: &Stream, config: Arc<Config>) -> Self {
+        Self {
+            config,
             first: stream.first,
             last: stream.last,
             messages: stream.messages,
@@ -145,12 +161,7 @@ impl Draft {
             recount: None,
             next_sweep: Tick::MIN,
             shrinks_at: None,
-        };
-        draft.on(stream).find_crowded();
-        if stream.counts_lost_bytes {
-            draft.on(stream).recount_for(&(1..=stream.last));
         }
-        draft
     }
 
     /// For decisions. `stream` is the one that the draft was made for.
@@ -249,6 +260,12 @@ impl Draft {
         self.latest
     }
 
+    /// Whether each message that was removed has its account.
+    #[must_use]
+    pub(crate) fn is_accounted_for(&self) -> bool {
+        self.owed.is_empty()
+    }
+
     /// Whether a read or a commit is under way, after which the stream settles.
     #[must_use]
     pub(crate) fn waits_for_disk(&self) -> bool {
@@ -288,7 +305,7 @@ impl Draft {
 
     /// What an answer waits for that depends on `pending`.
     fn promise(&self, pending: Pending) -> Pending {
-        if self.config.durability == Durability::Flushed { pending } else { Pending::NONE }
+        if self.config.durability == Durability::Interval { Pending::NONE } else { pending }
     }
 
     fn refused(&self, why: RefusalReason) -> Refused {

@@ -2,6 +2,7 @@
 
 use super::queue::Subject;
 use super::*;
+use crate::storage::log::format::varint::Reader;
 use crate::storage::stream::change::Cause;
 
 /// What accounting for a message needs.
@@ -50,6 +51,23 @@ impl<'a> Decider<'a> {
             self.record_lazily(recorder);
             self.draft.consumed = self.draft.latest;
         }
+    }
+
+    /// Removes the messages that a later state of the stream lacks, by what [`Stream::encode_gone`] has written of that.
+    ///
+    /// # Errors
+    /// What is wrong with the bytes; nothing has changed.
+    pub(crate) fn remove_gone(&mut self, gone: &mut Reader<'_>, recorder: &mut impl Recorder) -> Result<(), Flaw> {
+        let (first, deleted, last) = (gone.number()?, Seqs::decode(gone)?, self.draft.last);
+        let ranges = std::iter::once(1..=first.saturating_sub(1)).chain(deleted.ranges());
+        for range in ranges.take_while(|range| *range.start() <= last) {
+            let range = self.draft.first.max(*range.start())..=last.min(*range.end());
+            if self.live_in(range.clone()) > 0 {
+                self.evict_range(range, Cause::Other);
+            }
+        }
+        self.record_request(recorder);
+        Ok(())
     }
 
     /// The details of a living message, if they are known without its subject or a read.

@@ -1,0 +1,46 @@
+//! Applying the records of consumers: in recovery, and on the replicas of a stream.
+
+use std::collections::BTreeMap;
+
+use super::delivery::candidates::{CANDIDATES, Candidates};
+use super::{CREATE, ConsumerSlot, DELTA, END};
+use crate::storage::consumer::Consumer;
+use crate::storage::log::format::varint::Reader;
+use crate::storage::stream::Stream;
+
+/// The consumers of a stream, which are not open.
+pub(super) struct ConsumerReplay<'a> {
+    pub(super) stream: &'a Stream,
+    pub(super) consumers: &'a mut BTreeMap<u32, Box<ConsumerSlot>>,
+    pub(super) next_consumer: &'a mut u32,
+    pub(super) doubtful: &'a mut Candidates,
+}
+
+impl ConsumerReplay<'_> {
+    /// `None` for a record that makes no sense.
+    pub(super) fn replay(&mut self, record: &[u8]) -> Option<()> {
+        let mut reader = Reader::new(record);
+        let (number, [form]) = (reader.small().ok()?, reader.array().ok()?);
+        *self.next_consumer = (*self.next_consumer).max(number.checked_add(1)?);
+        match form {
+            CREATE => {
+                let meta = reader.bytes().ok()?;
+                let consumer = Consumer::restore(reader.rest()).ok()?;
+                self.consumers.insert(number, ConsumerSlot::new(consumer, meta));
+            }
+            DELTA if number == CANDIDATES => self.doubtful.replay(reader.rest())?,
+            DELTA => {
+                let Some(entry) = self.consumers.get_mut(&number) else { return Some(()) };
+                let acknowledged = entry.consumer.replay(reader.rest()).ok()?;
+                entry.consumer.drain_events().for_each(drop);
+                self.replay_acks(number, &acknowledged);
+            }
+            END => {
+                self.consumers.remove(&number);
+                self.replay_consumer_end();
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,168 @@
+//! Applying the entries that are committed and flushed here.
+//!
+//! A leader has their changes in its draft. Followers replay their records, with the code of recovery.
+
+use super::entry::{Body, Control};
+use super::{Committed, Replica, Role, Unapplied, records};
+use crate::base::clock::Clock;
+use crate::storage::log::format::varint;
+use crate::storage::log::{Incarnation, Kind, PlacedRun, Transaction, Urgency};
+use crate::storage::store::reads::cache::DecodedRun;
+use crate::storage::store::{Store, StreamSlot, Wake, decode_meta};
+use crate::storage::stream::{Config, Inbound, Observer, Sizes, Stream};
+
+impl Replica {
+    /// Takes out the next entry, if it can be applied.
+    pub(super) fn pop_applicable(&mut self) -> Option<Unapplied> {
+        let next = self.unapplied.front().filter(|_| !self.is_incomplete())?;
+        if next.entry.id.index > self.commit || next.runs.is_none() {
+            return None;
+        }
+        self.applied = next.entry.id;
+        self.unapplied.pop_front()
+    }
+}
+
+impl StreamSlot {
+    /// Applies what an entry has beside the changes of the stream, which has gone through it. `is_sound` says whether
+    /// those made sense. A follower that cannot apply an entry has lost step with its group, and needs a transfer.
+    pub(super) fn finish_entry(&mut self, body: &Body<'_>, mut is_sound: bool) {
+        let replica = self.replica.as_mut().expect("only replicas have entries");
+        let Replica { committed, role, awaits_transfer, applied, .. } = replica.as_mut();
+        for control in body.controls() {
+            is_sound &= Committed::replay(committed, &self.stream, control).is_some();
+        }
+        if matches!(role, Role::Follower) {
+            if body.controls().any(|control| control.kind == Kind::StreamMeta) {
+                self.meta.clone_from(&committed.meta);
+            }
+            if !is_sound {
+                *awaits_transfer = Some(applied.index);
+            }
+        }
+    }
+}
+
+/// Takes a stream through the messages, removals and configurations of an entry. Returns whether all made sense.
+pub(super) fn replay_changes(stream: &mut Stream, body: &Body<'_>, observer: &mut impl Observer) -> bool {
+    let (mut messages, mut done, mut is_sound) = (body.messages(), 0, true);
+    for Control { after, kind, content } in body.controls() {
+        for record in messages.by_ref().take(after.saturating_sub(done) as usize) {
+            stream.replay_message(&record.message, record.bytes, observer);
+        }
+        done = after;
+        match kind {
+            Kind::Removal => is_sound &= stream.replay_changes(content, Sizes::Recorded, observer).is_ok(),
+            Kind::StreamMeta => match decode_meta(content) {
+                Some((config, _)) => configure(stream, config, observer),
+                None => is_sound = false,
+            },
+            _ => {}
+        }
+    }
+    messages.for_each(|record| stream.replay_message(&record.message, record.bytes, observer));
+    stream.end_entry(observer);
+    is_sound
+}
+
+/// Gives a replica the leader's configuration, but for what no update changes.
+pub(super) fn configure(stream: &mut Stream, config: Config, observer: &mut impl Observer) {
+    let Config { durability, accounting, .. } = *stream.config();
+    stream.replay_update(Config { durability, accounting, ..config }, observer);
+}
+
+impl Store {
+    /// The entries of a replica up to this index, which it has, are committed.
+    pub fn commit_entries(&mut self, now: &Clock, of: Incarnation, index: u64) {
+        let replica = self.replica_mut(of);
+        if index > replica.commit && !replica.is_incomplete() {
+            assert!(replica.id_at(index).is_some(), "entry {index} is committed before it is appended");
+            replica.commit = index;
+            self.apply_entries(now, of);
+        }
+    }
+
+    /// A transaction of messages is flushed. Returns the runs unless they are those of an entry.
+    pub(in crate::storage::store) fn entry_flushed(
+        &mut self,
+        now: &Clock,
+        transaction: Transaction,
+        runs: Vec<PlacedRun>,
+    ) -> Vec<PlacedRun> {
+        let Some(of) = runs.first().filter(|run| run.moved_from.is_none()).map(|run| run.stream) else { return runs };
+        let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return runs };
+        match replica.unapplied.iter_mut().find(|unapplied| unapplied.transaction == Some(transaction)) {
+            Some(unapplied) => {
+                runs.iter().for_each(|run| self.replicas.pin(run));
+                (unapplied.transaction, unapplied.runs) = (None, Some(runs));
+                self.apply_entries(now, of);
+            }
+            None if matches!(replica.role, Role::Receiver) => return runs,
+            // It was replaced on its way.
+            None => runs.iter().for_each(|run| self.log.dead(run.position.segment(), run.content_bytes.into())),
+        }
+        Vec::new()
+    }
+
+    fn apply_entries(&mut self, now: &Clock, of: Incarnation) {
+        let before = self.replica_mut(of).applied;
+        while let Some(unapplied) = self.replica_mut(of).pop_applicable() {
+            self.apply_entry(now, of, unapplied);
+        }
+        let applied = self.replica_mut(of).applied;
+        if applied != before && !self.streams[&of].stream.config().is_memory() {
+            // Before all that cleaning appends because of these entries, so that recovery meets it in this order.
+            self.log.control(now, Some(of), Kind::RaftMark, &records::commit(applied), Urgency::RideAlong);
+        }
+    }
+
+    fn apply_entry(&mut self, now: &Clock, of: Incarnation, Unapplied { entry, runs, replaces, .. }: Unapplied) {
+        let body = Body::of(&entry.data);
+        for control in body.controls().filter(|control| control.kind == Kind::Mark) {
+            if let Some(seq) = varint::take(&mut { control.content }) {
+                self.overwrite(now, of, seq);
+            }
+        }
+        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let mut in_memory = Vec::new();
+        if slot.stream.config().is_memory() {
+            for message in body.messages().map(|record| record.message).filter(|it| it.seq > slot.stream.last_seq()) {
+                self.memory_bytes += slot.memory.insert(message.seq, DecodedRun::in_memory(&message));
+                in_memory.push(Inbound { subject: message.subject, ..Inbound::default() });
+            }
+        }
+        if replaces {
+            slot.stream.end_stretch();
+        }
+        let leader = slot.leader_mut().filter(|_| body.has_records());
+        let proof = leader.map(|leader| leader.committed(entry.id, entry.data.len()));
+        let mut is_sound = true;
+        if let Some(proof) = &proof {
+            self.commit(of, Some(proof), &in_memory);
+        } else if body.has_records() {
+            let (stream, _, mut observer) = self.observe(of).expect("a group has its replica");
+            is_sound = replay_changes(stream, &body, &mut observer);
+        }
+        for run in runs.iter().flatten() {
+            self.replicas.unpin(run);
+            self.place(run);
+        }
+        self.streams.get_mut(&of).expect("a group has its replica").finish_entry(&body, is_sound);
+        if let Some(proof) = &proof {
+            self.wake(Wake::Stream(of));
+            while let Some(key) = self.replica_mut(of).leader_mut().and_then(|leader| leader.pop_proven()) {
+                self.consumer_proven(key, proof);
+            }
+            self.has_found = true;
+        }
+    }
+
+    /// Has a message overwritten that is about to be removed, with the copy that cleaning may be making of it.
+    fn overwrite(&mut self, now: &Clock, of: Incarnation, seq: u64) {
+        let segments = self.streams[&of].stream.segments_of(seq).collect::<Vec<_>>();
+        if !segments.is_empty() {
+            self.log.erase(now, &segments);
+            self.cleaner.erase_copy(of, seq);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! What a replica has beside its messages, as far as that is committed: the face's record, consumers and values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::entry::Control;
+use crate::storage::consumer::Consumer;
+use crate::storage::log::Kind;
+use crate::storage::log::format::varint::{Reader, put, put_bytes};
+use crate::storage::store::consumer_replay::ConsumerReplay;
+use crate::storage::store::delivery::candidates::Candidates;
+use crate::storage::store::key_values::{self, Set};
+use crate::storage::store::{ConsumerSlot, decode_meta};
+use crate::storage::stream::Stream;
+
+/// See the module. Only replay changes it, also on the leader.
+#[derive(Debug)]
+pub(in crate::storage::store) struct Committed {
+    pub(super) meta: Box<[u8]>,
+    /// They are never opened.
+    pub(super) consumers: BTreeMap<u32, Box<ConsumerSlot>>,
+    pub(super) next_consumer: u32,
+    pub(super) doubtful: Candidates,
+    pub(super) values: Set,
+    /// The keys of values that have changed, if somebody wants to know.
+    pub(super) changed: Option<BTreeSet<Vec<u8>>>,
+}
+
+impl Committed {
+    pub(super) fn new(meta: &[u8]) -> Self {
+        Self {
+            meta: meta.into(),
+            consumers: BTreeMap::new(),
+            next_consumer: 1,
+            doubtful: Candidates::default(),
+            values: Set::new(),
+            changed: None,
+        }
+    }
+
+    /// Applies a record of an entry that the stream has gone through. `None` if it makes no sense.
+    pub(super) fn replay(&mut self, stream: &Stream, Control { kind, content, .. }: Control<'_>) -> Option<()> {
+        let Self { meta, consumers, next_consumer, doubtful, values, changed } = self;
+        match kind {
+            Kind::StreamMeta => *meta = decode_meta(content)?.1.into(),
+            Kind::Consumer => ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content)?,
+            Kind::Face => key_values::apply(values, content, &mut |key| {
+                changed.as_mut().map(|changed| changed.insert(key.to_vec()));
+            })?,
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Appends all of it. Nothing tells it of messages that go, so it forgets those now.
+    pub(super) fn encode(&mut self, stream: &Stream, out: &mut Vec<u8>) {
+        let is_gone = |seq| seq <= stream.last_seq() && !stream.is_live(seq);
+        let mut part = Vec::new();
+        put_bytes(out, &self.meta);
+        put(out, self.next_consumer.into());
+        put(out, self.consumers.len() as u64);
+        for (number, slot) in &mut self.consumers {
+            put(out, (*number).into());
+            put_bytes(out, &slot.meta);
+            slot.consumer.forget_gone(is_gone);
+            slot.consumer.drain_events().for_each(drop);
+            part.clear();
+            slot.consumer.snapshot(&mut part);
+            put_bytes(out, &part);
+        }
+        self.doubtful.forget_gone(is_gone);
+        part.clear();
+        self.doubtful.encode(&mut part);
+        put_bytes(out, &part);
+        put(out, self.values.len() as u64);
+        for (key, value) in &self.values {
+            put_bytes(out, key);
+            put_bytes(out, value);
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let mut committed = Self::new(reader.bytes().ok()?);
+        committed.next_consumer = reader.small().ok()?;
+        for _ in 0..reader.count().ok()? {
+            let (number, meta) = (reader.small().ok()?, reader.bytes().ok()?);
+            let consumer = Consumer::restore(reader.bytes().ok()?).ok()?;
+            committed.consumers.insert(number, ConsumerSlot::new(consumer, meta));
+        }
+        committed.doubtful.replay(reader.bytes().ok()?)?;
+        for _ in 0..reader.count().ok()? {
+            committed.values.insert(reader.bytes().ok()?.to_vec(), reader.bytes().ok()?.to_vec());
+        }
+        Some(committed)
+    }
+
+    /// A copy, for a leader to run ahead with.
+    pub(super) fn copy(&mut self, stream: &Stream) -> Self {
+        let mut bytes = Vec::new();
+        self.encode(stream, &mut bytes);
+        Self::decode(&mut Reader::new(&bytes)).expect("it was encoded here")
+    }
+
+    /// Gives way to what a transfer has brought.
+    pub(super) fn replace(&mut self, new: Self) {
+        let old = std::mem::replace(self, new);
+        self.changed = old.changed.map(|mut changed| {
+            let keys = old.values.keys().chain(self.values.keys());
+            changed.extend(keys.filter(|key| old.values.get(*key) != self.values.get(*key)).cloned());
+            changed
+        });
+    }
+}

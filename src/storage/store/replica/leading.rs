@@ -1,0 +1,376 @@
+//! A replica while it leads: its records gather in an open entry, which is sealed and proposed.
+//!
+//! What waits for an entry has a [`Pending`] of this tenure, and the leader has a proof of its own for those. So one group
+//! without a quorum holds up no other, and nothing of an earlier tenure can pass for committed.
+//!
+//! An entry is sealed when the log is free to write it, which makes it as large as the log's group commit. If somebody
+//! waits and it has no records, a read index takes its place.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::entry::{Body, BodyBuilder, EntryId};
+use super::{Replicas, Role};
+use crate::base::clock::{Clock, Tick};
+use crate::storage::log::format::varint;
+use crate::storage::log::{Durable, Incarnation, Kind, Message, Pending, RIDE_ALONG_NS, Urgency};
+use crate::storage::store::key_values::Set;
+use crate::storage::store::{ConsumerKey, DELTA, Store, head};
+use crate::storage::stream::Draft;
+
+/// An entry of so many bytes is sealed before the next decision.
+const ENTRY_BYTES: usize = 256 << 10;
+/// Publishers wait while a group has so many bytes that are not committed.
+const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
+
+/// What a leader wants of its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Proposal {
+    /// An entry with this data. If it cannot be proposed, the replica has to [follow](Store::follow).
+    Entry(Incarnation, Bytes),
+    /// Proof that it still leads: [`Store::confirm_read`].
+    Read(Incarnation),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(in crate::storage::store) struct Leadership {
+    of: Incarnation,
+    open: BodyBuilder,
+    open_pending: Pending,
+    /// `None` while the open entry has no records and nobody waits for it.
+    open_since: Option<(Tick, Urgency)>,
+    /// What is sealed and not taken yet.
+    proposals: Vec<Proposal>,
+    outstanding: VecDeque<(Pending, Outstanding)>,
+    /// Reads that a later entry has answered, and that the group has yet to confirm.
+    overtaken_reads: usize,
+    /// Of the sealed entries that are not applied.
+    sealed_bytes: usize,
+    proof: Option<Durable>,
+    /// Consumers that wait for a commit, in order.
+    unproven: VecDeque<(Pending, ConsumerKey)>,
+    pub(in crate::storage::store) values: Set,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outstanding {
+    /// An entry that Raft has not appended yet.
+    Proposed,
+    Entry(EntryId),
+    Read {
+        is_confirmed: bool,
+    },
+}
+
+impl Leadership {
+    /// Adds a message to the open entry; returns the bytes of its record. [`Leadership::recorded`] follows.
+    #[inline]
+    pub(in crate::storage::store) fn message(&mut self, message: &Message<'_>) -> u32 {
+        self.open.message(message)
+    }
+
+    /// The same for another record.
+    pub(in crate::storage::store) fn control(&mut self, kind: Kind, content: &[u8]) {
+        self.open.control(kind, content);
+    }
+
+    /// Sees to it that the open entry is proposed. Returns what commits it.
+    #[inline]
+    pub(in crate::storage::store) fn recorded(&mut self, now: Tick, urgency: Urgency, all: &mut Replicas) -> Pending {
+        if self.open_since.is_none() && urgency == Urgency::RideAlong {
+            all.riding.push_back((now + RIDE_ALONG_NS, self.of));
+        }
+        self.open_since.get_or_insert((now, Urgency::RideAlong));
+        if urgency == Urgency::Now {
+            self.expedite(self.open_pending, all);
+        }
+        self.open_pending
+    }
+
+    #[inline]
+    fn expedite(&mut self, pending: Pending, all: &mut Replicas) {
+        if let Some((_, urgency @ Urgency::RideAlong)) =
+            self.open_since.as_mut().filter(|_| pending == self.open_pending)
+        {
+            *urgency = Urgency::Now;
+            all.urgent.insert(self.of);
+        }
+    }
+
+    /// Comes before each decision, as the records of one stay together.
+    #[inline]
+    pub(in crate::storage::store) fn seal_if_large(&mut self, all: &mut Replicas) {
+        if self.open.bytes() >= ENTRY_BYTES {
+            self.seal();
+            all.urgent.insert(self.of);
+        }
+    }
+
+    fn seal(&mut self) {
+        if self.open_since.take().is_none() {
+            return;
+        }
+        let (proposal, outstanding) = if self.open.bytes() == 0 {
+            (Proposal::Read(self.of), Outstanding::Read { is_confirmed: false })
+        } else {
+            let data = self.open.finish();
+            self.sealed_bytes += data.len();
+            (Proposal::Entry(self.of, data), Outstanding::Proposed)
+        };
+        self.proposals.push(proposal);
+        self.outstanding.push_back((self.open_pending, outstanding));
+        self.open_pending = self.open_pending.next();
+    }
+
+    /// What is committed when all that was recorded so far is.
+    fn pending(&self) -> Pending {
+        let sealed = self.outstanding.back().map_or(Pending::NONE, |(pending, _)| *pending);
+        self.open_since.map_or(sealed, |_| self.open_pending)
+    }
+
+    /// Raft has given an entry its index.
+    pub(super) fn appended(&mut self, id: EntryId, body: &Body<'_>) {
+        if body.has_records() {
+            let oldest = self.outstanding.iter_mut().find(|(_, outstanding)| *outstanding == Outstanding::Proposed);
+            oldest.expect("a leader appends only the records that it has proposed").1 = Outstanding::Entry(id);
+        }
+    }
+
+    /// An entry of its own is committed, which also answers the reads before it.
+    pub(super) fn committed(&mut self, id: EntryId, bytes: usize) -> Durable {
+        self.sealed_bytes -= bytes;
+        loop {
+            let (pending, outstanding) = self.outstanding.pop_front().expect("the entry was proposed in this tenure");
+            if let Outstanding::Read { is_confirmed } = outstanding {
+                self.overtaken_reads += usize::from(!is_confirmed);
+                continue;
+            }
+            assert_eq!(outstanding, Outstanding::Entry(id), "entries are committed in the order of their proposal");
+            self.proof = Some(Durable::of_quorum(pending));
+            self.pass_reads();
+            return Durable::of_quorum(pending);
+        }
+    }
+
+    fn confirm_read(&mut self) {
+        let unconfirmed = Outstanding::Read { is_confirmed: false };
+        if self.overtaken_reads > 0 {
+            self.overtaken_reads -= 1;
+        } else if let Some((_, read)) = self.outstanding.iter_mut().find(|(_, read)| *read == unconfirmed) {
+            *read = Outstanding::Read { is_confirmed: true };
+            self.pass_reads();
+        }
+    }
+
+    fn pass_reads(&mut self) {
+        while let Some((pending, Outstanding::Read { is_confirmed: true })) = self.outstanding.front() {
+            self.proof = Some(Durable::of_quorum(*pending));
+            self.outstanding.pop_front();
+        }
+    }
+
+    /// The next consumer whose wait is over.
+    pub(super) fn pop_proven(&mut self) -> Option<ConsumerKey> {
+        let is_over = self.unproven.front().zip(self.proof).is_some_and(|((pending, _), proof)| proof.covers(*pending));
+        is_over.then(|| self.unproven.pop_front()).flatten().map(|(_, key)| key)
+    }
+
+    /// Gives back memory that only work needs.
+    pub(in crate::storage::store) fn rest(&mut self) {
+        if self.open_since.is_none() {
+            self.open = BodyBuilder::default();
+        }
+        self.proposals.shrink_to_fit();
+        self.outstanding.shrink_to_fit();
+        self.unproven.shrink_to_fit();
+    }
+}
+
+impl Store {
+    /// A replica begins to decide, from its committed state. To its consumers that is a restart.
+    ///
+    /// # Panics
+    /// If it has records that are not applied, or is no follower with a complete state.
+    pub fn lead(&mut self, now: &Clock, of: Incarnation) {
+        self.replicas.serial += 1;
+        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        assert!(slot.is_follower(), "{of:?} is elected while it leads or gets a transfer");
+        let replica = slot.replica.as_mut().expect("a follower is a replica");
+        assert!(!replica.is_incomplete(), "{of:?} is elected during a transfer");
+        assert!(!replica.unapplied().any(|entry| Body::of(&entry.data).has_records()), "{of:?} leads too early");
+        let copy = replica.committed.copy(&slot.stream);
+        replica.role = Role::Leader(Box::new(Leadership {
+            of,
+            open: BodyBuilder::default(),
+            open_pending: Pending::first_of_tenure(self.replicas.serial),
+            open_since: None,
+            proposals: Vec::new(),
+            outstanding: VecDeque::new(),
+            overtaken_reads: 0,
+            sealed_bytes: 0,
+            proof: None,
+            unproven: VecDeque::new(),
+            values: copy.values,
+        }));
+        (slot.consumers, slot.next_consumer, slot.doubtful) = (copy.consumers, copy.next_consumer, copy.doubtful);
+        slot.resume(now);
+        slot.admit_consumers(false);
+        for key in self.consumers(of).collect::<Vec<_>>() {
+            self.recount(key);
+        }
+        self.wake_stream(of);
+    }
+
+    /// A replica ceases to decide, if it does. What it has decided and is not applied yet may be committed all the same;
+    /// nothing that waits for it is released any more.
+    pub fn follow(&mut self, of: Incarnation) {
+        let Some(slot) = self.streams.get_mut(&of).filter(|slot| slot.leader().is_some()) else { return };
+        let replica = slot.replica.as_mut().expect("a leader is a replica");
+        replica.role = Role::Follower;
+        slot.meta.clone_from(&replica.committed.meta);
+        slot.draft = Draft::without_limits(&slot.stream);
+        (slot.consumers, slot.audience, slot.doubtful, slot.gathering) = Default::default();
+        (slot.purged_below, slot.passed_below) = (0, 0);
+    }
+
+    /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,
+    /// and deliver nothing more. The next proposals hold all that was recorded.
+    pub fn prepare_handover(&mut self, now: &Clock, of: Incarnation) {
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return };
+        for (number, entry) in &mut slot.consumers {
+            let mut content = head(*number, DELTA);
+            entry.consumer.stop(&mut content);
+            leader.control(Kind::Consumer, &content);
+            leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);
+        }
+        leader.seal();
+        self.replicas.urgent.insert(of);
+    }
+
+    /// Adds what leaders want proposed now, in order for each.
+    pub fn take_proposals(&mut self, now: &Clock, proposals: &mut Vec<Proposal>) {
+        while let Some((_, of)) = self.replicas.riding.front().copied().filter(|(due, _)| *due <= now.tick()) {
+            self.replicas.riding.pop_front();
+            let leader = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut());
+            let is_due = |(since, _): (Tick, _)| since + RIDE_ALONG_NS <= now.tick();
+            if let Some(leader) = leader.filter(|leader| leader.open_since.is_some_and(is_due)) {
+                leader.expedite(leader.open_pending, &mut self.replicas);
+            }
+        }
+        let is_writing = self.log.is_writing();
+        self.replicas.urgent.retain(|of| {
+            let Some(slot) = self.streams.get_mut(of) else { return false };
+            let needs_log = !slot.stream.config().is_memory();
+            let Some(leader) = slot.leader_mut() else { return false };
+            let is_urgent = leader.open_since.is_some_and(|(_, urgency)| urgency == Urgency::Now);
+            let waits = is_urgent && is_writing && needs_log && leader.open.bytes() > 0;
+            if is_urgent && !waits {
+                leader.seal();
+            }
+            proposals.append(&mut leader.proposals);
+            waits
+        });
+    }
+
+    /// Whether [`Store::take_proposals`] has anything that does not wait for the log.
+    pub(in crate::storage::store) fn has_proposals(&self) -> bool {
+        let is_writing = self.log.is_writing();
+        self.replicas.urgent.iter().filter_map(|of| self.slot(*of)).any(|slot| {
+            let needs_no_log = |leader: &Leadership| leader.open.bytes() == 0 || !leader.proposals.is_empty();
+            !is_writing || slot.stream.config().is_memory() || slot.leader().is_some_and(needs_no_log)
+        })
+    }
+
+    /// A quorum has confirmed the leader since its oldest [`Proposal::Read`] that was not confirmed yet.
+    pub fn confirm_read(&mut self, of: Incarnation) {
+        let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) else { return };
+        leader.confirm_read();
+    }
+
+    /// What an answer waits for that depends on `pending`. A leader may have been replaced without knowing, so its answer
+    /// waits for an entry or a read that is proposed after the request.
+    #[inline]
+    pub fn confirmation(&mut self, now: &Clock, of: Incarnation, pending: Pending) -> Pending {
+        match self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {
+            Some(leader) => leader.recorded(now.tick(), Urgency::Now, &mut self.replicas),
+            None => pending,
+        }
+    }
+
+    /// How far the changes of a stream are committed: by its group if it leads one, else by the log.
+    #[inline]
+    #[must_use]
+    pub fn proof_of(&self, of: Incarnation) -> Option<Durable> {
+        self.slot(of).and_then(|slot| slot.leader()).map_or(self.proof, |leader| leader.proof)
+    }
+
+    /// Whether a change of a stream is committed.
+    #[inline]
+    #[must_use]
+    pub fn is_committed(&self, of: Incarnation, pending: Pending) -> bool {
+        if pending.is_of_group() {
+            self.proof_of(of).is_some_and(|proof| proof.covers(pending))
+        } else {
+            self.is_flushed(pending)
+        }
+    }
+
+    /// Whether more may be published to a stream as far as its group is concerned. See also [`Store::has_room`].
+    #[inline]
+    #[must_use]
+    pub fn has_room_in(&self, of: Incarnation) -> bool {
+        let leader = self.slot(of).and_then(|slot| slot.leader());
+        leader.is_none_or(|leader| leader.sealed_bytes < UNCOMMITTED_BYTES_MAX)
+    }
+
+    /// Appends a record of a stream or set: to the open entry if it leads a group, else to the log.
+    pub(in crate::storage::store) fn record_control(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        kind: Kind,
+        content: &[u8],
+        urgency: Urgency,
+    ) -> Pending {
+        let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else {
+            return self.log.control(now, Some(of), kind, content, urgency);
+        };
+        let leader = replica.leader_mut().expect("only the leader of a group changes its stream");
+        leader.seal_if_large(&mut self.replicas);
+        leader.control(kind, content);
+        leader.recorded(now.tick(), urgency, &mut self.replicas)
+    }
+
+    /// Has all replicas overwrite a message whose removal was just recorded.
+    pub(in crate::storage::store) fn record_erasure(&mut self, of: Incarnation, seq: u64) {
+        let mut content = Vec::new();
+        varint::put(&mut content, seq);
+        self.replica_mut(of).leader_mut().expect("it has just decided").control(Kind::Mark, &content);
+    }
+
+    /// What is committed when all that was recorded of a stream so far is.
+    pub(in crate::storage::store) fn recorded_so_far(&self, of: Incarnation) -> Pending {
+        self.slot(of).and_then(|slot| slot.leader()).map_or_else(|| self.log.pending(), Leadership::pending)
+    }
+
+    /// Somebody waits for a change of a stream: it does not ride along with a later commit.
+    #[inline]
+    pub(in crate::storage::store) fn expedite_commit(&mut self, of: Incarnation, pending: Pending) {
+        if !pending.is_of_group() {
+            self.log.expedite(pending);
+        } else if let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {
+            leader.expedite(pending, &mut self.replicas);
+        }
+    }
+
+    /// Has a consumer hear when this is committed.
+    pub(in crate::storage::store) fn await_for_consumer(&mut self, key: ConsumerKey, pending: Pending) {
+        match self.streams.get_mut(&key.stream).and_then(|slot| slot.leader_mut()) {
+            Some(leader) => leader.unproven.push_back((pending, key)),
+            None => self.unproven.push_back((pending, crate::storage::store::Wake::Consumer(key))),
+        }
+    }
+}

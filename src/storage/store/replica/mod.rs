@@ -1,0 +1,406 @@
+//! Replicas: streams whose records go through a Raft group. The store knows terms and indexes; who leads and what is
+//! committed it is told by [`crate::storage::replication`].
+//!
+//! **The leader decides, and its records are replicated.** On the leader a face uses the stream as any other. What would
+//! be appended to the log gathers in an *entry* instead (`leading.rs`, `entry.rs`): messages, removals, records of
+//! consumers, configurations, values. Each replica writes an entry once, as one transaction of ordinary runs, so these
+//! runs are the group's log and the stream at once (`records.rs`).
+//!
+//! **Nothing is undone.** An entry is applied when it is committed and its messages are flushed here (`applying.rs`).
+//! Until then it is in memory, and no index points to its runs; an entry that another leader replaces leaves only
+//! garbage. Draft, consumers and values run ahead of their records, so only the leader has them, beside the
+//! [`Committed`] ones that each replica has. Losing the lead drops them.
+//!
+//! **Applied entries are not read again.** A follower that needs any which the leader no longer has in memory gets a
+//! *transfer* (`transfer.rs`). So cleaning owes the group nothing but the segments of entries that are not applied.
+//!
+//! **A replica in memory** records only its creation and its Raft state. It is empty after each start.
+
+mod applying;
+mod committed;
+mod entry;
+mod leading;
+mod records;
+mod transfer;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+pub(super) use self::committed::Committed;
+use self::entry::Body;
+pub use self::entry::{EntryId, RECORDS, RaftEntry};
+pub(super) use self::leading::Leadership;
+pub use self::leading::Proposal;
+pub(super) use self::records::{Recovery, restore};
+use self::transfer::Incoming;
+pub use self::transfer::{Chunk, Outgoing, Received};
+use super::{Store, StreamSlot, encode_meta};
+use crate::base::clock::{Clock, Tick};
+use crate::storage::consumer::Consumer;
+use crate::storage::log::{
+    Format, Incarnation, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, Transaction, Urgency,
+};
+use crate::storage::stream::{self, Durability, Stream};
+
+/// After a failure, the format is raised again so much later.
+const RAISE_RETRY_NS: i64 = 100_000_000;
+
+/// What a stream has as a member of a Raft group.
+#[derive(Debug)]
+pub struct Replica {
+    /// See [`Store::save_replica_state`].
+    state: Box<[u8]>,
+    applied: EntryId,
+    /// The entries after that, without a gap.
+    unapplied: VecDeque<Unapplied>,
+    /// The highest index that is known to be committed.
+    commit: u64,
+    pub(super) committed: Committed,
+    role: Role,
+    /// While it [is incomplete](Replica::is_incomplete): the lowest index that a transfer may bring it to.
+    awaits_transfer: Option<u64>,
+    incoming: Option<Box<Incoming>>,
+    may_have_lost: bool,
+    /// Of a replica in memory: the configuration that it begins with after a start, as in a record.
+    base: Box<[u8]>,
+}
+
+#[derive(Debug)]
+enum Role {
+    Follower,
+    Leader(Box<Leadership>),
+    /// A transfer changes the stream as if it had no group, through a draft without limits.
+    Receiver,
+}
+
+#[derive(Debug)]
+struct Unapplied {
+    entry: RaftEntry,
+    /// What its runs are known by, until they are flushed.
+    transaction: Option<Transaction>,
+    /// Where its messages are; `None` until those are flushed.
+    runs: Option<Vec<PlacedRun>>,
+    /// It has taken the place of other entries, whose runs may have the same numbers.
+    replaces: bool,
+}
+
+/// What the replicas of a store share.
+#[derive(Debug, Default)]
+pub(super) struct Replicas {
+    /// Segments with messages of entries that are not applied, and how many runs those are.
+    pinned: BTreeMap<SegmentNo, u32>,
+    /// Leaders with something to propose at once, or as soon as the log is free.
+    urgent: BTreeSet<Incarnation>,
+    /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
+    riding: VecDeque<(Tick, Incarnation)>,
+    /// Counts elections and transfers.
+    serial: u64,
+    format: FormatState,
+}
+
+/// Whether the store's format allows replicas. Earlier versions would serve entries that were never committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum FormatState {
+    #[default]
+    Unneeded,
+    Due(Tick),
+    Raising(RequestId),
+    Raised,
+}
+
+impl Replica {
+    fn new(config: &stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
+        Box::new(Self {
+            state: state.into(),
+            applied: EntryId::default(),
+            unapplied: VecDeque::new(),
+            commit: 0,
+            committed: Committed::new(meta),
+            role: Role::Follower,
+            awaits_transfer: None,
+            incoming: None,
+            may_have_lost: false,
+            base: if config.is_memory() { encode_meta(config, meta).into() } else { Box::default() },
+        })
+    }
+
+    /// What was [saved](Store::save_replica_state) last.
+    #[must_use]
+    pub fn state(&self) -> &[u8] {
+        &self.state
+    }
+
+    /// The last entry that the stream has gone through. That it was committed is recorded without a flush of its own, so
+    /// a crash may set this back.
+    #[must_use]
+    pub fn applied(&self) -> EntryId {
+        self.applied
+    }
+
+    /// The entries after that.
+    pub fn unapplied(&self) -> impl DoubleEndedIterator<Item = &RaftEntry> + ExactSizeIterator {
+        self.unapplied.iter().map(|unapplied| &unapplied.entry)
+    }
+
+    /// Whether its stream is in no state of the group, as during a transfer. It takes no entries, and cannot lead.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        self.awaits_transfer.is_some()
+    }
+
+    /// Whether opening the store has found a sign that entries or states are lost which had been flushed.
+    #[must_use]
+    pub fn may_have_lost(&self) -> bool {
+        self.may_have_lost
+    }
+
+    /// Whether it decides: between [`Store::lead`] and [`Store::follow`].
+    #[must_use]
+    pub fn is_leading(&self) -> bool {
+        matches!(self.role, Role::Leader(_))
+    }
+
+    pub(super) fn leader(&self) -> Option<&Leadership> {
+        if let Role::Leader(leader) = &self.role { Some(leader) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn leader_mut(&mut self) -> Option<&mut Leadership> {
+        if let Role::Leader(leader) = &mut self.role { Some(leader) } else { None }
+    }
+
+    /// The entry at an index, from the applied one on.
+    fn id_at(&self, index: u64) -> Option<EntryId> {
+        let place = usize::try_from(index.checked_sub(self.applied.index)?).ok()?;
+        place.checked_sub(1).map_or(Some(self.applied), |place| Some(self.unapplied.get(place)?.entry.id))
+    }
+
+    /// Takes out the entries from an index on that is not applied.
+    fn truncate(&mut self, index: u64) -> VecDeque<Unapplied> {
+        self.unapplied.split_off((index - self.applied.index - 1) as usize)
+    }
+
+    /// The runs of all entries that are not applied.
+    pub(super) fn unapplied_runs(&self) -> impl Iterator<Item = &PlacedRun> {
+        self.unapplied.iter().flat_map(|unapplied| unapplied.runs.iter().flatten())
+    }
+}
+
+impl StreamSlot {
+    /// A new replica's. Its publishes are never acknowledged early.
+    fn of_replica(of: Incarnation, config: stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
+        let durability = if config.is_memory() { Durability::Memory } else { Durability::Flushed };
+        let config = stream::Config { durability, ..config };
+        let replica = Replica::new(&config, meta, state);
+        let mut slot = Self::new(Stream::new(config, of), meta);
+        slot.replica = Some(replica);
+        slot
+    }
+
+    /// Whether its draft is of no use: it is a replica that neither leads nor gets a transfer.
+    #[inline]
+    pub(super) fn is_follower(&self) -> bool {
+        self.replica.as_ref().is_some_and(|replica| matches!(replica.role, Role::Follower))
+    }
+
+    #[inline]
+    pub(super) fn leader(&self) -> Option<&Leadership> {
+        self.replica.as_ref()?.leader()
+    }
+
+    #[inline]
+    pub(super) fn leader_mut(&mut self) -> Option<&mut Leadership> {
+        self.replica.as_mut()?.leader_mut()
+    }
+
+    /// Whether nothing that happens to it is recorded, neither in the log nor in entries.
+    pub(super) fn is_unrecorded(&self) -> bool {
+        self.stream.config().is_memory() && self.replica.is_none()
+    }
+}
+
+impl Replicas {
+    pub(super) fn pin(&mut self, run: &PlacedRun) {
+        *self.pinned.entry(run.position.segment()).or_default() += 1;
+    }
+
+    fn unpin(&mut self, run: &PlacedRun) {
+        let segment = run.position.segment();
+        let count = self.pinned.get_mut(&segment).expect("the runs of entries are pinned until they are applied");
+        *count -= 1;
+        if *count == 0 {
+            self.pinned.remove(&segment);
+        }
+    }
+
+    /// Whether a segment has messages that no stream knows of yet.
+    pub(super) fn pins(&self, segment: SegmentNo) -> bool {
+        self.pinned.contains_key(&segment)
+    }
+
+    /// Takes the outcome of a request. Returns whether that was the one to raise the format.
+    pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
+        let is_own = self.format == FormatState::Raising(id);
+        if is_own {
+            let is_done = matches!(outcome, Outcome::Done);
+            self.format = if is_done { FormatState::Raised } else { FormatState::Due(now.tick() + RAISE_RETRY_NS) };
+        }
+        is_own
+    }
+
+    /// When the format is to be raised, or records that ride along are to be proposed.
+    pub(super) fn deadline(&self) -> Option<Tick> {
+        let format = if let FormatState::Due(due) = self.format { Some(due) } else { None };
+        format.into_iter().chain(self.riding.front().map(|(due, _)| *due)).min()
+    }
+}
+
+impl Store {
+    /// Creates a replica that follows, and has no entries. All members of its group have to begin with the same `config`
+    /// and `meta`.
+    pub fn create_replica(
+        &mut self,
+        now: &Clock,
+        config: stream::Config,
+        meta: &[u8],
+        state: &[u8],
+    ) -> (Incarnation, Pending) {
+        if self.replicas.format == FormatState::Unneeded {
+            self.replicas.format = FormatState::Due(now.tick());
+        }
+        let of = self.log.new_incarnation();
+        let record = records::creation(state, &encode_meta(&config, meta));
+        self.streams.insert(of, StreamSlot::of_replica(of, config, meta, state));
+        (of, self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))
+    }
+
+    /// `None` if there is no such stream, or it has no group.
+    #[must_use]
+    pub fn replica(&self, of: Incarnation) -> Option<&Replica> {
+        self.streams.get(&of)?.replica.as_deref()
+    }
+
+    fn replica_mut(&mut self, of: Incarnation) -> &mut Replica {
+        let slot = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_deref_mut());
+        slot.expect("a group has its replica")
+    }
+
+    /// Records what a replica must not forget beside its entries: term, vote, members.
+    pub fn save_replica_state(&mut self, now: &Clock, of: Incarnation, state: &[u8]) -> Pending {
+        self.replica_mut(of).state = state.into();
+        self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
+    }
+
+    /// Whether a follower may append entries of so many bytes: the disk has space, and does not lag too far behind.
+    pub fn has_room_for_entries(&mut self, bytes: usize) -> bool {
+        self.log.has_room() && self.log.reserve_bytes(bytes).is_ok()
+    }
+
+    /// Appends consecutive entries, in place of those that the replica has from the first one's index on. Returns the
+    /// flush that they wait for: [`Store::is_flushed`].
+    ///
+    /// # Panics
+    /// If they leave a gap, replace one that is committed, or the replica [is incomplete](Replica::is_incomplete).
+    pub fn append_entries(&mut self, now: &Clock, of: Incarnation, entries: &[RaftEntry]) -> Pending {
+        let mut pending = Pending::NONE;
+        for entry in entries {
+            pending = self.append_entry(now, of, entry);
+        }
+        pending
+    }
+
+    fn append_entry(&mut self, now: &Clock, of: Incarnation, entry: &RaftEntry) -> Pending {
+        let (id, body) = (entry.id, Body::of(&entry.data));
+        let replica = self.replica_mut(of);
+        assert!(!replica.is_incomplete(), "{id:?} is appended during a transfer");
+        assert!(id.index > replica.commit, "{id:?} is appended, and {} is committed", replica.commit);
+        let before = replica.id_at(id.index - 1).expect("entries are appended without a gap");
+        let replaced = replica.truncate(id.index);
+        if let Some(leader) = replica.leader_mut() {
+            assert!(replaced.is_empty(), "a leader keeps its entries");
+            leader.appended(id, &body);
+        }
+        let mut unapplied = Unapplied {
+            entry: entry.clone(),
+            transaction: None,
+            runs: Some(Vec::new()),
+            replaces: !replaced.is_empty(),
+        };
+        self.discard(replaced);
+        let mut pending = Pending::NONE;
+        if !self.streams[&of].stream.config().is_memory() {
+            if unapplied.replaces {
+                // An index tells runs with the same numbers apart by their batches.
+                self.log.end_batch();
+            }
+            let messages = Vec::from_iter(body.messages().map(|record| record.message));
+            let (transaction, after) = self.log.raft_entry(now, of, &records::entry(id, before.term, &body), &messages);
+            pending = after;
+            if !messages.is_empty() {
+                (unapplied.transaction, unapplied.runs) = (Some(transaction), None);
+            }
+        }
+        self.replica_mut(of).unapplied.push_back(unapplied);
+        pending
+    }
+
+    /// Entries that will never be applied.
+    fn discard(&mut self, entries: VecDeque<Unapplied>) {
+        for run in entries.into_iter().flat_map(|unapplied| unapplied.runs).flatten() {
+            self.replicas.unpin(&run);
+            self.log.dead(run.position.segment(), run.content_bytes.into());
+        }
+    }
+
+    /// The stream of a replica is deleted.
+    pub(super) fn replica_deleted(&mut self, replica: Replica) {
+        self.discard(replica.unapplied);
+    }
+
+    /// Whether the log has flushed this.
+    #[must_use]
+    pub fn is_flushed(&self, pending: Pending) -> bool {
+        pending.is_none() || self.proof.is_some_and(|proof| proof.covers(pending))
+    }
+
+    /// The consumers of a replica as far as they are committed, each with what the face has stored with it. They count
+    /// no pending messages.
+    pub fn committed_consumers(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &Consumer)> {
+        let slots = self.replica(of).into_iter().flat_map(|replica| replica.committed.consumers.values());
+        slots.map(|slot| (&slot.meta[..], &slot.consumer))
+    }
+
+    /// The values of a replica as far as they are committed, in order of their keys.
+    pub fn committed_values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let values = self.replica(of).into_iter().flat_map(|replica| &replica.committed.values);
+        values.map(|(key, value)| (&key[..], &value[..]))
+    }
+
+    /// One of them.
+    #[must_use]
+    pub fn committed_value(&self, of: Incarnation, key: &[u8]) -> Option<&[u8]> {
+        self.replica(of)?.committed.values.get(key).map(Vec::as_slice)
+    }
+
+    /// From now on a replica notes which of its committed values change.
+    pub fn watch_values(&mut self, of: Incarnation) {
+        self.replica_mut(of).committed.changed.get_or_insert_default();
+    }
+
+    /// The keys of those that were set or removed since the last call.
+    pub fn take_changed_values(&mut self, of: Incarnation) -> BTreeSet<Vec<u8>> {
+        self.replica_mut(of).committed.changed.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Asks for the format with replicas if one is about to be written. Returns whether the log may write.
+    pub(super) fn has_format(&mut self, now: &Clock) -> bool {
+        match self.replicas.format {
+            FormatState::Unneeded | FormatState::Raised => return true,
+            FormatState::Due(due) if due <= now.tick() => {
+                self.replicas.format =
+                    FormatState::Raising(self.log.raise_format(Format::Replicated, &mut self.requests));
+            }
+            FormatState::Due(_) | FormatState::Raising(_) => {}
+        }
+        false
+    }
+}

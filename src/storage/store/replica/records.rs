@@ -1,0 +1,340 @@
+//! A replica in the log and in checkpoints, and its recovery from both.
+//!
+//! Its records are of kind `RaftMark`. Each begins with its form; numbers are varints, and an id is term and index.
+//!
+//! | form | content |
+//! |---|---|
+//! | 1 creation | Raft state with its length; configuration and the face's record, as in a `StreamMeta` |
+//! | 2 state | Raft state |
+//! | 3 entry | id, term of the entry before, the data up to its messages, which are the rest of the transaction |
+//! | 4 commit | id: the entries up to this one are applied |
+//! | 5 transfer | index, the last message so far: from here on messages and removals come as for a stream without a group |
+//! | 6 transferred | id; configuration, the stream's ending, and what is [committed](Committed) beside it |
+//!
+//! An entry counts only if it follows the one before, and a commit only if the entry with its id is there. So behind
+//! damage a replica stays in an earlier state of its group, from which it catches up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::applying::replay_changes;
+use super::entry::{Body, BodyBuilder, EntryId, RaftEntry};
+use super::{Committed, Replica, Unapplied};
+use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
+use crate::storage::log::recovery::Effect;
+use crate::storage::log::{Incarnation, Kind, Message, PlacedRun, Position};
+use crate::storage::store::checkpoint::{OF_REPLICA, OF_REPLICA_IN_MEMORY};
+use crate::storage::store::opening::Unobserved;
+use crate::storage::store::{StreamSlot, decode_meta};
+use crate::storage::stream::Stream;
+
+const CREATION: u8 = 1;
+const STATE: u8 = 2;
+const ENTRY: u8 = 3;
+const COMMIT: u8 = 4;
+const TRANSFER: u8 = 5;
+const TRANSFERRED: u8 = 6;
+
+pub(super) fn creation(state: &[u8], base: &[u8]) -> Vec<u8> {
+    let mut record = vec![CREATION];
+    put_bytes(&mut record, state);
+    record.extend_from_slice(base);
+    record
+}
+
+pub(super) fn state(state: &[u8]) -> Vec<u8> {
+    [&[STATE], state].concat()
+}
+
+pub(super) fn entry(id: EntryId, term_before: u64, body: &Body<'_>) -> Vec<u8> {
+    let mut record = vec![ENTRY];
+    id.encode(&mut record);
+    put(&mut record, term_before);
+    record.extend_from_slice(body.head);
+    record
+}
+
+pub(super) fn commit(id: EntryId) -> Vec<u8> {
+    let mut record = vec![COMMIT];
+    id.encode(&mut record);
+    record
+}
+
+pub(super) fn transfer(index: u64, start: u64) -> Vec<u8> {
+    let mut record = vec![TRANSFER];
+    put(&mut record, index);
+    put(&mut record, start);
+    record
+}
+
+pub(super) fn transferred(id: EntryId, ending: &[u8]) -> Vec<u8> {
+    let mut record = vec![TRANSFERRED];
+    id.encode(&mut record);
+    record.extend_from_slice(ending);
+    record
+}
+
+impl Replica {
+    /// The beginning of its snapshot, which that of the stream follows. For one in memory it is the whole.
+    pub(in crate::storage::store) fn snapshot(&mut self, stream: &Stream) -> Vec<u8> {
+        if stream.config().is_memory() {
+            return [&[OF_REPLICA_IN_MEMORY], &creation(&self.state, &self.base)[..]].concat();
+        }
+        let mut snapshot = vec![OF_REPLICA];
+        let out = &mut snapshot;
+        put_bytes(out, &self.state);
+        self.applied.encode(out);
+        put(out, self.awaits_transfer.map_or(0, |index| index + 1));
+        self.committed.encode(stream, out);
+        put(out, self.unapplied.len() as u64);
+        for Unapplied { entry, runs, replaces, .. } in &self.unapplied {
+            put(out, entry.id.term);
+            put_bytes(out, &entry.data);
+            put(out, u64::from(*replaces));
+            put(out, runs.as_ref().map_or(0, |runs| runs.len() as u64 + 1));
+            runs.iter().flatten().for_each(|run| encode_run(run, out));
+        }
+        snapshot
+    }
+}
+
+/// The replica of a snapshot, whose first byte is `what`.
+pub(in crate::storage::store) fn restore(of: Incarnation, what: u8, rest: &[u8]) -> Option<Box<StreamSlot>> {
+    if what == OF_REPLICA_IN_MEMORY {
+        return create(of, rest.strip_prefix(&[CREATION])?);
+    }
+    let reader = &mut Reader::new(rest);
+    let (state, applied, awaits_transfer) = (reader.bytes().ok()?, EntryId::decode(reader)?, reader.number().ok()?);
+    let committed = Committed::decode(reader)?;
+    let unapplied = (1..=reader.count().ok()? as u64).map(|step| {
+        let id = EntryId { term: reader.number().ok()?, index: applied.index + step };
+        let data = Bytes::copy_from_slice(reader.bytes().ok().filter(|data| Body::parse(data).is_some())?);
+        let replaces = reader.number().ok()? != 0;
+        let runs = match reader.number().ok()?.checked_sub(1) {
+            Some(count) => Some((0..count).map(|_| decode_run(of, reader)).collect::<Option<_>>()?),
+            None => None,
+        };
+        Some(Unapplied { entry: RaftEntry { id, data }, transaction: None, runs, replaces })
+    });
+    let unapplied = unapplied.collect::<Option<_>>()?;
+    let stream = Stream::restore(reader.bytes().ok()?, of).ok()?;
+    let mut replica = Replica::new(stream.config(), &[], state);
+    (replica.applied, replica.commit, replica.unapplied) = (applied, applied.index, unapplied);
+    replica.awaits_transfer = awaits_transfer.checked_sub(1);
+    let mut slot = StreamSlot::new(stream, &committed.meta);
+    replica.committed = committed;
+    slot.replica = Some(replica);
+    Some(slot)
+}
+
+fn create(of: Incarnation, record: &[u8]) -> Option<Box<StreamSlot>> {
+    let mut reader = Reader::new(record);
+    let (state, (config, meta)) = (reader.bytes().ok()?, decode_meta(reader.rest())?);
+    Some(StreamSlot::of_replica(of, config, meta, state))
+}
+
+fn encode_run(run: &PlacedRun, out: &mut Vec<u8>) {
+    let sizes = [run.count, run.content_bytes, run.piece].map(u64::from);
+    for number in [run.position.to_bits(), run.first_seq, run.last_seq].into_iter().chain(sizes) {
+        put(out, number);
+    }
+    put_signed(out, run.first_time);
+    put_signed(out, run.last_time);
+}
+
+fn decode_run(stream: Incarnation, reader: &mut Reader<'_>) -> Option<PlacedRun> {
+    Some(PlacedRun {
+        kind: Kind::Messages,
+        stream,
+        position: Position::from_bits(reader.number().ok()?)?,
+        first_seq: reader.number().ok()?,
+        last_seq: reader.number().ok()?,
+        count: reader.small().ok()?,
+        content_bytes: reader.small().ok()?,
+        piece: reader.small().ok()?,
+        first_time: reader.signed().ok()?,
+        last_time: reader.signed().ok()?,
+        first_live: 0,
+        saved_bytes: 0,
+        moved_from: None,
+    })
+}
+
+/// Takes the records of replicas while a log is opened.
+#[derive(Debug, Default)]
+pub(in crate::storage::store) struct Recovery {
+    /// The entry whose transaction is being told. It is appended when something else comes, since the last pieces of a
+    /// large message are told after the message.
+    entry: Option<Gathered>,
+    messages: BodyBuilder,
+    /// Replicas that lack records since their last transfer began. The rest of it would leave a hole that no later
+    /// transfer fills, and messages that seem to be of a transfer may be of an entry that was never committed.
+    distrusted: BTreeSet<Incarnation>,
+}
+
+#[derive(Debug)]
+struct Gathered {
+    of: Incarnation,
+    id: EntryId,
+    term_before: u64,
+    head: Vec<u8>,
+    count: u32,
+    runs: Vec<PlacedRun>,
+    effect: Effect,
+}
+
+type Slots = BTreeMap<Incarnation, Box<StreamSlot>>;
+
+impl Recovery {
+    /// A record of kind `RaftMark`. `None` if it makes no sense.
+    pub(in crate::storage::store) fn record(
+        &mut self,
+        slots: &mut Slots,
+        of: Incarnation,
+        effect: Effect,
+        record: &[u8],
+    ) -> Option<()> {
+        let (&form, rest) = record.split_first()?;
+        let reader = &mut Reader::new(rest);
+        if form == ENTRY {
+            let (id, term_before) = (EntryId::decode(reader)?, reader.number().ok()?);
+            let (head, count) = (reader.rest().to_vec(), Body::parse(reader.rest())?.count);
+            self.entry = Some(Gathered { of, id, term_before, head, count, runs: Vec::new(), effect });
+            return Some(());
+        }
+        if effect == Effect::PlaceOnly {
+            return Some(());
+        }
+        // What was appended when the disk failed is there twice, and its replica may have ended in between.
+        let Some(slot) = slots.get_mut(&of).filter(|slot| slot.replica.is_some()) else {
+            if form == CREATION {
+                slots.insert(of, create(of, rest)?);
+            }
+            return Some(());
+        };
+        let replica = slot.replica.as_mut()?;
+        match form {
+            CREATION => {}
+            STATE => replica.state = rest.into(),
+            COMMIT => slot.replay_commit(EntryId::decode(reader)?),
+            TRANSFER => {
+                let (index, start) = (reader.number().ok()?, reader.number().ok()?);
+                if index > replica.applied.index || replica.is_incomplete() {
+                    replica.awaits_transfer = replica.awaits_transfer.max(Some(index));
+                    slot.stream.end_stretch();
+                    if start <= slot.stream.last_seq() {
+                        self.distrusted.remove(&of);
+                    } else {
+                        self.distrusted.insert(of);
+                    }
+                }
+            }
+            TRANSFERRED => {
+                let id = EntryId::decode(reader)?;
+                if replica.awaits_transfer == Some(id.index) && !self.distrusted.contains(&of) {
+                    slot.end_transfer(id, reader.rest(), &mut Unobserved)?;
+                }
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// A run of messages. Returns whether it was one of an entry, or for another reason is not to be replayed.
+    pub(in crate::storage::store) fn messages<'a>(
+        &mut self,
+        slots: &mut Slots,
+        run: &PlacedRun,
+        messages: impl Iterator<Item = Message<'a>>,
+    ) -> bool {
+        let is_expected = |entry: &&mut Gathered| entry.of == run.stream && self.messages.count() < entry.count;
+        if let Some(entry) = self.entry.as_mut().filter(is_expected).filter(|_| run.moved_from.is_none()) {
+            entry.runs.push(*run);
+            messages.for_each(|message| _ = self.messages.message(&message));
+            return true;
+        }
+        self.end_entry(slots);
+        let Some(slot) = slots.get_mut(&run.stream) else { return false };
+        let Some(replica) = &slot.replica else { return false };
+        if run.moved_from.is_some() {
+            slot.stream.placed(run, &mut Unobserved);
+            return true;
+        }
+        !replica.is_incomplete() || self.distrusted.contains(&run.stream)
+    }
+
+    /// A further piece of a message. Returns whether that is one of an entry.
+    pub(in crate::storage::store) fn piece(&mut self, run: &PlacedRun) -> bool {
+        let entry = self.entry.as_mut().filter(|entry| entry.of == run.stream && run.moved_from.is_none());
+        entry.map(|entry| entry.runs.push(*run)).is_some()
+    }
+
+    /// A run of a replica is damaged. If it was part of an entry, that stays incomplete.
+    pub(in crate::storage::store) fn damaged(&mut self, slots: &mut Slots, run: &PlacedRun) {
+        self.end_entry(slots);
+        if run.moved_from.is_none() {
+            self.distrusted.insert(run.stream);
+        }
+    }
+
+    /// Batches are missing here.
+    pub(in crate::storage::store) fn gap(&mut self, slots: &mut Slots) {
+        self.end_entry(slots);
+        self.distrusted.extend(slots.iter().filter(|(_, slot)| slot.replica.is_some()).map(|(of, _)| *of));
+    }
+
+    /// Whether a record of removals counts. A replica has such only in a transfer.
+    pub(in crate::storage::store) fn takes_removal(&self, slot: &StreamSlot) -> bool {
+        let is_trusted = !self.distrusted.contains(&slot.stream.incarnation());
+        slot.replica.as_ref().is_none_or(|replica| replica.is_incomplete() && is_trusted)
+    }
+
+    /// Appends the entry that was told last, if all of it is there.
+    pub(in crate::storage::store) fn end_entry(&mut self, slots: &mut Slots) {
+        let Some(Gathered { of, id, term_before, head, count, runs, effect }) = self.entry.take() else { return };
+        let is_whole = self.messages.count() == count;
+        let data = self.messages.finish_behind(&head);
+        let Some(replica) = slots.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return };
+        if !is_whole || id.index <= replica.applied.index {
+            return;
+        }
+        if replica.id_at(id.index) == Some(id) {
+            // The snapshot has it, and may not know where it is.
+            replica.unapplied[(id.index - replica.applied.index - 1) as usize].runs = Some(runs);
+        } else if effect == Effect::Whole
+            && replica.id_at(id.index - 1).is_some_and(|before| before.term == term_before)
+        {
+            let replaces = !replica.truncate(id.index).is_empty();
+            let entry = RaftEntry { id, data };
+            replica.unapplied.push_back(Unapplied { entry, transaction: None, runs: Some(runs), replaces });
+        }
+    }
+}
+
+impl StreamSlot {
+    fn replay_commit(&mut self, id: EntryId) {
+        let Some(replica) = self.replica.as_mut().filter(|replica| replica.id_at(id.index) == Some(id)) else { return };
+        replica.commit = replica.commit.max(id.index);
+        while let Some(Unapplied { entry, runs, replaces, .. }) =
+            self.replica.as_mut().and_then(|it| it.pop_applicable())
+        {
+            if replaces {
+                self.stream.end_stretch();
+            }
+            let body = Body::of(&entry.data);
+            let is_sound = replay_changes(&mut self.stream, &body, &mut Unobserved);
+            runs.iter().flatten().for_each(|run| self.stream.placed(run, &mut Unobserved));
+            self.finish_entry(&body, is_sound);
+        }
+    }
+
+    /// The log has been read. `has_loss` says whether anything was wrong with it.
+    pub(in crate::storage::store) fn replica_opened(&mut self, has_loss: bool) {
+        let Some(replica) = &mut self.replica else { return };
+        let placed = replica.unapplied.iter().take_while(|unapplied| unapplied.runs.is_some()).count();
+        replica.may_have_lost = has_loss || placed < replica.unapplied.len() || self.stream.config().is_memory();
+        replica.unapplied.truncate(placed);
+        replica.commit = replica.applied.index;
+    }
+}

@@ -1,0 +1,326 @@
+//! Transfers: how a follower reaches the state of its leader without the entries in between.
+//!
+//! A committed number never changes its message, so the follower keeps what it has applied. The leader sends three kinds
+//! of *items*, each with its kind and four bytes of length:
+//!
+//! | item | content |
+//! |---|---|
+//! | 1 beginning | the applied entry, the number after which messages are sent, and which earlier ones have gone |
+//! | 2 messages | as the data of an entry |
+//! | 3 end | configuration, the stream's last number and remembered ids, consumers and values |
+//!
+//! The follower removes and stores as a stream without a group does. In between it is in no state of its group, which it
+//! records first. One last record switches it over. A transfer that breaks off leaves less to do for the next one.
+//!
+//! The items are cut into *chunks*. Each begins with the leader's term, the number of the transfer, and how many bytes
+//! came before.
+
+use bytes::{Buf as _, Bytes, BytesMut};
+
+use super::applying::configure;
+use super::entry::{Body, BodyBuilder, EntryId};
+use super::{Committed, Role, Unapplied, records};
+use crate::base::clock::Clock;
+use crate::storage::log::format::varint::{Reader, put, put_bytes};
+use crate::storage::log::{Incarnation, Kind, Message, Pending, Urgency};
+use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta};
+use crate::storage::stream::{Draft, Ending, Inbound, Numbering, Observer, RefusalReason, Stamp};
+
+const BEGINNING: u8 = 1;
+const MESSAGES: u8 = 2;
+const END: u8 = 3;
+const ITEM_HEAD_BYTES: usize = 5;
+/// No item is larger: the end with as many ids as a stream may remember, and its consumers.
+const ITEM_BYTES_MAX: usize = 1 << 30;
+/// Most bytes of items in a chunk.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// A transfer on the leader's side. Cleaning spares the messages that it is going to send.
+#[derive(Debug)]
+pub struct Outgoing {
+    at: EntryId,
+    number: u64,
+    /// Bytes that were sent, and those that are next.
+    sent: u64,
+    ready: BytesMut,
+    /// The messages that are left, and the last item. `None` when all is in `ready`.
+    rest: Option<(Hold, Vec<u8>)>,
+    messages: BodyBuilder,
+    /// The follower would lose what damage has taken here.
+    is_damaged: bool,
+}
+
+/// What a transfer has next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Chunk {
+    /// To be sent.
+    Bytes(Bytes),
+    /// Something is being read: ask again in the next turn.
+    Later,
+    /// All was given out.
+    End,
+    /// The stream cannot be read here. Another replica may do better.
+    Failed,
+}
+
+/// What has become of a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// The next one may come.
+    Taken,
+    /// The disk has to catch up: offer it again in the next turn.
+    Later,
+    /// It was the last. The replica has applied this entry and has no others, for good when the log has flushed that.
+    Complete(EntryId, Pending),
+    /// It does not fit what has come before, or what the replica has. Another transfer has to begin.
+    Invalid,
+}
+
+/// A transfer on the follower's side.
+#[derive(Debug, Default)]
+pub(super) struct Incoming {
+    /// The leader's term, and its number for the transfer.
+    id: (u64, u64),
+    received: u64,
+    items: BytesMut,
+    /// The entry that it leads to, and what flushes the record of its beginning.
+    begun: Option<(EntryId, Pending)>,
+}
+
+/// Why an item is not done with.
+enum Unfinished {
+    Later,
+    Invalid,
+}
+
+impl Outgoing {
+    /// The entry that it brings the follower to.
+    #[must_use]
+    pub fn at(&self) -> EntryId {
+        self.at
+    }
+
+    fn push(&mut self, kind: u8, content: &[u8]) {
+        self.ready.extend_from_slice(&[kind]);
+        self.ready.extend_from_slice(&(content.len() as u32).to_le_bytes());
+        self.ready.extend_from_slice(content);
+    }
+}
+
+impl StreamSlot {
+    /// Switches a replica that has all messages of a transfer over. Returns the entries that it had.
+    pub(super) fn end_transfer(
+        &mut self,
+        at: EntryId,
+        end: &[u8],
+        observer: &mut impl Observer,
+    ) -> Option<std::collections::VecDeque<Unapplied>> {
+        let reader = &mut Reader::new(end);
+        let (config, _) = decode_meta(reader.bytes().ok()?).filter(|(config, _)| config.validate().is_ok())?;
+        let ending = Ending::decode(reader).ok().filter(|ending| ending.last_seq() >= self.stream.last_seq())?;
+        let committed = Committed::decode(reader)?;
+        let replica = self.replica.as_mut()?;
+        configure(&mut self.stream, config, observer);
+        self.stream.adopt(ending, observer);
+        self.meta.clone_from(&committed.meta);
+        replica.committed.replace(committed);
+        (replica.applied, replica.commit, replica.awaits_transfer) = (at, at.index, None);
+        replica.role = Role::Follower;
+        Some(std::mem::take(&mut replica.unapplied))
+    }
+}
+
+impl Store {
+    /// The number after which a follower needs the messages of a transfer.
+    #[must_use]
+    pub fn transfer_start(&self, of: Incarnation) -> u64 {
+        self.stream(of).map_or(0, |stream| stream.last_seq())
+    }
+
+    /// Begins a transfer of what a leader has applied, to a follower with this [start](Store::transfer_start).
+    pub fn begin_transfer(&mut self, of: Incarnation, start: u64) -> Outgoing {
+        self.replicas.serial += 1;
+        let hold = self.hold_after(of, start).expect("a group has its replica");
+        let StreamSlot { stream, replica, .. } = self.streams.get_mut(&of).expect("a group has its replica").as_mut();
+        let replica = replica.as_mut().expect("a group has its replica");
+        let (mut beginning, mut end) = (Vec::new(), Vec::new());
+        replica.applied.encode(&mut beginning);
+        put(&mut beginning, start);
+        put(&mut beginning, stream.last_seq());
+        stream.encode_gone(&mut beginning);
+        put_bytes(&mut end, &encode_meta(stream.config(), &[]));
+        stream.encode_ending(&mut end);
+        replica.committed.encode(stream, &mut end);
+        let mut outgoing = Outgoing {
+            at: replica.applied,
+            number: self.replicas.serial,
+            sent: 0,
+            ready: BytesMut::new(),
+            rest: Some((hold, end)),
+            messages: BodyBuilder::default(),
+            is_damaged: stream.has_damage(),
+        };
+        outgoing.push(BEGINNING, &beginning);
+        outgoing
+    }
+
+    /// The next chunk of a transfer: a little more than 256 KiB at most.
+    pub fn next_chunk(&mut self, outgoing: &mut Outgoing) -> Chunk {
+        if outgoing.is_damaged {
+            return Chunk::Failed;
+        }
+        while outgoing.ready.len() < CHUNK_BYTES
+            && let Some((hold, _)) = &mut outgoing.rest
+        {
+            let got = self.next_held(hold, |message| _ = outgoing.messages.message(message));
+            let is_over = got == Ok(Got::Nothing);
+            match got {
+                Ok(Got::Message | Got::Nothing) => {}
+                Ok(Got::Later) if outgoing.ready.is_empty() => return Chunk::Later,
+                Ok(Got::Later) => break,
+                Ok(Got::Unreadable(_)) | Err(_) => return Chunk::Failed,
+            }
+            if is_over || outgoing.messages.bytes() >= CHUNK_BYTES {
+                let messages = outgoing.messages.finish();
+                outgoing.push(MESSAGES, &messages);
+            }
+            if let Some((_, end)) = outgoing.rest.take_if(|_| is_over) {
+                outgoing.push(END, &end);
+            }
+        }
+        if outgoing.ready.is_empty() {
+            return Chunk::End;
+        }
+        let (mut chunk, bytes) = (Vec::new(), outgoing.ready.len().min(CHUNK_BYTES));
+        for number in [outgoing.at.term, outgoing.number, outgoing.sent] {
+            put(&mut chunk, number);
+        }
+        chunk.extend_from_slice(&outgoing.ready[..bytes]);
+        outgoing.ready.advance(bytes);
+        outgoing.sent += bytes as u64;
+        Chunk::Bytes(chunk.into())
+    }
+
+    /// Takes the next chunk of a transfer, or the first of another one.
+    pub fn receive_chunk(&mut self, now: &Clock, of: Incarnation, chunk: &[u8]) -> Received {
+        let reader = &mut Reader::new(chunk);
+        let [Ok(term), Ok(number), Ok(offset)] = [(); 3].map(|()| reader.number()) else { return Received::Invalid };
+        let replica = self.replica_mut(of);
+        let known = replica.incoming.take().filter(|incoming| incoming.id == (term, number));
+        let mut incoming = known.unwrap_or_else(|| Box::new(Incoming { id: (term, number), ..Incoming::default() }));
+        if offset > incoming.received || replica.is_leading() {
+            return Received::Invalid;
+        }
+        if offset == incoming.received {
+            incoming.items.extend_from_slice(reader.rest());
+            incoming.received += reader.rest().len() as u64;
+        }
+        let received = match self.take_items(now, of, &mut incoming) {
+            Ok(None) => Received::Taken,
+            Err(Unfinished::Later) => Received::Later,
+            Ok(Some((at, pending))) => return Received::Complete(at, pending),
+            Err(Unfinished::Invalid) => return Received::Invalid,
+        };
+        self.replica_mut(of).incoming = Some(incoming);
+        received
+    }
+
+    /// Carries out the items that are there in whole. Returns what the last one has brought about, if it was among them.
+    fn take_items(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        incoming: &mut Incoming,
+    ) -> Result<Option<(EntryId, Pending)>, Unfinished> {
+        while let Some((&[kind, length @ ..], rest)) = incoming.items.split_first_chunk::<ITEM_HEAD_BYTES>() {
+            let length = u32::from_le_bytes(length) as usize;
+            require(length <= ITEM_BYTES_MAX, Unfinished::Invalid)?;
+            let Some(item) = rest.get(..length) else { break };
+            let is_first = incoming.received == incoming.items.len() as u64;
+            match (kind, incoming.begun) {
+                (BEGINNING, _) if is_first => self.take_beginning(now, of, item, &mut incoming.begun)?,
+                (MESSAGES, Some(_)) => self.take_messages(now, of, item)?,
+                (END, Some((at, _))) => return Ok(Some((at, self.take_end(now, of, at, item)?))),
+                _ => return Err(Unfinished::Invalid),
+            }
+            incoming.items.advance(ITEM_HEAD_BYTES + length);
+        }
+        Ok(None)
+    }
+
+    fn take_beginning(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        item: &[u8],
+        begun: &mut Option<(EntryId, Pending)>,
+    ) -> Result<(), Unfinished> {
+        let reader = &mut Reader::new(item);
+        let at = EntryId::decode(reader).filter(|at| at.index < u64::MAX).ok_or(Unfinished::Invalid)?;
+        let [Ok(start), Ok(last)] = [(); 2].map(|()| reader.number()) else { return Err(Unfinished::Invalid) };
+        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let replica = slot.replica.as_mut().expect("a group has its replica");
+        let is_receiving = matches!(replica.role, Role::Receiver);
+        let is_memory = slot.stream.config().is_memory();
+        if begun.is_none() {
+            let has = if is_receiving { slot.draft.last_seq() } else { slot.stream.last_seq() };
+            let is_ahead = replica.awaits_transfer.map_or(at.index > replica.applied.index, |index| at.index >= index);
+            require(is_ahead && (start..=last).contains(&has), Unfinished::Invalid)?;
+            replica.awaits_transfer = Some(at.index);
+            let record = records::transfer(at.index, has);
+            let pending = (!is_memory).then(|| self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now));
+            *begun = Some((at, pending.unwrap_or(Pending::NONE)));
+        }
+        // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
+        let is_recorded = begun.is_some_and(|(_, pending)| self.is_flushed(pending));
+        require(is_recorded && (is_memory || self.log.admit_removals()), Unfinished::Later)?;
+        if !is_receiving {
+            self.replica_mut(of).role = Role::Receiver;
+            let slot = self.streams.get_mut(&of).expect("a group has its replica");
+            slot.stream.end_stretch();
+            (slot.draft, slot.awaited) = (Draft::without_limits(&slot.stream), Pending::NONE);
+        }
+        let (stream, draft, mut recorder) = self.decide(now, of).expect("a receiver decides");
+        let removed = draft.on(stream).remove_gone(reader, &mut recorder);
+        self.decided(of, &[]);
+        removed.map_err(|_| Unfinished::Invalid)
+    }
+
+    fn take_messages(&mut self, now: &Clock, of: Incarnation, item: &[u8]) -> Result<(), Unfinished> {
+        require(self.log.has_room(), Unfinished::Later)?;
+        let body = Body::parse(item).filter(Body::is_sound).ok_or(Unfinished::Invalid)?;
+        let last = self.streams[&of].draft.last_seq();
+        for message in body.messages().map(|record| record.message).filter(|message| message.seq > last) {
+            let Message { seq, time, subject, reply, headers, payload, expires, .. } = message;
+            let numbering = Numbering::Restored(Stamp { seq, time });
+            let inbound = Inbound { subject, reply, headers, payload, expires, numbering, ..Inbound::default() };
+            match self.publish(now, of, &inbound).map_err(|refused| refused.why) {
+                Ok(_) => {}
+                Err(RefusalReason::Full | RefusalReason::Unsettled) => return Err(Unfinished::Later),
+                Err(_) => return Err(Unfinished::Invalid),
+            }
+        }
+        Ok(())
+    }
+
+    fn take_end(&mut self, now: &Clock, of: Incarnation, at: EntryId, item: &[u8]) -> Result<Pending, Unfinished> {
+        let slot = &self.streams[&of];
+        if !slot.draft.pending().is_none() || !slot.draft.is_accounted_for() {
+            self.expedite(of);
+            return Err(Unfinished::Later);
+        }
+        let is_memory = slot.stream.config().is_memory();
+        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
+        self.discard(dropped.ok_or(Unfinished::Invalid)?);
+        self.has_found = true;
+        if is_memory {
+            return Ok(Pending::NONE);
+        }
+        Ok(self.log.control(now, Some(of), Kind::RaftMark, &records::transferred(at, item), Urgency::Now))
+    }
+}
+
+fn require(holds: bool, otherwise: Unfinished) -> Result<(), Unfinished> {
+    if holds { Ok(()) } else { Err(otherwise) }
+}

@@ -1,0 +1,66 @@
+//! What a stream tells a copy of itself that has fallen behind, beside its messages.
+
+use super::*;
+use crate::storage::log::Message;
+use crate::storage::log::format::varint::{Reader, put, put_signed};
+
+/// What a stream knows that its living messages do not tell.
+pub(crate) struct Ending {
+    last: u64,
+    last_time: Option<Time>,
+    last_id: Option<u128>,
+    unmarked: Seqs,
+    dedup: Dedup,
+}
+
+impl Ending {
+    /// The reverse of [`Stream::encode_ending`].
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
+        let last = Some(reader.number()?).filter(|last| *last < config::SEQ_MAX).ok_or(Flaw("numbers"))?;
+        let last_time = (reader.number()? != 0).then(|| reader.signed()).transpose()?;
+        let last_id = (reader.number()? != 0).then(|| reader.array().map(u128::from_le_bytes)).transpose()?;
+        Ok(Self { last, last_time, last_id, unmarked: Seqs::decode(reader)?, dedup: Dedup::decode(reader)? })
+    }
+
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.last
+    }
+}
+
+impl Stream {
+    /// Whether any stream could have stored a message.
+    pub(crate) fn could_store(message: &Message<'_>) -> bool {
+        (1..config::SEQ_MAX).contains(&message.seq)
+            && (1..=SUBJECT_BYTES_MAX).contains(&message.subject.len())
+            && message.reply.len() <= SUBJECT_BYTES_MAX
+    }
+
+    /// Whether messages have gone that no removal has taken.
+    pub(crate) fn has_damage(&self) -> bool {
+        !self.damaged.is_empty() || self.lost > 0
+    }
+
+    /// Appends which numbers have no message, for [`Decider::remove_gone`].
+    pub(crate) fn encode_gone(&self, out: &mut Vec<u8>) {
+        put(out, self.first);
+        self.deleted.encode(out);
+    }
+
+    pub(crate) fn encode_ending(&self, out: &mut Vec<u8>) {
+        put(out, self.last);
+        put(out, self.last_time.is_some().into());
+        self.last_time.into_iter().for_each(|time| put_signed(out, time));
+        put(out, self.last_id.is_some().into());
+        out.extend(self.last_id.into_iter().flat_map(u128::to_le_bytes));
+        self.unmarked.encode(out);
+        self.dedup.as_deref().unwrap_or(&Dedup::new()).encode(out);
+    }
+
+    /// Takes over the ending of the stream whose messages it has now, all of them placed.
+    pub(crate) fn adopt(&mut self, ending: Ending, observer: &mut impl Observer) {
+        self.replayed(observer);
+        self.take_numbers(ending.last);
+        (self.last_time, self.last_id, self.unmarked) = (ending.last_time, ending.last_id, ending.unmarked);
+        self.dedup = Some(ending.dedup).filter(|dedup| !dedup.is_empty()).map(Box::new);
+    }
+}
