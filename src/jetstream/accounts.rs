@@ -176,6 +176,16 @@ impl Accounts {
         crossings.is_some_and(|crossings| !crossings.services.matching(subject).is_empty())
     }
 
+    /// Counts bytes of replicas that follow: against the limits of the server, and of no account.
+    pub(crate) fn add_held(&self, is_memory: bool, bytes: i64) {
+        self.ledger.of_server.bytes(is_memory).fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// The system account.
+    pub(crate) fn system(&self) -> Option<AccountNo> {
+        self.access.as_ref()?.accounts().iter().position(|facts| facts.is_system).map(AccountNo::at)
+    }
+
     /// The number of an account, if the configuration has it.
     pub(crate) fn number_of(&self, name: &str) -> Option<AccountNo> {
         self.list.iter().position(|account| *account.name == *name).map(AccountNo::at)

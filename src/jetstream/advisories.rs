@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::Server;
-use super::api::answers::StreamState;
+use super::api::answers::{PeerInfo, StreamState};
 use super::api::time::WireTime;
 use super::audit::{Audit, SUBJECT};
 use super::home::Context;
@@ -146,6 +146,19 @@ struct BatchAbandoned<'a> {
     reason: &'a str,
 }
 
+/// The members of a stream's group, and its leader unless it has none.
+#[derive(Clone, Copy, Serialize)]
+pub(super) struct Leadership<'a> {
+    /// For the system account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) account: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) consumer: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) leader: Option<&'a str>,
+    pub(super) replicas: &'a [PeerInfo<'a>],
+}
+
 /// Who has asked.
 #[derive(Serialize)]
 struct Client {
@@ -267,6 +280,15 @@ pub(super) fn stream(context: &Context<'_>, account: AccountNo, stream: &str, ev
     };
     let subject = format!("STREAM.{event}.{stream}");
     advisory(Issuer::of(context), account, (&subject, "stream_action"), stream, StreamAction { action })
+}
+
+/// A stream or a consumer has a new leader, or has lost its quorum.
+pub(super) fn leadership(context: &mut Context<'_>, account: AccountNo, stream: &str, of: Leadership<'_>) {
+    let event = if of.leader.is_some() { "LEADER_ELECTED" } else { "QUORUM_LOST" };
+    let (asset, name) =
+        of.consumer.map_or(("STREAM", stream.to_owned()), |name| ("CONSUMER", format!("{stream}.{name}")));
+    let (subject, kind) = (format!("{asset}.{event}.{name}"), format!("{asset}_{event}").to_lowercase());
+    advisory(Issuer::of(context), account, (&subject, &kind), stream, of).post(context.out);
 }
 
 /// A stream is being sent to a client.

@@ -63,6 +63,7 @@ mod catalog;
 mod channels;
 pub(crate) mod cluster;
 mod home;
+mod listening;
 mod peers;
 mod records;
 pub(crate) mod relay;
@@ -77,8 +78,9 @@ use accounts::Accounts;
 pub(crate) use home::Outlet;
 #[cfg(test)]
 pub(crate) use home::sourcing::copier;
+pub(crate) use listening::TAGS;
 pub(crate) use records::KnownStream;
-pub(crate) use service::{JetStream, TAGS};
+pub(crate) use service::JetStream;
 pub(crate) use start::{Instances, known_streams};
 
 use crate::config::jetstream::Options;

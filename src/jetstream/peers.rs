@@ -17,7 +17,7 @@ impl JetStream {
         event: Event,
         out: &mut Outbox,
     ) {
-        let _ = (now, logs, place, event, out);
+        self.stream_event(now, logs, place, event, out);
     }
 
     /// Takes a frame of another server's JetStream.

@@ -8,6 +8,7 @@ use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::StreamConfig;
 use super::api::time::WireTime;
 use crate::storage::log::{Incarnation, LogId};
+use crate::storage::replication::Status;
 
 /// Streams and consumers of one log that one snapshot shows: copying them out takes a millisecond or two.
 pub(crate) const PLACES_AT_ONCE: usize = 512;
@@ -81,6 +82,8 @@ pub(crate) struct StreamSnapshot {
     pub(crate) config: Arc<StreamConfig>,
     pub(crate) created: WireTime,
     pub(crate) state: StreamState,
+    /// What its replica here knows of its group; `None` if it has only one. A follower has the committed `state`.
+    pub(crate) status: Option<Status>,
     /// Nothing of the state that was asked for has to be read first.
     pub(crate) is_exact: bool,
 }

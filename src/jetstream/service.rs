@@ -5,10 +5,12 @@ use std::sync::atomic::Ordering;
 
 use super::account_purge::{self, AccountPurges};
 use super::api::errors;
-use super::api::subjects::{ACCOUNT_INFO, ACK, API, AckSubject, Call, FLOW_CONTROL, number};
+use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call, number};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, closed, place_key};
+use super::cluster::{Membership, Mode};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
+use super::listening::{BUCKETS, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::start::{KnownChannel, Named};
@@ -23,22 +25,15 @@ use crate::shard::service::{
 };
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, Places, SharedLog};
 use crate::storage::store::{Barrier, ConsumerKey};
 use crate::wire::headers::header_value;
 
-/// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
-pub(crate) const TAGS: u64 = 1 << 60;
-const REQUESTS: u64 = TAGS;
 const ACCOUNT_PURGES: u64 = REQUESTS + 1;
-const ACKS: u64 = 2 << 60;
-const FLOW_CONTROLS: u64 = 3 << 60;
 /// Behind this: the place of the log among those of the shard, and the stream.
 const STREAMS: u64 = 4 << 60;
 const LOG_BITS: u32 = 48;
-
-/// Subjects that clients publish to under the name of a domain, too.
-const BUCKETS: [&[u8]; 2] = [b"$KV.", b"$OBJ."];
 
 /// One shard's instance.
 #[derive(Debug)]
@@ -52,8 +47,8 @@ pub(crate) struct JetStream {
     catalog: Option<Catalog>,
     /// Begins the subjects of requests that name the server's domain.
     domain_api: Option<Vec<u8>>,
-    /// Accounts whose requests are listened to.
-    served: usize,
+    /// What is listened to in each account; `None` for the system account.
+    scopes: Vec<Option<Scope>>,
     /// Where the last acknowledgement belonged: the next one often belongs there too.
     last_ack: Option<AckPlace>,
     audits: Audits,
@@ -83,6 +78,7 @@ macro_rules! context {
         &mut Context {
             now: $now,
             store: StoreView::new(&mut $log.store),
+            groups: &mut $log.groups,
             proof: $log.proof,
             server: &$self.server,
             out: $out,
@@ -130,7 +126,7 @@ impl JetStream {
             homes,
             catalog,
             domain_api,
-            served: 0,
+            scopes: Vec::new(),
             last_ack: None,
             audits: Audits::default(),
             purges: AccountPurges::default(),
@@ -148,8 +144,9 @@ impl JetStream {
         self.server.max_payload = config.max_payload;
         self.server.budget = config.budget.clone();
         self.server.accounts.learn(&config.access);
-        for (number, facts) in config.access.accounts().iter().enumerate().skip(self.served) {
+        for (number, facts) in config.access.accounts().iter().enumerate().skip(self.scopes.len()) {
             let account = AccountNo::at(number);
+            self.scopes.push((!facts.is_system).then(Scope::default));
             if facts.is_system {
                 for prefix in [API].into_iter().chain(self.domain_api.as_deref()) {
                     let pattern = [prefix, account_purge::PATTERN].concat();
@@ -157,20 +154,42 @@ impl JetStream {
                 }
                 continue;
             }
-            let of_domain = self.domain_api.as_deref().map(|prefix| (prefix, REQUESTS));
-            let listened = [(API, REQUESTS), (ACK, ACKS), (FLOW_CONTROL, FLOW_CONTROLS)].into_iter();
-            for (prefix, tag) in listened.chain(of_domain) {
-                let pattern = [prefix, b">"].concat();
-                out.subscribe(&Subscription { account, pattern, tag, of_own_shard: true });
-            }
             out.watch(account, audit::SUBJECT);
             self.audits.interest_changed(account, audit::SUBJECT);
         }
-        self.served = self.served.max(config.access.accounts().len());
+        self.serve_accounts(now, logs, out);
+        self.homes.iter_mut().for_each(|home| home.close_revoked_pulls(&config.access));
+    }
+
+    /// Takes the requests and serves the streams that the accounts and the server's mode call for.
+    fn serve_accounts(&mut self, now: &Clock, logs: &mut [SharedLog], out: &mut Outbox) {
+        for (number, scope) in self.scopes.iter_mut().enumerate() {
+            let (account, Some(scope)) = (AccountNo::at(number), scope) else { continue };
+            scope.change_to(Scope::of(&self.server, account), &self.server, account, out);
+        }
         for (home, log) in self.homes.iter_mut().zip(logs) {
             home.learn_accounts(context!(self, now, log, out));
-            home.close_revoked_pulls(&config.access);
         }
+    }
+
+    fn membership_changed(&mut self, now: &Clock, logs: &mut [SharedLog], membership: Membership, out: &mut Outbox) {
+        if std::mem::replace(&mut self.server.membership, membership).mode != self.server.membership.mode {
+            self.last_ack = None;
+            self.serve_accounts(now, logs, out);
+        }
+    }
+
+    /// Something has happened to the replica of a stream in the log at `place`.
+    pub(super) fn stream_event(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        place: usize,
+        event: Event,
+        out: &mut Outbox,
+    ) {
+        self.last_ack = None;
+        self.homes[place].group_event(context!(self, now, logs[place], out), event);
     }
 
     /// Where a stream is at home.
@@ -274,7 +293,7 @@ impl JetStream {
                 self.purges.await_flush(number, by_log.collect());
             }
             Some(RelayMessage::Unled(_) | RelayMessage::Home(_)) => {}
-            Some(RelayMessage::Membership(membership)) => self.server.membership = *membership,
+            Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
                 self.audits.answered(now, &self.server, number, answer, out);
@@ -444,8 +463,15 @@ impl JetStream {
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
-        let asker = Asker::of(account, reply, &call);
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
+        let is_led = |stream| self.homes[place].leads(account, stream);
+        if self.server.membership.mode != Mode::Standalone && !call.at_home_of().is_some_and(is_led) {
+            if is_for_messages {
+                return out.refuse(account, source, subject, reply);
+            }
+            return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
+        }
+        let asker = Asker::of(account, reply, &call);
         let Some(log) = logs.get_mut(place) else { return };
         let level = header_value(headers, "Nats-Required-Api-Level");
         let is_too_new = level.is_some_and(|level| number(level).is_none_or(|level| level > API_LEVEL.into()));
@@ -490,7 +516,7 @@ impl JetStream {
             Call::ResetConsumer { stream, name } => home.asked_to_reset(context, asker, stream, name, headers, payload),
             Call::PauseConsumer { stream, name } => home.asked_to_pause(context, &asker, stream, name, payload),
             Call::UnpinConsumer { stream, name } => home.asked_to_unpin(context, &asker, stream, name, payload),
-            Call::StepDown { .. } => refuse(context, &asker, &errors::CLUSTER_REQUIRED),
+            Call::StepDown { stream, consumer } => home.asked_to_step_down(context, &asker, stream, consumer, payload),
             Call::Next { stream, name } => {
                 let (subject, reply, body) = (subject.into(), asker.reply, payload.into());
                 let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());

@@ -128,12 +128,34 @@ fn is_nothing(nanoseconds: &i64) -> bool {
     *nanoseconds == 0
 }
 
-/// Who leads: this server.
-#[derive(Clone, Debug, Serialize)]
+/// Who leads a stream, and who else has a replica of it.
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ClusterInfo<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) raft_group: Option<String>,
+    #[serde(skip_serializing_if = "str::is_empty")]
     pub(crate) leader: &'a str,
+    #[serde(skip_serializing_if = "WireTime::is_none")]
+    pub(crate) leader_since: WireTime,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replicas: Vec<PeerInfo<'a>>,
+}
+
+/// A member of a group, as another one sees it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct PeerInfo<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) current: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) offline: bool,
+    /// Nanoseconds since it was heard from.
+    pub(crate) active: i64,
+    /// Committed entries that it lacks.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) lag: u64,
+    pub(crate) peer: String,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -177,6 +199,8 @@ pub(crate) struct ConsumerInfo<'a> {
     pub(crate) num_redelivered: u64,
     pub(crate) num_waiting: u64,
     pub(crate) num_pending: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster: Option<ClusterInfo<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) push_bound: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]

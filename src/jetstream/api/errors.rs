@@ -42,6 +42,11 @@ impl ApiError {
         Self::with(10225, 400, format!("consumer's stream identity does not match: {identity}"))
     }
 
+    /// A leader cannot hand over as it is asked to.
+    pub(crate) fn no_successor(why: &str) -> Self {
+        Self::with(10005, 400, format!("no suitable peers for placement, {why}"))
+    }
+
     /// A message could not be removed.
     pub(crate) fn delete(what: impl Into<Cow<'static, str>>) -> Self {
         Self::with(10057, 500, what)
@@ -192,6 +197,7 @@ errors! {
     STREAM_PATH = 10128, 400, "Stream name can not contain path separators";
     NAME_IN_USE_FOR_RESTORE = 10130, 400, "stream name already in use, cannot restore";
     FILTER_DIFFERS = 10131, 400, "Consumer create request did not match filtered subject from create subject";
+    REPLICAS_EXCEED_STREAM = 10126, 400, "consumer config replica count exceeds parent stream";
     NEGATIVE_REPLICAS = 10133, 400, "replicas count cannot be negative";
     REPLICAS_OF_INTEREST = 10134, 400, "consumer config replicas must match interest retention stream's replicas";
     CONSUMER_METADATA = 10135, 400, "consumer metadata exceeds maximum size of 128KB";

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use super::config::consumer::{CONSUMER, ConsumerConfig, PriorityPolicy};
-use super::config::stream::{STREAM, StreamConfig};
+use super::config::stream::{PLACEMENT, Placement, STREAM, StreamConfig};
 use super::document::{Inner, Members};
 use super::time::WireTime;
 
@@ -24,6 +24,15 @@ pub(crate) struct PageRequest {
 pub(crate) const PAGE: Members = any(&[("offset", Inner::Any), ("subject", Inner::Any)]);
 /// Of lists of consumers.
 pub(crate) const CONSUMER_PAGE: Members = any(&[("offset", Inner::Any)]);
+
+/// Who is to lead next.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct StepDownRequest {
+    pub(crate) placement: Option<Placement>,
+}
+
+pub(crate) const STEP_DOWN: Members = any(&[("placement", Inner::Object(&PLACEMENT))]);
 
 /// What is to be told of a stream.
 #[derive(Clone, Debug, Default, Deserialize)]

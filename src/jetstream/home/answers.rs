@@ -2,6 +2,9 @@
 //!
 //! Streams and consumers come, change and go in a home as soon as that is decided. What is said about a stream's name
 //! waits until those changes are committed, also where it only says that there is no such stream.
+//!
+//! What is said about a replicated stream waits for the proof of its group, and for a confirmation that this server
+//! still leads it. It is dropped if the leadership ends first, as the outcome is unknown then.
 
 use std::collections::HashMap;
 
@@ -15,13 +18,17 @@ use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::audit;
 use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::store::WaitingAnswers;
+use crate::storage::store::{Store, WaitingAnswers};
 
 /// What a home has to say.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     /// The text of each is its subject, its headers and its payload.
     waiting: WaitingAnswers<Head>,
+    /// Those that wait for the proof of a replica, not for that of the log.
+    replicated: WaitingAnswers<Head>,
+    /// The replicas that are served, by account and name.
+    replicas: HashMap<(AccountNo, Box<str>), Incarnation, RandomState>,
     /// By account and name of the stream, until they are committed.
     changes: HashMap<(AccountNo, Box<str>), Changes, RandomState>,
 }
@@ -45,6 +52,25 @@ struct Changes {
 }
 
 impl Answers {
+    /// A replica is served under this name. What earlier streams of the name wait for means nothing to its proof.
+    pub(super) fn open_replica(&mut self, account: AccountNo, name: &str, of: Incarnation) {
+        self.changes.remove(&(account, name.into()));
+        self.replicas.insert((account, name.into()), of);
+    }
+
+    /// That has ended.
+    pub(super) fn close_replica(&mut self, account: AccountNo, name: &str) {
+        self.changes.remove(&(account, name.into()));
+        if let Some(of) = self.replicas.remove(&(account, name.into())) {
+            self.replicated.abandon(of);
+        }
+    }
+
+    /// Whether answers about replicas can be sent.
+    pub(super) fn are_due(&self, store: &Store) -> bool {
+        self.replicated.firsts().any(|(of, pending)| store.is_committed(of, pending))
+    }
+
     /// A stream was created, updated or deleted. Returns what has to be committed before that is told.
     pub(super) fn stream_changed(
         &mut self,
@@ -123,7 +149,10 @@ impl Answers {
     /// Answers a request with an error.
     pub(super) fn refuse(&mut self, context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
         let Some(Changes { of, stream, consumers }) = self.changes_of(asker.account, &asker.stream) else {
-            return refuse(context, asker, error);
+            return match self.replicas.get(&(asker.account, asker.stream.clone())) {
+                Some(of) => self.refuse_after(context, *of, Pending::NONE, asker, error),
+                None => refuse(context, asker, error),
+            };
         };
         let pending = if asker.answer_type.starts_with("consumer") { consumers } else { stream };
         self.refuse_after(context, of, pending, asker, error);
@@ -181,9 +210,13 @@ impl Answers {
         headers: &[u8],
         payload: &[u8],
     ) {
+        let Letter { account, purpose, to, .. } = *letter;
+        let head = Head { account, purpose, subject_bytes: to.len() as u32, header_bytes: headers.len() as u32 };
+        if !self.replicas.is_empty() && context.is_replica(of) {
+            let confirmed = context.store.confirmation(context.now, of, pending);
+            return self.replicated.push(of, confirmed, head, [to, headers, payload]);
+        }
         if !context.is_flushed(pending) {
-            let Letter { account, purpose, to, .. } = *letter;
-            let head = Head { account, purpose, subject_bytes: to.len() as u32, header_bytes: headers.len() as u32 };
             return self.waiting.push(of, pending, head, [to, headers, payload]);
         }
         // What the last flush has set free goes first: clients count on the order.
@@ -197,28 +230,35 @@ impl Answers {
     /// Sends what is committed.
     #[inline]
     pub(super) fn release(&mut self, context: &mut Context<'_>) {
-        let Some(proof) = &context.proof else { return };
-        self.waiting.release(proof, |Head { account, purpose, subject_bytes, header_bytes }, text| {
-            let (to, body) = text.split_at(subject_bytes as usize);
-            send(
-                context.out,
-                &Letter { header_bytes: header_bytes as usize, purpose, ..Letter::to(account, to) },
-                body,
-            );
-        });
+        if let Some(proof) = &context.proof {
+            self.waiting.release(proof, |head, text| head.send(context.out, text));
+        }
+        if !self.replicas.is_empty() {
+            self.replicated.release_each(|of| context.store.proof_of(of), |head, text| head.send(context.out, text));
+        }
     }
 
     /// Sends what has waited for the commits that there have been.
     pub(super) fn turn(&mut self, context: &mut Context<'_>) {
         self.release(context);
         if !self.changes.is_empty() {
-            self.changes.retain(|_, changes| !context.is_flushed(changes.consumers));
+            self.changes.retain(|_, changes| !context.is_committed(changes.of, changes.consumers));
         }
     }
 
     pub(super) fn rest(&mut self) {
         self.waiting.rest();
+        self.replicated.rest();
         self.changes.shrink_to_fit();
+    }
+}
+
+impl Head {
+    #[inline]
+    fn send(self, out: &mut Outbox, text: &[u8]) {
+        let Self { account, purpose, subject_bytes, header_bytes } = self;
+        let (to, body) = text.split_at(subject_bytes as usize);
+        send(out, &Letter { header_bytes: header_bytes as usize, purpose, ..Letter::to(account, to) }, body);
     }
 }
 

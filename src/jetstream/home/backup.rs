@@ -249,6 +249,12 @@ impl Backups {
         self.send_to_listeners(context, timers, around);
     }
 
+    /// Ends those of a stream with a status.
+    pub(super) fn end_all(&mut self, context: &mut Context<'_>, of: Incarnation, line: &str) {
+        let numbers = self.by_number.iter().filter(|(_, backup)| backup.of == of).map(|(number, _)| *number);
+        numbers.collect::<Vec<_>>().into_iter().for_each(|number| self.end(context, number, line));
+    }
+
     /// Whether one waits for the store.
     pub(super) fn is_interrupted(&self) -> bool {
         !self.interrupted.is_empty()

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::consumers::pull::status;
+use super::leadership::LEADERSHIP_CHANGE;
 use super::messages::{send, status_of};
 use super::{Asker, Context, Home, StoreView, Task};
 use crate::base::clock::Time;
@@ -31,7 +32,7 @@ const SLICE: usize = 1024;
 pub(super) struct Batch {
     pub(super) client: u64,
     asker: Asker,
-    of: Incarnation,
+    pub(super) of: Incarnation,
     sought: Sought,
     /// Payloads come alone.
     without_headers: bool,
@@ -50,6 +51,8 @@ pub(super) struct Batch {
     has_skipped: bool,
     /// What has ended the search early. The client is told behind the messages that were found.
     error: Option<ReadError>,
+    /// This server has ceased to lead its stream.
+    pub(super) is_cut_off: bool,
 }
 
 /// The messages of a batch.
@@ -104,8 +107,8 @@ impl Home {
     /// Sends messages of a batch, as far as nothing has to be read for that, and until the outbox has `out_max` bytes.
     /// Returns whether the batch has ended.
     pub(super) fn send_batch(&self, context: &mut Context<'_>, batch: &mut Batch, out_max: usize) -> bool {
-        let Some(entry) = self.streams.get(&batch.of) else {
-            batch.refuse(context, "404 Message Not Found");
+        let Some(entry) = self.streams.get(&batch.of).filter(|_| !batch.is_cut_off) else {
+            batch.refuse(context, if batch.is_cut_off { LEADERSHIP_CHANGE } else { "404 Message Not Found" });
             return true;
         };
         batch.go_on(context, &entry.config.name, out_max).is_some()
@@ -146,6 +149,7 @@ impl Batch {
             upto: None,
             has_skipped: false,
             error: None,
+            is_cut_off: false,
         })
     }
 

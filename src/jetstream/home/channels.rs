@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::sourcing::Occasion;
 use super::{Context, Home, StreamEntry};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -47,7 +48,7 @@ impl Home {
         entry.is_channel = true;
         self.streams.insert(of, entry);
         if let Some(number) = context.server.accounts.with_streams(DEFAULT_ACCOUNT) {
-            self.serve(context, of, number, Pending::NONE);
+            self.serve(context, of, number, Occasion::Found(Pending::NONE));
         }
     }
 
@@ -60,7 +61,7 @@ impl Home {
         let Some(mut entry) = self.streams.remove(&of) else { return };
         entry.charge.set(context.server, 0);
         let Some(account) = entry.account else { return };
-        self.ignore(context, account, of, &entry.config.subjects, &[]);
+        self.resubscribe(context, account, of, Some(&entry.config), None);
         if let Some(names) = self.names.get_mut(&account) {
             names.remove(entry.config.name.as_bytes());
         }

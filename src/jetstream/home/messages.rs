@@ -32,7 +32,7 @@ pub(super) struct Get {
     /// Id of the connection that it has come from.
     client: u64,
     asker: Asker,
-    of: Incarnation,
+    pub(super) of: Incarnation,
     which: Which,
     form: Form,
     barrier: Barrier,

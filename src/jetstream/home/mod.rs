@@ -11,6 +11,10 @@
 //! **What lasts.** [`Home`] and [`StreamEntry`] hold what follows from the store, so every replica would have it. Work
 //! under way is in their [`Leader`] and [`Intake`]. It begins empty, and clients repeat what is lost with it.
 //!
+//! **In a cluster** the meta group assigns streams to servers (`assigned.rs`). Only the replica that leads has a
+//! [`StreamEntry`], so no handler meets a follower. An election opens the stream as a start does, and the end of the
+//! leadership drops all its work under way (`leadership.rs`).
+//!
 //! **Parts.** These types keep their fields to themselves. Their methods take what they need: the [`Context`], the
 //! [`Answers`], the [`Timers`], a stream's configuration. [`Home`] finds the one that a request, a message or a timer is
 //! for, and appends the messages that they make.
@@ -18,9 +22,11 @@
 //! | Type | Held by | Has |
 //! |---|---|---|
 //! | [`Positions`], [`Notes`] | [`Home`] | how far sources are copied and when schedules are due, in the store |
+//! | [`Assigned`] | [`Home`] | a stream of the cluster, whether or not this server leads it |
 //! | [`Schedules`] | [`StreamEntry`] | the schedules of a stream, by time |
 //! | [`Charge`] | [`StreamEntry`] | what its account is charged for it |
 //! | [`Backlog`] | [`Intake`] | publishes that cannot be decided yet |
+//! | [`Throttle`] | [`Leader`] | publishers that wait for the group of one stream |
 //! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
 //! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
@@ -28,10 +34,12 @@
 //! | [`Batch`](batches::Batch) | a [`Task`], then [`Pacing`] | one request for several messages |
 
 mod answers;
+mod assigned;
 mod backup;
 mod batches;
 mod channels;
 mod consumers;
+mod leadership;
 mod messages;
 mod notes;
 mod operations;
@@ -46,7 +54,7 @@ pub(super) mod sourcing;
 mod streams;
 
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
@@ -54,6 +62,7 @@ use serde::{Deserialize, Serialize};
 
 use self::answers::Answers;
 pub(super) use self::answers::{post, refuse};
+use self::assigned::Assigned;
 use self::backup::{ACKS, Backups};
 pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
@@ -70,6 +79,7 @@ use self::publish::counters::Counters;
 use self::publish::fast::FastBatches;
 use self::publish::republish::Republisher;
 use self::publish::schedules::Schedules;
+use self::publish::throttle::Throttle;
 use self::quota::Charge;
 use self::restore::Restores;
 use self::sourcing::Sourcers;
@@ -82,6 +92,7 @@ use crate::base::clock::{Clock, Tick, Time};
 use crate::shard::memory::{Figures, Use};
 use crate::shard::service::{Backpressure, Outbox, Purpose, ServiceMessage, Surroundings};
 use crate::storage::log::{Durable, Incarnation, LogId, Pending};
+use crate::storage::replication::Groups;
 use crate::storage::store::{Barrier, ConsumerKey, Store};
 use crate::storage::stream::{Draft, Marked};
 
@@ -89,6 +100,7 @@ use crate::storage::stream::{Draft, Marked};
 pub(super) struct Context<'a> {
     pub(super) now: &'a Clock,
     pub(super) store: StoreView<'a>,
+    pub(super) groups: &'a mut Groups,
     /// How far the log is flushed.
     pub(super) proof: Option<Durable>,
     pub(super) server: &'a Server,
@@ -102,6 +114,21 @@ impl Context<'_> {
     #[inline]
     fn is_flushed(&self, pending: Pending) -> bool {
         pending.is_none() || self.proof.is_some_and(|proof| proof.covers(pending))
+    }
+
+    /// The same for what a stream has given out, which is the number of an entry if the stream is replicated.
+    fn is_committed(&self, of: Incarnation, pending: Pending) -> bool {
+        if self.is_replica(of) { self.store.is_committed(of, pending) } else { self.is_flushed(pending) }
+    }
+
+    #[inline]
+    fn is_replica(&self, of: Incarnation) -> bool {
+        self.store.replica(of).is_some()
+    }
+
+    /// Whether the log and the group of a stream take more.
+    fn has_room_in(&self, of: Incarnation) -> bool {
+        self.store.has_room() && self.store.has_room_in(of)
     }
 
     /// What a stream of the home will be when all that is decided is committed.
@@ -140,6 +167,12 @@ struct StreamEntry {
     salt: Option<u64>,
     /// It is a channel of NATS Streaming.
     is_channel: bool,
+    /// As in its record.
+    is_restoring: bool,
+    number: Option<u64>,
+    revision: Option<u64>,
+    /// It is the leading replica of a group.
+    is_replica: bool,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
     /// Numbers of the consumers, by name.
@@ -189,6 +222,8 @@ enum Task {
     /// The answer also waits for a flush.
     ConsumerInfo(Asker, ConsumerKey, Pending, Barrier),
     ConsumerList(Asker, Incarnation, i64),
+    /// A push consumer of a replicated stream delivers when the answer that waits for this has left.
+    LetDeliver(ConsumerKey, Pending),
     /// Part of an answer that the catalog puts together.
     Describe {
         gather: u64,
@@ -232,6 +267,31 @@ enum Timer {
     Restore(Incarnation),
     /// The disk may have room again for a stream that is being restored.
     Room(Incarnation),
+    /// Nobody may have come to send the backup that a stream of the cluster waits for.
+    Unclaimed(Incarnation),
+    /// The group of a stream whose publishers wait may have committed nothing for long.
+    Throttle(Incarnation),
+}
+
+impl Task {
+    /// The stream that it is about, if it has found one.
+    fn stream(&self) -> Option<Incarnation> {
+        Some(match self {
+            Self::StreamInfo(_, of, _)
+            | Self::Purge(_, of, _)
+            | Self::Erase(_, of, _)
+            | Self::ConsumerList(_, of, _)
+            | Self::Describe { of, .. }
+            | Self::Snapshot(_, of, _)
+            | Self::Restore(of) => *of,
+            Self::Get(get) => get.of,
+            Self::Batch(batch) => batch.of,
+            Self::CreateConsumer(creation) => creation.of,
+            Self::ConsumerInfo(_, key, ..) | Self::LetDeliver(key, _) => key.stream,
+            Self::Reset(reset) => reset.key.stream,
+            Self::SendBatch(_) | Self::Pull(_) => return None,
+        })
+    }
 }
 
 type Timers = BTreeSet<(Tick, Timer)>;
@@ -246,6 +306,9 @@ pub(crate) struct Home {
     /// The streams that are served, by account and name.
     names: HashMap<AccountNo, HashMap<Box<[u8]>, Incarnation, RandomState>, RandomState>,
     consumers: HashMap<ConsumerKey, Box<ConsumerEntry>, RandomState>,
+    /// The streams of the cluster, followers among them, and the same by their numbers.
+    assigned: HashMap<Incarnation, Assigned, RandomState>,
+    numbers: HashMap<u64, Incarnation, RandomState>,
     /// When schedules are due, for the next start.
     schedule_notes: Notes,
     positions: Positions,
@@ -274,6 +337,8 @@ struct Leader {
     /// Publishers that wait for room in the log, and those that wait until backlogs are short.
     log_pressure: Backpressure,
     backlog_pressure: Backpressure,
+    /// Those that wait for one replicated stream, for either reason.
+    throttles: BTreeMap<Incarnation, Throttle>,
     /// Clients that wait until few gets do.
     get_pressure: Backpressure,
     /// Markers that streams have stored, and that may have to be published again.
@@ -302,6 +367,11 @@ impl Home {
     #[inline]
     pub(super) fn find(&self, account: AccountNo, name: &[u8]) -> Option<Incarnation> {
         self.names.get(&account)?.get(name).copied()
+    }
+
+    /// Whether requests about the stream of that name are answered here.
+    pub(super) fn leads(&self, account: AccountNo, name: &str) -> bool {
+        self.find(account, name.as_bytes()).is_some() || self.leader.restores.find(account, name).is_some()
     }
 
     /// The consumer of that name.
@@ -374,7 +444,8 @@ impl Home {
                 Timer::Schedules(of) => self.run_schedules(context, of),
                 Timer::Pin(key) => self.check_pin(context, key),
                 // Looked at in every turn.
-                Timer::Listener(_) => {}
+                Timer::Listener(_) | Timer::Throttle(_) => {}
+                Timer::Unclaimed(of) => self.abandon_if_unclaimed(context, of),
                 Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),
                 Timer::Restore(of) => {
                     self.leader.restores.check(context, &mut self.leader.answers, &mut self.leader.timers, of)
@@ -399,9 +470,11 @@ impl Home {
             self.decide(context, of);
         }
         self.leader.log_pressure.follow(&context.store, context.out);
-        if !self.intakes(&self.leader.undecided).any(|intake| intake.backlog.is_long()) {
+        let mut undecided = self.leader.undecided.iter().filter_map(|of| self.streams.get(of));
+        if !undecided.any(|entry| !entry.is_replica && entry.intake.backlog.is_long()) {
             self.leader.backlog_pressure.resume(context.out);
         }
+        self.review_throttles(context);
         self.leader.batching.retain(|of| self.streams.get(of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
         self.leader.answers.turn(context);
         self.charge(context);
@@ -431,7 +504,7 @@ impl Home {
             || !self.leader.touched.is_empty()
             || !self.grown.is_empty()
             || !self.leader.marked.is_empty();
-        has_changed || waits && has_found || self.leader.pacing.goes_on()
+        has_changed || waits && has_found || self.leader.pacing.goes_on() || self.leader.answers.are_due(store)
     }
 
     /// Tries a request that has waited.
@@ -449,6 +522,8 @@ impl Home {
             }
             Task::ConsumerList(asker, of, offset) => self.consumer_list(context, asker, of, offset),
             Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
+            Task::LetDeliver(key, pending) if context.is_committed(key.stream, pending) => self.let_deliver(key),
+            Task::LetDeliver(..) => self.leader.tasks.push(task),
             Task::Pull(asked) => self.pull(context, *asked),
             Task::Reset(reset) => self.go_on_resetting(context, reset),
             Task::Snapshot(asker, of, wish) => self.begin_backup(context, asker, of, wish),

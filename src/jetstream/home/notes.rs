@@ -2,11 +2,16 @@
 //!
 //! Each kind has one set of the store for all streams in files. A key is the stream's number, eight bytes with the most
 //! significant first, and a name. One more key tells which kind the set is of.
+//!
+//! A replica keeps all its notes in its own set, which is replicated with it, also if it is in memory. There a key begins
+//! with eight bytes that tell the kind.
 
 use super::Context;
 use super::operations::Operation;
 use crate::storage::log::Incarnation;
 use crate::storage::store::{Store, Values};
+
+type Prefix = [u8; 8];
 
 /// The notes of one kind.
 #[derive(Debug)]
@@ -22,9 +27,20 @@ impl Notes {
         Self { identity, set: store.sets().find(|set| store.value(*set, identity).is_some()) }
     }
 
+    /// The set that has the notes of a stream, and what their keys begin with.
+    fn place(&self, store: &Store, of: Incarnation) -> Option<(Incarnation, Prefix)> {
+        if store.replica(of).is_none() {
+            return Some((self.set?, of.get().to_be_bytes()));
+        }
+        let mut kind = Prefix::default();
+        kind.iter_mut().zip(self.identity).for_each(|(byte, of_identity)| *byte = *of_identity);
+        Some((of, kind))
+    }
+
     /// One note of a stream.
     pub(super) fn get<'a>(&self, store: &'a Store, of: Incarnation, name: &[u8]) -> Option<&'a [u8]> {
-        store.value(self.set?, &key_of(of, name))
+        let (set, prefix) = self.place(store, of)?;
+        store.value(set, &key_of(prefix, name))
     }
 
     /// The notes of a stream: names and values.
@@ -33,7 +49,7 @@ impl Notes {
         store: &'a Store,
         of: Incarnation,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        self.set.into_iter().flat_map(move |set| store.values_under(set, of.get().to_be_bytes()))
+        self.place(store, of).into_iter().flat_map(move |(set, prefix)| store.values_under(set, prefix))
     }
 
     /// Changes of notes as part of a stream's next entry; `None` for a stream in memory, which has no notes.
@@ -43,48 +59,53 @@ impl Notes {
         of: Incarnation,
         changes: impl IntoIterator<Item = (&'a [u8], Option<impl AsRef<[u8]>>)>,
     ) -> Option<Values> {
-        let mut values = Values::of(self.set_for(context, of)?);
+        let (set, prefix) = self.place_for(context, of)?;
+        let mut values = Values::of(set);
         for (name, value) in changes {
-            values.put(&key_of(of, name), value.as_ref().map(AsRef::as_ref));
+            values.put(&key_of(prefix, name), value.as_ref().map(AsRef::as_ref));
         }
         Some(values)
     }
 
     /// Sets or removes a note where no message is stored with that.
     pub(super) fn write(&mut self, context: &mut Context<'_>, of: Incarnation, name: &[u8], value: Option<&[u8]>) {
-        if let Some(set) = self.set_for(context, of) {
-            put(context, set, &key_of(of, name), value);
+        if let Some((set, prefix)) = self.place_for(context, of) {
+            put(context, set, &key_of(prefix, name), value);
         }
     }
 
     /// Removes the notes of a stream, but for those whose names `keeps` accepts.
     pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keeps: impl Fn(&[u8]) -> bool) {
-        let Some(set) = self.set else { return };
+        let Some((set, prefix)) = self.place(&context.store, of) else { return };
         let names = self.of_stream(&context.store, of).map(|(name, _)| name);
         let (kept, gone): (Vec<_>, Vec<_>) = names.partition(|name| keeps(name));
         if kept.is_empty() && !gone.is_empty() {
-            context.store.force(context.now, Operation::DeleteNotes { set, prefix: &key_of(of, b"") });
+            context.store.force(context.now, Operation::DeleteNotes { set, prefix: &prefix });
             return;
         }
-        for key in gone.into_iter().map(|name| key_of(of, name)).collect::<Vec<_>>() {
+        for key in gone.into_iter().map(|name| key_of(prefix, name)).collect::<Vec<_>>() {
             put(context, set, &key, None);
         }
     }
 
-    fn set_for(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Incarnation> {
-        if context.draft(of).config().is_memory() {
-            return None;
+    /// As [`Notes::place`], for a change.
+    fn place_for(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<(Incarnation, Prefix)> {
+        if !context.is_replica(of) {
+            if context.draft(of).config().is_memory() {
+                return None;
+            }
+            self.set.get_or_insert_with(|| {
+                let set = context.store.force(context.now, Operation::CreateSet).created();
+                put(context, set, self.identity, Some(b""));
+                set
+            });
         }
-        Some(*self.set.get_or_insert_with(|| {
-            let set = context.store.force(context.now, Operation::CreateSet).created();
-            put(context, set, self.identity, Some(b""));
-            set
-        }))
+        self.place(&context.store, of)
     }
 }
 
-fn key_of(of: Incarnation, name: &[u8]) -> Vec<u8> {
-    [&of.get().to_be_bytes(), name].concat()
+fn key_of(prefix: Prefix, name: &[u8]) -> Vec<u8> {
+    [&prefix, name].concat()
 }
 
 fn put(context: &mut Context<'_>, set: Incarnation, key: &[u8], value: Option<&[u8]>) {

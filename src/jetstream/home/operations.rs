@@ -1,8 +1,8 @@
 //! The one way in which a home changes its store.
 //!
 //! Handlers have a [`StoreView`], through which they read. What they decide is an [`Operation`], with all names, times
-//! and chance already in it, and only [`StoreView::apply`] hands that to the store. So that is the one place where a
-//! replicated stream has to propose a change.
+//! and chance already in it, and only [`StoreView::apply`] hands that to the store. On the leader of a replicated stream
+//! the store makes entries of it, which replication proposes.
 //!
 //! Consumers at work are no operations. Deliveries and acknowledgements run ahead of their records, which the store
 //! writes by itself.
@@ -11,11 +11,13 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use crate::base::clock::{Clock, Time};
+use crate::base::server_id::ServerId;
 use crate::storage::consumer::progress::Progress;
 use crate::storage::consumer::{
     self, Consumer, Delivery, Event, MemberId, NotAccepted, Occupied, PullRequest, RequestId, Target,
 };
 use crate::storage::log::{Durable, Incarnation, Message, Pending, Urgency};
+use crate::storage::replication::{Birth, GroupId, Groups};
 use crate::storage::store::{
     self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, Store, Values,
 };
@@ -197,6 +199,18 @@ impl<'a> StoreView<'a> {
         self.apply(now, operation).expect("the operation depends on no limit and no read")
     }
 
+    /// Creates a replica with its group; see [`Groups::create`].
+    pub(super) fn create_replica(
+        &mut self,
+        now: &Clock,
+        groups: &mut Groups,
+        (id, members, birth): (GroupId, &[ServerId], Birth),
+        config: stream::Config,
+        meta: &[u8],
+    ) -> Incarnation {
+        groups.create(now, self.0, id, members, birth, config, meta)
+    }
+
     /// See [`Store::with_consumer`].
     #[inline]
     pub(super) fn with_consumer<R>(&mut self, key: ConsumerKey, work: impl FnOnce(&mut Consumer) -> R) -> Option<R> {
@@ -234,6 +248,7 @@ forward! {
     fn has_acknowledged(of: Incarnation, barrier: &mut Barrier) -> bool;
     fn consumer_info(key: ConsumerKey) -> Option<consumer::Info>;
     fn wake_stream(of: Incarnation);
+    fn confirmation(now: &Clock, of: Incarnation, pending: Pending) -> Pending;
 }
 
 // How this copy of a stream lies on its disk.

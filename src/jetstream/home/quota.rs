@@ -73,6 +73,31 @@ impl Charge {
     }
 }
 
+/// What the server has been charged for a replica that follows. Accounts are charged where their streams are led.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    is_memory: bool,
+    bytes: i64,
+    is_stale: bool,
+}
+
+impl Held {
+    fn outdate(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_stale, true)
+    }
+
+    fn set(&mut self, server: &Server, is_memory: bool, bytes: u64) {
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        server.accounts.add_held(is_memory, bytes - self.bytes);
+        *self = Self { is_memory, bytes, is_stale: false };
+    }
+
+    /// The replica leads now, or is gone.
+    pub(super) fn release(&mut self, server: &Server) {
+        self.set(server, self.is_memory, 0);
+    }
+}
+
 impl Home {
     /// Whether server and account have room for messages. The server takes the one that exceeds its limit, and none
     /// after that.
@@ -102,7 +127,11 @@ impl Home {
 
     /// A stream may have changed in size.
     pub(super) fn note_growth(&mut self, of: Incarnation) {
-        if self.streams.get_mut(&of).is_some_and(|entry| entry.charge.outdate()) {
+        let is_new = match self.streams.get_mut(&of) {
+            Some(entry) => entry.charge.outdate(),
+            None => self.assigned.get_mut(&of).is_some_and(|assigned| assigned.held.outdate()),
+        };
+        if is_new {
             self.grown.push(of);
         }
     }
@@ -113,6 +142,8 @@ impl Home {
             // It may have been deleted since.
             if let Some((entry, draft)) = self.streams.get_mut(&of).zip(context.store.draft(of)) {
                 entry.charge.set(context.server, draft.bytes());
+            } else if let Some((assigned, stream)) = self.assigned.get_mut(&of).zip(context.store.stream(of)) {
+                assigned.held.set(context.server, stream.config().is_memory(), stream.bytes());
             }
         }
     }

@@ -1,7 +1,8 @@
 //! The streams of a log as they were when the store was closed, or cut off; and accounts that come and go.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
+use super::assigned::Assigned;
 use super::notes::Notes;
 use super::operations::Operation;
 use super::positions::Positions;
@@ -10,6 +11,7 @@ use super::sourcing::Occasion;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
+use crate::jetstream::cluster::Mode;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::start::KnownChannel;
 use crate::storage::log::{Incarnation, LogId, Pending};
@@ -27,15 +29,16 @@ impl Home {
         channels: impl Iterator<Item = &'a KnownChannel>,
     ) -> Self {
         let known = store.streams().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)));
-        let (unfinished, known) = known.partition::<Vec<_>, _>(|(_, known)| known.is_restoring);
+        let (replicas, known) = known.partition::<Vec<_>, _>(|(of, _)| store.replica(*of).is_some());
+        let (unfinished, known) = known.into_iter().partition::<Vec<_>, _>(|(_, known)| known.is_restoring);
+        let numbers = replicas.iter().chain(&known).filter_map(|(of, known)| Some((known.number?, *of)));
+        let numbers: HashMap<_, _, _> = numbers.collect();
         // The record that is lost may be the one that has completed the restore.
         let is_certain = |of: &Incarnation| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
         let schedule_notes = Notes::open(store, schedules::IDENTITY);
         let streams = known.into_iter().filter_map(|(of, known)| {
-            let shared_subjects = named(of)?;
-            let KnownStream { account, created, config, salt, .. } = known;
-            let mut entry = StreamEntry::new(None, account.into(), config, created, domain);
-            entry.salt = salt;
+            let shared_subjects = named(of).or(known.number.map(|_| HashSet::new()))?;
+            let mut entry = StreamEntry::found(known, domain);
             entry.schedules = Schedules::from_notes(schedule_notes.of_stream(store, of));
             entry.intake.sourcers.shared_subjects = shared_subjects;
             Some((of, entry))
@@ -52,10 +55,12 @@ impl Home {
             streams: streams.chain(channels).collect(),
             names: Default::default(),
             consumers: Default::default(),
+            assigned: numbers.iter().map(|(number, of)| (*of, Assigned::new(*number))).collect(),
+            numbers,
             schedule_notes,
             positions: Positions::open(store),
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
-            grown: Vec::new(),
+            grown: replicas.iter().map(|(of, _)| *of).collect(),
             leader: Default::default(),
             scratch: Vec::new(),
         }
@@ -66,38 +71,57 @@ impl Home {
         for of in std::mem::take(&mut self.unfinished) {
             context.store.force(context.now, Operation::DeleteStream(of));
         }
-        let all = self.streams.keys().filter(|of| !self.leader.restores.has(**of)).copied();
-        let all = all.collect::<Vec<Incarnation>>();
-        for of in all {
-            let Some(entry) = self.streams.get(&of) else { continue };
-            let number = context.server.accounts.with_streams(&entry.account_name);
-            if entry.account == number {
-                continue;
-            }
-            let config = entry.config.clone();
-            if let Some(old) = entry.account {
-                self.ignore(context, old, of, &config.subjects, &[]);
-                self.suspend_sourcing(context, of);
-                if let Some(names) = self.names.get_mut(&old) {
-                    names.remove(config.name.as_bytes());
-                }
-                for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {
-                    self.forget_consumer(context, key);
-                }
-            }
-            match number {
-                Some(number) => self.serve(context, of, number, Pending::NONE),
-                None => {
-                    if let Some(entry) = self.streams.get_mut(&of) {
-                        entry.account = None;
-                    }
-                }
-            }
+        let mut all = self.streams.keys().copied().collect::<Vec<Incarnation>>();
+        // A stream of the cluster may take the name of an older one.
+        all.sort_unstable_by_key(|of| (self.streams[of].number, *of));
+        all.into_iter().for_each(|of| self.review(context, of));
+    }
+
+    /// Begins or ceases to serve a stream, as the accounts and the server's mode have it.
+    pub(super) fn review(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let entry = &self.streams[&of];
+        let mode = if entry.number.is_some() { Mode::Clustered } else { Mode::Standalone };
+        let may_serve = context.server.membership.mode == mode && !entry.is_restoring;
+        let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
+        if entry.account == account {
+            return;
+        }
+        // Its deletion is yet to be heard of.
+        let namesake = account.and_then(|account| self.find(account, entry.config.name.as_bytes()));
+        match namesake {
+            Some(other) if self.streams[&other].number > entry.number => account = None,
+            Some(other) => self.withhold(context, other),
+            None => {}
+        }
+        self.withhold(context, of);
+        match account {
+            Some(account) if mode == Mode::Clustered => self.serve_assigned(context, of, account),
+            Some(account) => self.serve(context, of, account, Occasion::Found(Pending::NONE)),
+            None => {}
         }
     }
 
-    /// Serves a stream that the store has, and its consumers. It copies when `after` is committed.
-    pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo, after: Pending) {
+    /// Ceases to serve a stream that stays.
+    pub(super) fn withhold(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let StreamEntry { account: Some(account), ref config, is_replica, .. } = *self.streams[&of] else { return };
+        let config = config.clone();
+        self.resubscribe(context, account, of, Some(&config), None);
+        self.suspend_sourcing(context, of);
+        if let Some(names) = self.names.get_mut(&account) {
+            names.remove(config.name.as_bytes());
+        }
+        for key in self.consumers_of(of) {
+            self.forget_consumer(context, key);
+        }
+        if is_replica {
+            self.drop_work(context, of);
+            self.leader.answers.close_replica(account, &config.name);
+        }
+        self.streams.get_mut(&of).expect("it was there a moment ago").account = None;
+    }
+
+    /// Serves a stream that the store has, and its consumers.
+    pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo, occasion: Occasion) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.account = Some(number);
         entry.charge.assign_to(number);
@@ -105,9 +129,12 @@ impl Home {
         let config = entry.config.clone();
         context.store.set_compression(of, config.is_compressed());
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
+        if context.is_replica(of) {
+            self.leader.answers.open_replica(number, &config.name, of);
+        }
         if !context.server.options.is_importing {
-            self.listen(context, number, of, &config.subjects, &[]);
-            self.configure_sourcing(context, of, Occasion::Found(after));
+            self.resubscribe(context, number, of, None, Some(&config));
+            self.configure_sourcing(context, of, occasion);
         }
         self.note_growth(of);
         for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {

@@ -1,14 +1,20 @@
 //! Copies out what monitoring asks for.
 
+use std::sync::Arc;
+
 use super::consumers::info_of;
-use super::{Context, Home, StreamEntry};
-use crate::jetstream::api::answers::StreamState;
+use super::streams::shown_state;
+use super::{Context, Home};
+use crate::jetstream::api::answers::{SequencePair, StreamState};
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::report::{
     ConsumerSnapshot, Found, JetStreamSnapshot, ListWant, PLACES_AT_ONCE, Place, Sought, StreamSnapshot,
 };
+use crate::storage::consumer::Pair;
 use crate::storage::log::Incarnation;
 use crate::storage::store::ConsumerKey;
+use crate::storage::stream::Stream;
 
 impl Home {
     /// Whether the stream and the consumer are here.
@@ -16,27 +22,43 @@ impl Home {
         let account = context.server.accounts.number_of(&sought.account);
         let stream = account.and_then(|account| self.find(account, sought.stream.as_bytes()));
         let consumer = stream.and_then(|of| self.find_consumer(of, sought.consumer.as_bytes()));
-        Found { stream: stream.is_some(), consumer: consumer.is_some() }
+        if stream.is_some() {
+            return Found { stream: true, consumer: consumer.is_some() };
+        }
+        let is_sought = |known: KnownStream| known.account == sought.account && known.config.name == sought.stream;
+        let follower = self.assigned.keys().find(|of| self.follower(context, **of).is_some_and(is_sought));
+        let consumers = follower.into_iter().flat_map(|of| context.store.committed_consumers(*of));
+        let mut names = consumers.filter_map(|(meta, _)| KnownConsumer::decode(meta)).map(|known| known.name);
+        Found { stream: follower.is_some(), consumer: names.any(|name| name == sought.consumer) }
     }
 
-    /// Adds a page of the streams that are served.
+    /// The record of a stream, if its replica here follows.
+    fn follower(&self, context: &Context<'_>, of: Incarnation) -> Option<KnownStream> {
+        let follows = self.assigned.contains_key(&of) && !self.streams.contains_key(&of);
+        KnownStream::decode(context.store.stream_meta(of).filter(|_| follows)?).filter(|known| !known.is_restoring)
+    }
+
+    /// Adds a page of the streams that are served, and of the replicas that follow.
     pub(in crate::jetstream) fn list(
         &self,
         context: &mut Context<'_>,
         want: &ListWant,
         snapshot: &mut JetStreamSnapshot,
     ) {
-        let wants = |entry: &StreamEntry| want.only.as_ref().is_none_or(|only| *only == entry.account_name);
+        let wants = |account: &str| want.only.as_deref().is_none_or(|only| only == account);
         let first = want.after.map(|after| after.stream);
         let streams = context.store.streams().filter(|of| first.is_none_or(|first| *of >= first));
-        let served = streams.filter_map(|of| {
-            let entry = self.streams.get(&of)?;
-            entry.account.map(|_| (of, want.consumers && wants(entry)))
+        let served = streams.filter_map(|of| match self.streams.get(&of) {
+            Some(entry) => entry.account.map(|_| (of, want.consumers && wants(&entry.account_name))),
+            None => self.follower(context, of).map(|known| (of, want.consumers && wants(&known.account))),
         });
         let store = &*context.store;
         let places = served.flat_map(|(of, with_consumers)| {
-            let consumers = with_consumers.then(|| store.consumers(of)).into_iter().flatten();
-            let consumers = consumers.map(move |key| Place { stream: of, consumer: Some(key.number) });
+            // Those of a follower go by their order.
+            let followed = (0..).zip(store.committed_consumers(of)).filter(move |_| !self.streams.contains_key(&of));
+            let numbers = store.consumers(of).map(|key| key.number).chain(followed.map(|(index, _)| index));
+            let consumers = with_consumers.then_some(numbers).into_iter().flatten();
+            let consumers = consumers.map(move |number| Place { stream: of, consumer: Some(number) });
             std::iter::once(Place { stream: of, consumer: None }).chain(consumers)
         });
         let places = places.filter(|place| want.after.is_none_or(|after| *place > after));
@@ -44,6 +66,12 @@ impl Home {
         snapshot.add_more(places.last().copied().filter(|_| places.len() == PLACES_AT_ONCE));
         for place in places {
             match place.consumer {
+                None if !self.streams.contains_key(&place.stream) => {
+                    snapshot.streams.extend(self.follower_snapshot(context, place.stream));
+                }
+                Some(index) if !self.streams.contains_key(&place.stream) => {
+                    snapshot.consumers.extend(self.followed_consumer_snapshot(context, place, index));
+                }
                 None => snapshot.streams.extend(self.stream_snapshot(context, place.stream, want.states, wants)),
                 Some(_) => snapshot.consumers.extend(self.consumer_snapshot(context, place)),
             }
@@ -55,25 +83,17 @@ impl Home {
         context: &mut Context<'_>,
         of: Incarnation,
         states: bool,
-        wants: impl Fn(&StreamEntry) -> bool,
+        wants: impl Fn(&str) -> bool,
     ) -> Option<StreamSnapshot> {
         let entry = self.streams.get(&of)?;
-        let wants_state = states && wants(entry);
+        let wants_state = states && wants(&entry.account_name);
         let exact = context.store.stream(of)?.state().filter(|_| wants_state);
         let is_exact = exact.is_some() || !wants_state;
         if wants_state {
             context.store.wake_stream(of);
         }
         let stream = context.store.stream(of)?;
-        let state = exact.map(|state| entry.state(state)).unwrap_or_else(|| StreamState {
-            messages: stream.messages(),
-            bytes: stream.bytes(),
-            first_seq: stream.first_seq(),
-            last_seq: stream.last_seq(),
-            last_ts: WireTime(stream.last_time()),
-            consumer_count: entry.listed,
-            ..StreamState::default()
-        });
+        let state = exact.map(|state| entry.state(state)).unwrap_or_else(|| rough_state(stream, entry.listed));
         Some(StreamSnapshot {
             log: self.log,
             of,
@@ -81,7 +101,47 @@ impl Home {
             config: entry.config.clone(),
             created: WireTime(Some(entry.created)),
             state,
+            status: context.groups.status(context.now, &context.store, of),
             is_exact,
+        })
+    }
+
+    fn follower_snapshot(&self, context: &Context<'_>, of: Incarnation) -> Option<StreamSnapshot> {
+        let (known, stream) = (self.follower(context, of)?, context.store.stream(of)?);
+        let consumers = context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
+        let listed = consumers.filter(|known| known.config.is_listed()).count();
+        Some(StreamSnapshot {
+            log: self.log,
+            of,
+            account: known.account.into(),
+            config: Arc::new(known.config),
+            created: WireTime(Some(known.created)),
+            state: stream.state().map_or_else(|| rough_state(stream, listed), |state| shown_state(state, listed)),
+            status: context.groups.status(context.now, &context.store, of),
+            is_exact: true,
+        })
+    }
+
+    /// A follower knows what is delivered and acknowledged, and counts nothing that is pending.
+    fn followed_consumer_snapshot(&self, context: &Context<'_>, place: Place, index: u32) -> Option<ConsumerSnapshot> {
+        let (meta, consumer) = context.store.committed_consumers(place.stream).nth(index as usize)?;
+        let (known, info) = (KnownConsumer::decode(meta)?, consumer.info());
+        let pair = |Pair { consumer_seq, stream_seq }| SequencePair { consumer_seq, stream_seq, ..Default::default() };
+        Some(ConsumerSnapshot {
+            log: self.log,
+            place,
+            name: known.name.into(),
+            config: Arc::new(known.config),
+            created: WireTime(Some(known.created)),
+            delivered: pair(info.delivered),
+            ack_floor: pair(info.ack_floor),
+            num_ack_pending: info.num_ack_pending,
+            num_redelivered: info.num_redelivered,
+            num_waiting: 0,
+            num_pending: 0,
+            push_bound: false,
+            ts: WireTime(Some(context.now.time())),
+            is_exact: true,
         })
     }
 
@@ -105,5 +165,18 @@ impl Home {
             ts: info.ts,
             is_exact: context.store.is_counted(key),
         })
+    }
+}
+
+/// What is known of a stream without a read.
+fn rough_state(stream: &Stream, consumer_count: usize) -> StreamState {
+    StreamState {
+        messages: stream.messages(),
+        bytes: stream.bytes(),
+        first_seq: stream.first_seq(),
+        last_seq: stream.last_seq(),
+        last_ts: WireTime(stream.last_time()),
+        consumer_count,
+        ..StreamState::default()
     }
 }

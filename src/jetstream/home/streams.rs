@@ -19,10 +19,12 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, is_channel};
-use crate::jetstream::records::StreamRecord;
+use crate::jetstream::cluster::Mode;
+use crate::jetstream::listening::{self, Pattern};
+use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::shard::service::Subscription;
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::store::Barrier;
+use crate::storage::store::{Barrier, ConsumerKey};
 use crate::storage::stream::{Purge, RefusalReason, State};
 
 /// Subjects that one answer tells the numbers of.
@@ -69,6 +71,10 @@ impl StreamEntry {
             created,
             salt: None,
             is_channel: false,
+            is_restoring: false,
+            number: None,
+            revision: None,
+            is_replica: false,
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
             copiers: 0,
@@ -80,6 +86,20 @@ impl StreamEntry {
         });
         entry.learn_config();
         entry
+    }
+
+    /// A stream that the store has. It is not served yet.
+    pub(super) fn found(known: KnownStream, domain: Option<&str>) -> Box<Self> {
+        let KnownStream { account, created, config, salt, is_restoring, number, revision, .. } = known;
+        let mut entry = Self::new(None, account.into(), config, created, domain);
+        (entry.salt, entry.is_restoring, entry.number, entry.revision) = (salt, is_restoring, number, revision);
+        entry
+    }
+
+    /// What the store is to keep of it.
+    pub(super) fn record(&self) -> StreamRecord<'_> {
+        let Self { ref account_name, created, ref config, salt, is_restoring, number, revision, .. } = *self;
+        StreamRecord { account: account_name, created, config, salt, is_restoring, number, revision }
     }
 
     /// Makes ready what the configuration says of messages that come.
@@ -101,8 +121,14 @@ fn shown(config: &StreamConfig) -> StreamConfig {
 impl Home {
     /// Carries out what the catalog has decided. Returns what commits that.
     pub(in crate::jetstream) fn hear(&mut self, context: &mut Context<'_>, command: Command) -> Pending {
-        let Some((account, name)) = command.stream() else { return Pending::NONE };
-        let name = name.to_owned();
+        let stream = command.stream().map(|(account, name)| (account, name.to_owned()));
+        let Some((account, name)) = stream else {
+            return match command {
+                Command::Assign { assignment, is_fresh, asker } => self.assign(context, assignment, is_fresh, asker),
+                Command::Withdraw { number, .. } => self.withdraw(context, number),
+                other => unreachable!("{other:?} names the number of an account"),
+            };
+        };
         match command {
             Command::Create { asker, config, creation } | Command::Restore { asker, config, creation }
                 if config.storage != StorageType::Memory && !context.store.has_room_to_grow()
@@ -116,14 +142,12 @@ impl Home {
             Command::Delete { asker, name } => self.delete_stream(context, &asker, &name),
             Command::Unshare { subjects, .. } => self.unshare(context, account, &name, &subjects),
             Command::Show { asker, name } => match self.find(asker.account, name.as_bytes()) {
-                Some(of) => {
-                    self.stream_info(context, asker, of, Box::new(InfoWish { did_create: true, ..Default::default() }))
-                }
+                Some(of) => self.show(context, asker, of),
                 // It is being restored.
                 None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { asker, config, creation } => self.begin_restore(context, asker, config, creation),
-            Command::Assign { .. } | Command::Withdraw { .. } => {}
+            Command::Assign { .. } | Command::Withdraw { .. } => unreachable!("they name no number of an account"),
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
             Command::Describe { account, gather, index, name } => match self.find(account, name.as_bytes()) {
                 Some(of) => self.describe(context, gather, index, of, Barrier::default()),
@@ -132,6 +156,12 @@ impl Home {
             },
         }
         self.leader.answers.stream_pending(account, &name)
+    }
+
+    /// Answers a request to create or update a stream that is as it was asked for.
+    pub(super) fn show(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation) {
+        let did_create = asker.answer_type == "stream_create_response";
+        self.stream_info(context, asker, of, Box::new(InfoWish { did_create, ..Default::default() }));
     }
 
     fn create_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
@@ -146,7 +176,7 @@ impl Home {
         let domain = context.server.options.domain.as_deref();
         let entry = StreamEntry::new(Some(asker.account), name, config, created, domain);
         self.names.entry(asker.account).or_default().insert(entry.config.name.as_bytes().into(), of);
-        self.listen(context, asker.account, of, &entry.config.subjects, &[]);
+        self.resubscribe(context, asker.account, of, None, Some(&entry.config));
         let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Created);
         self.streams.insert(of, entry);
         self.configure_sourcing(context, of, Occasion::Configured(pending));
@@ -170,34 +200,29 @@ impl Home {
         pending
     }
 
-    /// Begins to listen to the subjects of a stream, all but those of `already`.
-    pub(super) fn listen(
+    /// Listens to what a stream takes with the configuration `new`, instead of `old`.
+    pub(super) fn resubscribe(
         &self,
         context: &mut Context<'_>,
         account: AccountNo,
         of: Incarnation,
-        subjects: &[String],
-        already: &[String],
+        old: Option<&StreamConfig>,
+        new: Option<&StreamConfig>,
     ) {
-        let tag = self.tag | of.get();
-        for subject in without(subjects, already) {
-            let pattern = subject.as_bytes().to_vec();
+        let (server, tag) = (context.server, self.tag | of.get());
+        let in_cluster = server.accounts.get(account).filter(|_| server.membership.mode == Mode::Clustered);
+        let patterns = |config: &StreamConfig| {
+            let mut patterns: Vec<_> =
+                config.subjects.iter().map(|subject| (tag, subject.clone().into_bytes())).collect();
+            patterns.extend(in_cluster.into_iter().flat_map(|known| listening::of_leader(server, &known.name, config)));
+            patterns
+        };
+        let [old, new] = [old, new].map(|config| config.map(patterns).unwrap_or_default());
+        for (tag, pattern) in without(&new, &old).cloned() {
             context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
         }
-    }
-
-    /// Ceases to listen to the subjects of a stream, all but those of `still`.
-    pub(super) fn ignore(
-        &self,
-        context: &mut Context<'_>,
-        account: AccountNo,
-        of: Incarnation,
-        subjects: &[String],
-        still: &[String],
-    ) {
-        let tag = self.tag | of.get();
-        for subject in without(subjects, still) {
-            context.out.unsubscribe(account, tag, subject.as_bytes());
+        for (tag, pattern) in without(&old, &new) {
+            context.out.unsubscribe(account, *tag, pattern);
         }
     }
 
@@ -205,6 +230,19 @@ impl Home {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
+        let pending = self.reconfigure(context, asker.account, of, config, None);
+        self.stream_info_after(context, asker, of, pending);
+    }
+
+    /// Gives a stream that is served another configuration. Returns what commits that.
+    pub(super) fn reconfigure(
+        &mut self,
+        context: &mut Context<'_>,
+        account: AccountNo,
+        of: Incarnation,
+        config: StreamConfig,
+        revision: Option<u64>,
+    ) -> Pending {
         let gets_interest = config.retention == RetentionPolicy::Interest
             && self.streams[&of].config.retention != RetentionPolicy::Interest;
         // Before the update, so that no crash leaves that without them.
@@ -213,8 +251,8 @@ impl Home {
         }
         let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
-        let record =
-            StreamRecord { salt: entry.salt, ..StreamRecord::new(&entry.account_name, entry.created, &config) };
+        entry.revision = revision;
+        let record = StreamRecord { config: &config, ..entry.record() };
         let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
         let pending = context.store.force(context.now, operation).after;
         context.store.set_compression(of, config.is_compressed());
@@ -226,10 +264,8 @@ impl Home {
         if !entry.config.allow_batched {
             entry.intake.fast_batches.clear();
         }
-        let (before, now) = (&old.subjects[..], &entry.config.subjects[..]);
-        self.listen(context, asker.account, of, now, before);
-        self.ignore(context, asker.account, of, before, now);
-        let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Updated);
+        self.resubscribe(context, account, of, Some(&old), Some(&entry.config));
+        let pending = self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Updated);
         self.streams.insert(of, entry);
         let has_lost_interest = gets_interest && self.streams[&of].consumers.is_empty();
         let config = &self.streams[&of].config;
@@ -241,7 +277,7 @@ impl Home {
             // Nobody wants what there is. Nobody waits for the end of that either.
             self.clear(context, of);
         }
-        self.stream_info_after(context, asker, of, pending);
+        pending
     }
 
     fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {
@@ -266,14 +302,25 @@ impl Home {
     }
 
     /// Deletes a stream that is served, is being restored, or belongs to an account without JetStream.
-    fn remove_stream(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
+    pub(super) fn remove_stream(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
         self.leader.restores.end(context, of);
         self.refuse_backlog(context, of);
-        let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values().copied());
-        for number in numbers.collect::<Vec<_>>() {
-            self.remove_consumer(context, crate::storage::store::ConsumerKey { stream: of, number });
+        for key in self.consumers_of(of) {
+            self.remove_consumer(context, key);
         }
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
+        self.forget_stream(context, of, pending);
+        pending
+    }
+
+    /// The consumers of a stream that are served.
+    pub(super) fn consumers_of(&self, of: Incarnation) -> Vec<ConsumerKey> {
+        let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values());
+        numbers.map(|number| ConsumerKey { stream: of, number: *number }).collect()
+    }
+
+    /// Takes note that the store has deleted a stream, which `pending` commits.
+    pub(super) fn forget_stream(&mut self, context: &mut Context<'_>, of: Incarnation, pending: Pending) {
         self.end_sourcing(context, of, pending);
         let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
@@ -282,13 +329,12 @@ impl Home {
         self.schedule_notes.retain(context, of, |_| false);
         self.positions.retain(context, of, |_| false);
         if let Some(account) = entry.account {
-            self.ignore(context, account, of, &entry.config.subjects, &[]);
+            self.resubscribe(context, account, of, Some(&entry.config), None);
             if let Some(names) = self.names.get_mut(&account) {
                 names.remove(entry.config.name.as_bytes());
             }
             self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Deleted);
         }
-        pending
     }
 
     /// Answers a request that has changed a stream, when `pending` is flushed.
@@ -359,7 +405,9 @@ impl Home {
             created: WireTime(Some(entry.created)),
             state,
             domain: server.options.domain.as_deref().filter(|_| answer_type != "stream_create_response"),
-            cluster: is_info.then(|| ClusterInfo { name: None, leader: &server.name }),
+            cluster: context
+                .cluster_info(of)
+                .or_else(|| is_info.then(|| ClusterInfo { leader: &server.name, ..Default::default() })),
             mirror,
             sources,
             ts: WireTime(Some(context.now.time())),
@@ -392,7 +440,7 @@ impl Home {
             created: WireTime(Some(entry.created)),
             state,
             domain: context.server.options.domain.as_deref(),
-            cluster: None,
+            cluster: context.cluster_info(of),
             mirror,
             sources,
             ts: WireTime(Some(context.now.time())),
@@ -497,7 +545,7 @@ impl Home {
 }
 
 /// Those of `subjects` that are not among `others`. There may be very many.
-fn without<'a>(subjects: &'a [String], others: &'a [String]) -> impl Iterator<Item = &'a String> {
+fn without<'a>(subjects: &'a [Pattern], others: &'a [Pattern]) -> impl Iterator<Item = &'a Pattern> {
     let others = others.iter().collect::<HashSet<_>>();
     subjects.iter().filter(move |subject| !others.contains(subject))
 }
@@ -505,18 +553,22 @@ fn without<'a>(subjects: &'a [String], others: &'a [String]) -> impl Iterator<It
 impl StreamEntry {
     /// The numbers of the stream as answers show them.
     pub(super) fn state(&self, state: State) -> StreamState {
-        StreamState {
-            messages: state.messages,
-            bytes: state.bytes,
-            first_seq: state.first_seq,
-            first_ts: WireTime(state.first_time),
-            last_seq: state.last_seq,
-            last_ts: WireTime(state.last_time),
-            num_subjects: state.subjects,
-            subjects: None,
-            num_deleted: state.deleted,
-            deleted: None,
-            consumer_count: self.listed,
-        }
+        shown_state(state, self.listed)
+    }
+}
+
+pub(super) fn shown_state(state: State, consumer_count: usize) -> StreamState {
+    StreamState {
+        messages: state.messages,
+        bytes: state.bytes,
+        first_seq: state.first_seq,
+        first_ts: WireTime(state.first_time),
+        last_seq: state.last_seq,
+        last_ts: WireTime(state.last_time),
+        num_subjects: state.subjects,
+        subjects: None,
+        num_deleted: state.deleted,
+        deleted: None,
+        consumer_count,
     }
 }

@@ -390,7 +390,7 @@ impl Everything {
             StreamDetail {
                 name: &stream.config.name,
                 created: stream.created,
-                cluster: ClusterInfo { name: None, leader: &facts.server_name },
+                cluster: ClusterInfo { leader: &facts.server_name, ..ClusterInfo::default() },
                 config: params.config.then_some(&*stream.config),
                 state: &stream.state,
                 consumer_detail: details(false),

@@ -16,7 +16,6 @@ const SPARE_TEXT_BYTES: usize = 256 << 10;
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct WaitingAnswers<H> {
-    /// In the order in which they began to wait.
     queues: IndexMap<Incarnation, Queue<H>, RandomState>,
     spare: Vec<Queue<H>>,
     /// Nothing leaves before this is committed.
@@ -54,19 +53,40 @@ impl<H> WaitingAnswers<H> {
 
     /// Hands the answers that `proof` covers to `send`. It costs nothing if there are none.
     #[inline]
-    pub(crate) fn release(&mut self, proof: &Durable, mut send: impl FnMut(H, &[u8])) {
+    pub(crate) fn release(&mut self, proof: &Durable, send: impl FnMut(H, &[u8])) {
         if !self.earliest.is_some_and(|earliest| proof.covers(earliest)) {
             return;
         }
-        self.queues.retain(|_, queue| {
-            queue.release(proof, &mut send);
+        self.release_each(|_| Some(*proof), send);
+        self.earliest = self.firsts().map(|(_, pending)| pending).min();
+    }
+
+    /// The same where each stream has a proof of its own. It visits every stream with waiting answers.
+    pub(crate) fn release_each(
+        &mut self,
+        proof_of: impl Fn(Incarnation) -> Option<Durable>,
+        mut send: impl FnMut(H, &[u8]),
+    ) {
+        self.queues.retain(|of, queue| {
+            if let Some(proof) = proof_of(*of) {
+                queue.release(&proof, &mut send);
+            }
             let is_waiting = !queue.waiting.is_empty();
             if !is_waiting && self.spare.len() < SPARE_MAX {
                 self.spare.push(std::mem::replace(queue, Queue::new()));
             }
             is_waiting
         });
-        self.earliest = self.queues.values().filter_map(|queue| queue.waiting.first()).min();
+    }
+
+    /// Each stream with waiting answers, and what the first of them waits for.
+    pub(crate) fn firsts(&self) -> impl Iterator<Item = (Incarnation, Pending)> {
+        self.queues.iter().filter_map(|(of, queue)| Some((*of, queue.waiting.first()?)))
+    }
+
+    /// Drops the answers about a stream.
+    pub(crate) fn abandon(&mut self, of: Incarnation) {
+        self.queues.swap_remove(&of);
     }
 
     /// Gives back memory that only work needs.

@@ -68,6 +68,9 @@ pub(crate) struct Placement {
     pub(crate) preferred: String,
 }
 
+pub(crate) const PLACEMENT: Members =
+    Members(&[("cluster", Inner::Any), ("tags", Inner::Any), ("preferred", Inner::Any)]);
+
 /// Where messages are published again when they are stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -184,7 +187,7 @@ pub(crate) const STREAM: Members = Members(&[
     ("num_replicas", Inner::Any),
     ("no_ack", Inner::Any),
     ("duplicate_window", Inner::Any),
-    ("placement", Inner::Object(&Members(&[("cluster", Inner::Any), ("tags", Inner::Any), ("preferred", Inner::Any)]))),
+    ("placement", Inner::Object(&PLACEMENT)),
     ("mirror", Inner::Object(&SOURCE)),
     ("sources", Inner::Objects(&SOURCE)),
     ("compression", Inner::Any),

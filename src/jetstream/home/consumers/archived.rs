@@ -107,7 +107,11 @@ impl Home {
         }
         let config: ConsumerConfig =
             serde_json::from_str(archived.config.get()).map_err(|error| failed(error.to_string()))?;
-        let config = ConsumerConfig { name: name.to_owned(), num_replicas: config.num_replicas.min(1), ..config };
+        let config = ConsumerConfig {
+            name: name.to_owned(),
+            num_replicas: config.num_replicas.min(entry.config.num_replicas),
+            ..config
+        };
         let checked = config.checked(&entry.config, None, &ceilings(context.server, account), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let created = archived.created.0.unwrap_or(context.now.time());

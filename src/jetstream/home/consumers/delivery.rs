@@ -23,7 +23,7 @@ pub(crate) struct Outlet<'a> {
 impl Outlet<'_> {
     /// Whether a stream is one of JetStream.
     pub(crate) fn has(&self, stream: crate::storage::log::Incarnation) -> bool {
-        self.home.streams.contains_key(&stream)
+        self.home.streams.contains_key(&stream) || self.home.assigned.contains_key(&stream)
     }
 
     /// Whether a consumer is one of JetStream: a channel has those of NATS Streaming beside.
@@ -45,7 +45,7 @@ impl Outlet<'_> {
         }
     }
 
-    /// A stream needs less room than before.
+    /// A stream needs less room than before, or a follower has changed.
     pub(crate) fn shrunk(&mut self, stream: crate::storage::log::Incarnation) {
         self.home.note_growth(stream);
     }

@@ -31,6 +31,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageRequest};
 use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::cluster::Mode;
 use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::records::ConsumerRecord;
@@ -74,7 +75,7 @@ pub(in crate::jetstream) struct ConsumerEntry {
 #[derive(Debug)]
 pub(super) struct Creation {
     asker: Asker,
-    of: Incarnation,
+    pub(super) of: Incarnation,
     name: String,
     config: ConsumerConfig,
     action: Action,
@@ -228,11 +229,14 @@ impl Home {
         }
         let mut config = request.config;
         take_name(call, &mut config)?;
-        if config.num_replicas > 1 {
+        if config.num_replicas > 1 && context.server.membership.mode == Mode::Standalone {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
         let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
         let entry = self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?;
+        if config.num_replicas > entry.config.num_replicas.max(1) {
+            return Err(errors::REPLICAS_EXCEED_STREAM);
+        }
         if config.copies() {
             copiers::adapt(&mut config, entry, headers, context.random)?;
         }
@@ -455,7 +459,6 @@ impl Home {
         if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
             return self.leader.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
         }
-        self.let_deliver(key);
         // Somebody else may have made it just now.
         let pending = pending.max(context.store.consumer_made(key));
         let entry = &self.consumers[&key];
@@ -465,6 +468,7 @@ impl Home {
         let is_for_copier = asker.answer_type == CONSUMER_CREATED && config.copies() && !config.is_of_earlier_copier();
         let headers = if is_for_copier { copiers::identity_headers(&self.streams[&key.stream]) } else { Vec::new() };
         self.leader.answers.answer_with(context, key.stream, pending, &asker, &headers, &info);
+        self.let_deliver_after(context, key, pending);
     }
 
     /// Ends a consumer that a client wants to be gone.
@@ -525,10 +529,22 @@ impl Home {
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
         let Applied { after: pending, result } = context.store.force(context.now, Operation::DeleteConsumer(key));
         let Outcome::ConsumerDeleted(requests) = result else { unreachable!("{result:?} has deleted no consumer") };
+        self.announce_deletion(context, key, &entry, requests.iter().map(|request| request.0), pending)
+    }
+
+    /// Publishes the advisory of a deletion that `pending` commits, and ends these pull requests.
+    pub(super) fn announce_deletion(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ConsumerKey,
+        entry: &ConsumerEntry,
+        requests: impl Iterator<Item = u64>,
+        pending: Pending,
+    ) -> Pending {
         let pending = self.leader.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         let advisory = advisories::consumer(context, entry.account, &entry.stream, &entry.name, "DELETED", "delete");
         self.leader.answers.announce(context, key.stream, pending, &advisory);
-        for inbox in requests.iter().filter_map(|request| entry.requests.get(&request.0)) {
+        for inbox in requests.filter_map(|request| entry.requests.get(&request)) {
             let (letter, status) = (Letter::to(entry.account, &inbox.reply), b"NATS/1.0 409 Consumer Deleted\r\n\r\n");
             self.leader.answers.push_message(context, key.stream, pending, &letter, status, b"");
         }
@@ -645,8 +661,8 @@ pub(super) fn shown(config: &ConsumerConfig) -> ConsumerConfig {
     config
 }
 
-pub(super) fn info_of<'a>(
-    context: &mut Context<'_>,
+pub(super) fn info_of<'a, 'c: 'a>(
+    context: &mut Context<'c>,
     key: ConsumerKey,
     entry: &'a ConsumerEntry,
     config: &'a ConsumerConfig,
@@ -670,6 +686,7 @@ pub(super) fn info_of<'a>(
         num_redelivered: info.num_redelivered,
         num_waiting: info.num_waiting,
         num_pending: info.num_pending,
+        cluster: context.cluster_info(key.stream),
         push_bound: entry.push.as_ref().is_some_and(|push| push.member.is_some()),
         paused: pause_remaining > 0,
         pause_remaining,

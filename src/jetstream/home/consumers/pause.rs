@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::ConsumerEntry;
 use crate::base::clock::Time;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
@@ -89,6 +90,13 @@ impl Home {
         let until = self.consumers.get(&key).and_then(|entry| entry.config.pause_until.0);
         if let Some(until) = until.filter(|until| *until > context.now.time()) {
             self.leader.timers.insert((context.now.appointment(until), Timer::EndOfPause(key, until)));
+        }
+    }
+
+    /// The end of a consumer's pause is for another server to tell.
+    pub(in crate::jetstream::home) fn forget_end_of_pause(&mut self, key: ConsumerKey, entry: &ConsumerEntry) {
+        if entry.config.pause_until.0.is_some() {
+            self.leader.timers.retain(|(_, timer)| !matches!(timer, Timer::EndOfPause(paused, _) if *paused == key));
         }
     }
 

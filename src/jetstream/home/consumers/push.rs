@@ -12,9 +12,10 @@ use super::pull::{last_delivery, status};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
 use crate::jetstream::api::subjects::number;
-use crate::jetstream::home::{Context, Home, Timer};
+use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::service::{Letter, Outbox, Surroundings};
 use crate::storage::consumer::{MemberId, Reply};
+use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
 
@@ -128,12 +129,22 @@ impl Home {
     }
 
     /// Whoever has made or reset a consumer is being answered: messages may follow.
-    pub(super) fn let_deliver(&mut self, key: ConsumerKey) {
+    pub(in crate::jetstream::home) fn let_deliver(&mut self, key: ConsumerKey) {
         if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut())
             && !std::mem::replace(&mut push.is_told, true)
         {
             self.leader.touched.push(key);
         }
+    }
+
+    /// The same with an answer that waits for `pending`. On a replica every answer waits, and no message may come before
+    /// it.
+    pub(super) fn let_deliver_after(&mut self, context: &mut Context<'_>, key: ConsumerKey, pending: Pending) {
+        if !context.is_replica(key.stream) || self.consumers[&key].push.as_ref().is_none_or(|push| push.is_told) {
+            return self.let_deliver(key);
+        }
+        let confirmed = context.store.confirmation(context.now, key.stream, pending);
+        self.leader.tasks.push(Task::LetDeliver(key, confirmed));
     }
 
     /// Ceases to look. Whoever listened gets nothing more.

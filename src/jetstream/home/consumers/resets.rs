@@ -18,7 +18,7 @@ use crate::wire::headers::header_value;
 #[derive(Debug)]
 pub(in crate::jetstream::home) struct Reset {
     asker: Asker,
-    key: ConsumerKey,
+    pub(in crate::jetstream::home) key: ConsumerKey,
     /// Where it begins; 0 for behind what is acknowledged.
     seq: u64,
     /// The answer names the identity of the stream.
@@ -86,14 +86,14 @@ impl Home {
         if !context.store.is_counted(key) {
             return self.leader.tasks.push(Task::Reset(reset));
         }
-        self.let_deliver(key);
+        let pending = reset.done.unwrap_or(Pending::NONE);
         let entry = &self.consumers[&key];
         let config = shown(&entry.config);
         let Some(info) = info_of(context, key, entry, &config) else { return };
         let answer = ResetAnswer { info, reset_seq: reset.seq };
-        let pending = reset.done.unwrap_or(Pending::NONE);
         let stream = &self.streams[&key.stream];
         let headers = if reset.names_identity { copiers::identity_headers(stream) } else { Vec::new() };
         self.leader.answers.answer_with(context, key.stream, pending, &reset.asker, &headers, &answer);
+        self.let_deliver_after(context, key, pending);
     }
 }

@@ -9,6 +9,7 @@ mod decimal;
 pub(super) mod fast;
 pub(super) mod republish;
 pub(super) mod schedules;
+pub(super) mod throttle;
 
 use self::append::{Origin, Rejection};
 use self::counters::{Counter, Counters};
@@ -139,7 +140,11 @@ impl Home {
                 return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
-        if !entry.intake.backlog.is_empty() || self.store_message(context, of, &publish).is_err() {
+        let is_in_line = !entry.intake.backlog.is_empty();
+        if entry.is_replica && !context.store.has_room_in(of) && !self.throttle(context, of, &publish) {
+            return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
+        }
+        if is_in_line || self.store_message(context, of, &publish).is_err() {
             self.keep_waiting(context, of, &publish, false);
         }
     }
@@ -152,12 +157,17 @@ impl Home {
         publish: &Publish<'_>,
         is_copy: bool,
     ) {
+        let entry = &self.streams[&of];
+        if entry.intake.backlog.is_long() && !is_copy {
+            if entry.is_replica {
+                self.throttle(context, of, publish);
+            } else {
+                self.leader.backlog_pressure.suspend(publish.source, 0, context.out);
+            }
+        }
         let backlog = &mut self.streams.get_mut(&of).expect("the message has found its stream").intake.backlog;
         if backlog.is_empty() {
             self.leader.undecided.push(of);
-        }
-        if backlog.is_long() && !is_copy {
-            self.leader.backlog_pressure.suspend(publish.source, 0, context.out);
         }
         let has_room = backlog.is_empty() || !context.server.budget.is_exhausted();
         let is_kept = has_room && backlog.push(WaitingPublish::new(publish, is_copy));

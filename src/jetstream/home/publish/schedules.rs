@@ -241,7 +241,7 @@ impl Home {
     }
 
     fn fire(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> Result<(), Delay> {
-        if !context.store.has_room() {
+        if !context.has_room_in(of) {
             return Err(Delay::Undecided);
         }
         let now = context.now.time();

@@ -9,11 +9,12 @@
 mod transfer;
 mod unpacker;
 
-pub(super) use self::transfer::Restores;
+pub(super) use self::transfer::{Owner, Restores};
 use self::transfer::{Progress, Restore};
 use self::unpacker::{Change, Contents};
 use super::operations::Operation;
 use super::publish::append::{Origin, Rejection};
+use super::sourcing::Occasion;
 use super::{Asker, Context, Home, Leader, StreamEntry, Task, Timer};
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -39,15 +40,31 @@ impl Home {
         let engine = while_restoring(&config);
         let applied =
             context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
-        let (of, pending) = (applied.created(), applied.after);
-        let (account, tag) = (asker.account, self.copies_tag(of));
-        let restore = Restore::new(context, asker, of, &config, creation, tag);
-        let Leader { restores, answers, timers, .. } = &mut self.leader;
-        let pending = answers.stream_changed(account, &config.name, of, pending);
-        restores.begin(context, answers, timers, restore, pending);
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
+        entry.is_restoring = true;
+        self.streams.insert(applied.created(), entry);
+        self.receive_archive(context, asker, applied.created(), Owner::Catalog(creation), applied.after);
+    }
+
+    /// Tells a client where to send the data of an empty stream, when `pending` has committed that.
+    pub(super) fn receive_archive(
+        &mut self,
+        context: &mut Context<'_>,
+        asker: Asker,
+        of: Incarnation,
+        owner: Owner,
+        pending: Pending,
+    ) {
+        let (account, tag) = (asker.account, self.copies_tag(of));
+        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.charge.assign_to(account);
-        self.streams.insert(of, entry);
+        let restore = Restore::new(context, asker, of, &entry.config, owner, tag);
+        let Leader { restores, answers, timers, .. } = &mut self.leader;
+        if entry.is_replica {
+            answers.open_replica(account, &entry.config.name, of);
+        }
+        let pending = answers.stream_changed(account, &entry.config.name, of, pending);
+        restores.begin(context, answers, timers, restore, pending);
     }
 
     /// Takes a chunk for a stream that is being restored.
@@ -99,9 +116,7 @@ impl Home {
         match change {
             Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
             Change::LiftLimits => {
-                let StreamEntry { account_name: account, created, config, .. } = &*self.streams[&of];
-                let meta =
-                    &StreamRecord { is_restoring: true, ..StreamRecord::new(account, *created, config) }.encode();
+                let (config, meta) = (&self.streams[&of].config, &self.streams[&of].record().encode());
                 let config = stream::Config {
                     max_messages: None,
                     max_bytes: None,
@@ -135,20 +150,21 @@ impl Home {
         }
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
         (entry.created, entry.salt) = (created, Some(context.random.u64(..)));
-        let config = entry.config.clone();
-        let record = StreamRecord { salt: entry.salt, ..StreamRecord::new(&entry.account_name, created, &config) };
+        (entry.is_restoring, entry.revision) = (false, entry.number.map(|_| 0));
+        let (config, record) = (entry.config.clone(), entry.record());
         let first_seq = Some(context.draft(of).config().first_seq);
         let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
         let updated = context.store.force(context.now, operation).after;
-        self.serve(context, of, account, updated);
+        self.serve(context, of, account, Occasion::Found(updated));
         let pending = pending.max(updated);
         let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
         let asker = self.leader.restores.finish(context, &mut self.leader.answers, of, pending);
         self.stream_info_after(context, asker, of, pending);
+        self.reconcile(context, of);
     }
 }
 
 /// Nothing expires while a stream comes in: a marker would take the number of the next message in the archive.
-fn while_restoring(config: &StreamConfig) -> stream::Config {
+pub(super) fn while_restoring(config: &StreamConfig) -> stream::Config {
     stream::Config { max_age: None, sealed: true, ..config.engine(None) }
 }

@@ -13,6 +13,7 @@ use crate::jetstream::api::answers;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{self, Creation};
+use crate::jetstream::cluster;
 use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::{Asker, Context, Timer, Timers};
 use crate::shard::service::{ServiceMessage, Subscription};
@@ -46,7 +47,7 @@ pub(super) struct Restore {
     asker: Asker,
     of: Incarnation,
     stream: String,
-    creation: Creation,
+    owner: Owner,
     /// Where the data comes, and the tag of that subscription.
     inbox: String,
     tag: u64,
@@ -64,6 +65,13 @@ pub(super) struct Restore {
     /// Since when the disk refuses the next message.
     full_since: Option<Tick>,
     begun: Time,
+}
+
+/// Who has allowed a restore, and deletes its stream if nothing comes of it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::jetstream::home) enum Owner {
+    Catalog(Creation),
+    Cluster { number: u64 },
 }
 
 /// How far a restore has come with the chunks that it has.
@@ -234,12 +242,15 @@ impl Restores {
         if std::mem::replace(&mut restore.is_abandoned, true) {
             return;
         }
-        catalog::abandon(context.out, &restore.asker, &restore.stream, restore.creation);
+        match restore.owner {
+            Owner::Catalog(creation) => catalog::abandon(context.out, &restore.asker, &restore.stream, creation),
+            Owner::Cluster { number } => cluster::abandon(context.out, number),
+        }
     }
 
-    /// Ends the restore of a stream that is deleted, if there is one.
-    pub(in crate::jetstream::home) fn end(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        self.remove(context, of);
+    /// Ends the restore of a stream that is deleted or led no longer. Returns its account, if there was one.
+    pub(in crate::jetstream::home) fn end(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
+        self.remove(context, of).map(|restore| restore.asker.account)
     }
 
     fn remove(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
@@ -260,7 +271,7 @@ impl Restore {
         asker: Asker,
         of: Incarnation,
         config: &StreamConfig,
-        creation: Creation,
+        owner: Owner,
         tag: u64,
     ) -> Box<Self> {
         let begun = context.now.time();
@@ -269,7 +280,7 @@ impl Restore {
             asker,
             of,
             stream: config.name.clone(),
-            creation,
+            owner,
             inbox: format!("$JS.SNAPSHOT.RESTORE.{}.{:016x}", config.name, context.random.u64(..)),
             tag,
             waiting: Vec::new(),
@@ -287,7 +298,7 @@ impl Restore {
         let unpacker = self.data.as_mut().map_err(|why| Halt::Failed(why.clone()))?;
         let mut bytes = 0;
         for _ in 0..SLICE {
-            if !context.store.has_room() || bytes > SLICE_BYTES {
+            if !context.has_room_in(self.of) || bytes > SLICE_BYTES {
                 return Err(Halt::Later);
             }
             let Some(entry_bytes) = unpacker.take_entry(context, apply)? else { return Ok(()) };

@@ -68,6 +68,13 @@ impl Home {
         }
     }
 
+    /// Ceases to copy into a stream that is led no longer.
+    pub(super) fn abandon_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        if let Some((sourcers, mut home)) = self.sourcers(of) {
+            sourcers.abandon_all(context, &mut home);
+        }
+    }
+
     /// Ceases to copy into a stream whose deletion `after` commits. Consumers that would keep messages for it go then.
     pub(super) fn end_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, after: Pending) {
         if let Some((sourcers, mut home)) = self.sourcers(of) {

@@ -73,8 +73,10 @@ impl Sourcer {
         out: &mut Vec<Action>,
     ) {
         let now = context.now.tick();
-        let log =
-            LogState { is_committed: context.is_flushed(self.copier.after()), has_room: context.store.has_room() };
+        let log = LogState {
+            is_committed: context.is_committed(home.of, self.copier.after()),
+            has_room: context.has_room_in(home.of),
+        };
         self.armed = None;
         if let Some((upto, header)) = self.search.zip(self.header.as_ref()) {
             if !log.is_committed {

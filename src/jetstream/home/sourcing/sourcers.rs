@@ -260,6 +260,13 @@ impl Sourcers {
         }
     }
 
+    /// Ends all sourcers of a stream that is led no longer, and so cannot be changed. The next leader goes on.
+    pub(super) fn abandon_all(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>) {
+        let Self { routes, by_key, .. } = std::mem::take(self);
+        routes.keys().for_each(|subject| context.out.unsubscribe(home.account, home.tag, subject));
+        by_key.into_values().for_each(|mut sourcer| sourcer.arm(home, None));
+    }
+
     /// How far the stream is with the one that it mirrors, and with its sources.
     pub(in crate::jetstream::home) fn infos(
         &self,

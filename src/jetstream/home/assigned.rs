@@ -1,0 +1,226 @@
+//! The streams that the meta group has assigned to this server.
+//!
+//! An assignment may come any number of times, and before or after an election. The home keeps the latest, and whoever
+//! leads brings the stream's record up to it. That record is replicated, so each revision is announced by one leader.
+//! A stream with one replica is a plain stream of the store, and is always led here.
+
+use super::operations::Operation;
+use super::quota::Held;
+use super::restore::{Owner, while_restoring};
+use super::sourcing::Occasion;
+use super::{Asker, Context, Home, StreamEntry, Timer};
+use crate::auth::AccountNo;
+use crate::jetstream::advisories::StreamEvent;
+use crate::jetstream::api::errors;
+use crate::jetstream::catalog::place_key;
+use crate::jetstream::cluster::{self, Assignment, Origin};
+use crate::jetstream::records::{KnownStream, StreamRecord};
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::replication::{Birth, GroupId};
+use crate::storage::shared::Places;
+
+/// How long a stream that is to be restored waits for whoever has asked for that.
+const UNCLAIMED_NS: i64 = 5_000_000_000;
+
+/// A stream of the cluster that this log has.
+#[derive(Debug)]
+pub(super) struct Assigned {
+    pub(super) number: u64,
+    /// The latest since the start.
+    assignment: Option<Box<Assignment>>,
+    /// It was placed since the start.
+    is_fresh: bool,
+    pub(super) held: Held,
+}
+
+impl Assigned {
+    pub(super) fn new(number: u64) -> Self {
+        Self { number, assignment: None, is_fresh: false, held: Held::default() }
+    }
+}
+
+impl Home {
+    /// Has a stream as the cluster wants it, and answers `asker` if it is led here. Returns the place in the log that
+    /// commits its creation.
+    pub(super) fn assign(
+        &mut self,
+        context: &mut Context<'_>,
+        assignment: Box<Assignment>,
+        is_fresh: bool,
+        asker: Option<Asker>,
+    ) -> Pending {
+        let number = assignment.number;
+        let (of, pending) = match self.numbers.get(&number) {
+            Some(of) => (*of, Pending::NONE),
+            None => {
+                let adopted = self.adopt_own(context, &assignment);
+                let (of, pending) = adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, is_fresh));
+                self.numbers.insert(number, of);
+                self.assigned.insert(of, Assigned { is_fresh, ..Assigned::new(number) });
+                (of, pending)
+            }
+        };
+        let known = &mut self.assigned.get_mut(&of).expect("a number stands for a stream").assignment;
+        if known.as_ref().is_none_or(|known| known.revision <= assignment.revision) {
+            context.store.set_compression(of, assignment.config.is_compressed());
+            *known = Some(assignment);
+        }
+        if !self.streams.contains_key(&of) {
+            return pending;
+        }
+        self.take_up(context, of);
+        match asker {
+            Some(asker) => self.answer_assigned(context, asker, of, number),
+            None => cluster::leads(context.out, number, true),
+        }
+        pending
+    }
+
+    /// Gives its number to a stream that this server had before it joined the cluster.
+    fn adopt_own(&mut self, context: &mut Context<'_>, assignment: &Assignment) -> Option<(Incarnation, Pending)> {
+        if assignment.origin != Origin::Adopted {
+            return None;
+        }
+        let (of, entry) = self.streams.iter_mut().find(|(_, entry)| {
+            let is_named = *entry.account_name == *assignment.account && entry.config.name == assignment.config.name;
+            is_named && entry.created == assignment.created && entry.number.is_none() && !entry.is_channel
+        })?;
+        (entry.number, entry.revision) = (Some(assignment.number), Some(0));
+        Some((*of, save_record(context, *of, entry)))
+    }
+
+    fn create_assigned(
+        &mut self,
+        context: &mut Context<'_>,
+        assignment: &Assignment,
+        is_fresh: bool,
+    ) -> (Incarnation, Pending) {
+        let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
+        let is_restoring = origin == Origin::Restored;
+        let record = StreamRecord { number: Some(number), is_restoring, ..StreamRecord::new(account, created, config) };
+        let (meta, engine) =
+            (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });
+        if servers.len() > 1 {
+            let place = Places::hash(&place_key(&context.server.options, account, config.name.as_bytes()));
+            let group = (GroupId { place, number }, &servers[..], if is_fresh { Birth::Fresh } else { Birth::Late });
+            let of = context.store.create_replica(context.now, context.groups, group, engine, meta);
+            return (of, context.store.log().pending());
+        }
+        let applied = context.store.force(context.now, Operation::CreateStream { config: engine, meta });
+        self.open_assigned(context, applied.created());
+        (applied.created(), applied.after)
+    }
+
+    /// Makes the entry of a stream that this server is to answer for.
+    pub(super) fn open_assigned(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let known = context.store.stream_meta(of).and_then(KnownStream::decode);
+        let known = known.expect("a stream is assigned with its record");
+        let mut entry = StreamEntry::found(known, context.server.options.domain.as_deref());
+        entry.is_replica = context.is_replica(of);
+        entry.schedules = super::Schedules::from_notes(self.schedule_notes.of_stream(&context.store, of));
+        if entry.is_restoring {
+            self.leader.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
+        }
+        self.streams.insert(of, entry);
+    }
+
+    /// Serves a stream that is led here, as its latest assignment has it.
+    pub(super) fn take_up(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let is_empty_again =
+            entry.charge.is_memory() && !self.assigned[&of].is_fresh && context.draft(of).last_seq() == 0;
+        if entry.is_restoring && is_empty_again && !self.leader.restores.has(of) {
+            // A stream in memory begins as it was created when all its servers have started again.
+            entry.is_restoring = false;
+            let (config, meta) = (entry.config.engine(None), &entry.record().encode());
+            context.store.force(context.now, Operation::UpdateStream { of, config, meta });
+        }
+        self.review(context, of);
+        self.reconcile(context, of);
+    }
+
+    /// Serves a stream of the cluster, and announces it if no leader has done that.
+    pub(super) fn serve_assigned(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
+        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        if entry.revision.is_some() {
+            self.serve(context, of, account, Occasion::Found(Pending::NONE));
+        } else {
+            entry.revision = Some(0);
+            let (config, pending) = (entry.config.clone(), save_record(context, of, entry));
+            self.serve(context, of, account, Occasion::Configured(pending));
+            self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
+        }
+        self.reconcile(context, of);
+    }
+
+    /// Updates a stream that is served to the latest revision of its assignment.
+    pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let entry = &self.streams[&of];
+        let assignment = self.assigned.get(&of).and_then(|assigned| assigned.assignment.as_ref());
+        let newer = assignment.filter(|assignment| Some(assignment.revision) > entry.revision);
+        if let Some((assignment, account)) = newer.zip(entry.account) {
+            self.reconfigure(context, account, of, assignment.config.clone(), Some(assignment.revision));
+        }
+    }
+
+    /// Answers whoever has created or updated a stream that is led here, or wants to restore it.
+    fn answer_assigned(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, number: u64) {
+        let entry = &self.streams[&of];
+        let is_unclaimed = entry.is_restoring && !self.leader.restores.has(of) && context.draft(of).messages() == 0;
+        let error = match &*asker.answer_type {
+            "stream_restore_response" if is_unclaimed => {
+                return self.receive_archive(context, asker, of, Owner::Cluster { number }, Pending::NONE);
+            }
+            "stream_restore_response" => errors::NAME_IN_USE_FOR_RESTORE,
+            _ if entry.account.is_some() => return self.show(context, asker, of),
+            _ if !entry.is_restoring => errors::NOT_ENABLED_FOR_ACCOUNT,
+            "stream_create_response" => errors::STREAM_NAME_IN_USE,
+            _ => errors::STREAM_NOT_FOUND,
+        };
+        self.leader.answers.refuse(context, &asker, &error);
+    }
+
+    /// Has a stream deleted whose restore has not begun, or has ended with an earlier leader.
+    pub(super) fn abandon_if_unclaimed(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let entry = self.streams.get(&of).filter(|entry| entry.is_restoring);
+        let Some(number) = entry.and_then(|entry| entry.number) else { return };
+        if !self.leader.restores.has(of) {
+            cluster::abandon(context.out, number);
+        }
+        self.leader.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
+    }
+
+    /// Deletes the stream with this number, if it is here. Returns the place in the log that commits that.
+    pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64) -> Pending {
+        let Some(of) = self.numbers.remove(&number) else { return Pending::NONE };
+        self.assigned.remove(&of).expect("a number stands for a stream").held.release(context.server);
+        if !context.is_replica(of) {
+            return self.remove_stream(context, of);
+        }
+        // Its group commits nothing more, so all that is said of the deletion waits for the log.
+        let restored_for = self.leader.restores.end(context, of);
+        if let Some(entry) = self.streams.get(&of)
+            && let Some(account) = entry.account.or(restored_for)
+        {
+            self.leader.answers.close_replica(account, &entry.config.name);
+        }
+        self.refuse_backlog(context, of);
+        self.drop_work(context, of);
+        context.groups.remove(of);
+        let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
+        if self.streams.contains_key(&of) {
+            for key in self.consumers_of(of) {
+                let entry = self.forget_consumer(context, key).expect("the stream has named it");
+                self.announce_deletion(context, key, &entry, entry.requests.keys().copied(), pending);
+            }
+            self.forget_stream(context, of, pending);
+        }
+        pending
+    }
+}
+
+/// Stores the record of a stream whose configuration stays. Returns what commits that.
+fn save_record(context: &mut Context<'_>, of: Incarnation, entry: &StreamEntry) -> Pending {
+    let config = context.draft(of).config().clone();
+    context.store.force(context.now, Operation::UpdateStream { of, config, meta: &entry.record().encode() }).after
+}

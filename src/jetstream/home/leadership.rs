@@ -1,0 +1,229 @@
+//! Elections, as the clients of a replicated stream meet them.
+//!
+//! A replica that begins to lead is opened from the store, as at a start. When it ceases to, the store has dropped all
+//! that was not committed, and the home drops what was under way. Publishers hear nothing, since the next leader may
+//! still commit their messages.
+
+use super::consumers::pull::status;
+use super::{Asker, Context, Home, Task, post};
+use crate::base::server_id::ServerId;
+use crate::jetstream::advisories::{self, Leadership};
+use crate::jetstream::api::answers::{self, ClusterInfo, Done, PeerInfo};
+use crate::jetstream::api::document;
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::requests::{self, StepDownRequest};
+use crate::jetstream::api::time::WireTime;
+use crate::jetstream::catalog;
+use crate::jetstream::cluster::{self, Mode};
+use crate::jetstream::records::{KnownConsumer, KnownStream};
+use crate::storage::log::Incarnation;
+use crate::storage::replication::{Event, MemberStatus, Role, Status};
+
+/// Ends what a client waits for at a server that leads no longer.
+pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
+
+impl Home {
+    /// Something has happened to the group of a stream.
+    pub(in crate::jetstream) fn group_event(&mut self, context: &mut Context<'_>, event: Event) {
+        let of = event.of();
+        let Some(assigned) = self.assigned.get_mut(&of) else { return };
+        let number = assigned.number;
+        match event {
+            Event::Leads(_) => {
+                assigned.held.release(context.server);
+                self.open_assigned(context, of);
+                self.take_up(context, of);
+                cluster::leads(context.out, number, true);
+                announce_leadership(context, of, true);
+            }
+            Event::Yields(_) => {
+                if let Some((entry, account)) = self.streams.get(&of).and_then(|entry| Some((entry, entry.account?))) {
+                    self.resubscribe(context, account, of, Some(&entry.config), None);
+                }
+            }
+            Event::Follows(_) => {
+                self.close(context, of);
+                cluster::leads(context.out, number, false);
+            }
+            Event::QuorumLost(_) => announce_leadership(context, of, false),
+            Event::LeaderChanged(_) => {}
+        }
+    }
+
+    /// Forgets a stream that is led no longer. Nothing here may change it, or look at its draft.
+    fn close(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let (restored_for, entry) = (self.leader.restores.end(context, of), &self.streams[&of]);
+        let (served_in, config) = (entry.account, entry.config.clone());
+        if let Some(account) = served_in.or(restored_for) {
+            self.leader.answers.close_replica(account, &config.name);
+        }
+        if let Some(account) = served_in {
+            self.resubscribe(context, account, of, Some(&config), None);
+            self.names.get_mut(&account).expect("the account has the stream").remove(config.name.as_bytes());
+        }
+        self.abandon_sourcing(context, of);
+        self.drop_work(context, of);
+        for key in self.consumers_of(of) {
+            let consumer = self.forget_consumer(context, key).expect("the stream has named it");
+            self.forget_end_of_pause(key, &consumer);
+            for inbox in consumer.requests.values() {
+                status(context.out, consumer.account, &inbox.reply, LEADERSHIP_CHANGE, "");
+            }
+        }
+        let mut entry = self.streams.remove(&of).expect("it was there a moment ago");
+        entry.charge.set(context.server, 0);
+        entry.schedules.set_timer(&mut self.leader.timers, of, None);
+        self.note_growth(of);
+    }
+
+    /// Drops the requests and publishes that wait on a replica, and resumes its publishers.
+    pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(entry) = self.streams.get_mut(&of) else { return };
+        (entry.intake.backlog, entry.intake.batches) = Default::default();
+        let is_dropped = |task: &mut Task| match task {
+            Task::Pull(asked) => Some(asked.account) == entry.account && *asked.stream == *entry.config.name,
+            task => task.stream() == Some(of),
+        };
+        for task in self.leader.tasks.extract_if(.., is_dropped) {
+            match task {
+                Task::Pull(asked) => status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
+                Task::Batch(batch) => batch.refuse(context, LEADERSHIP_CHANGE),
+                Task::Describe { gather, index, .. } => catalog::described(context.out, gather, index, b""),
+                _ => {}
+            }
+        }
+        self.leader.undecided.retain(|other| *other != of);
+        self.leader.marked.retain(|(other, _)| *other != of);
+        self.leader.pacing.cut_off(of);
+        self.leader.backups.end_all(context, of, LEADERSHIP_CHANGE);
+        if let Some(mut throttle) = self.leader.throttles.remove(&of) {
+            throttle.pressure.resume(context.out);
+        }
+    }
+
+    /// A request that another replica lead a stream. Its consumers are led with it.
+    pub(in crate::jetstream) fn asked_to_step_down(
+        &mut self,
+        context: &mut Context<'_>,
+        asker: &Asker,
+        stream: &str,
+        consumer: Option<&str>,
+        body: &[u8],
+    ) {
+        match self.step_down(context, asker, stream, consumer, body) {
+            // At once: no confirmation of this leadership may come any more.
+            Ok(()) => {
+                let answer = answers::success(&asker.answer_type, &Done { success: true });
+                post(context.out, asker.account, &asker.reply, 0, &answer);
+            }
+            Err(error) => self.leader.answers.refuse(context, asker, &error),
+        }
+    }
+
+    fn step_down(
+        &self,
+        context: &mut Context<'_>,
+        asker: &Asker,
+        stream: &str,
+        consumer: Option<&str>,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
+        let server = context.server;
+        if server.membership.mode == Mode::Standalone {
+            return Err(errors::CLUSTER_REQUIRED);
+        }
+        let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        if consumer.is_some_and(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
+            return Err(errors::CONSUMER_NOT_FOUND);
+        }
+        let request: StepDownRequest =
+            document::read(document::optional(body), &requests::STEP_DOWN, !server.options.is_lenient)
+                .map_err(ApiError::json)?;
+        let Some(status) = context.groups.status(context.now, &context.store, of) else { return Ok(()) };
+        let placement = request.placement.unwrap_or_default();
+        if !placement.cluster.is_empty() && placement.cluster != server.membership.cluster_name {
+            return Err(ApiError::no_successor("no replacement peer connected"));
+        }
+        let preferred = Some(&placement.preferred).filter(|name| !name.is_empty()).map(|name| {
+            match status.members.iter().find(|member| member.id == ServerId::of(name)) {
+                _ if *name == server.name => Err(format!("preferred server {name:?} is already leader")),
+                Some(member) => Ok(member.id),
+                None => Err(format!("preferred server {name:?} not known")),
+            }
+        });
+        let preferred = preferred.transpose().map_err(|why| ApiError::no_successor(&why))?;
+        if preferred.is_none() && !placement.tags.is_empty() {
+            return Err(ApiError::no_successor("a leader is not chosen by tags: name the preferred server"));
+        }
+        let stepped = context.groups.step_down(context.now, of, preferred);
+        stepped.map_err(|_| ApiError::no_successor("no replacement peer connected"))
+    }
+}
+
+/// Logs and publishes that this server was elected for a stream and its durable consumers, or that nobody can be.
+fn announce_leadership(context: &mut Context<'_>, of: Incarnation, is_elected: bool) {
+    let (server, known) = (context.server, context.store.stream_meta(of).and_then(KnownStream::decode));
+    let Some((known, status)) = known.zip(context.groups.status(context.now, &context.store, of)) else { return };
+    let (account, stream) = (&*known.account, &*known.config.name);
+    let replicas: Vec<_> = status.members.iter().map(|member| context.peer_info(&status, member)).collect();
+    let consumers = context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
+    let durables: Vec<_> = consumers.filter(|known| known.config.is_durable()).map(|known| known.name).collect();
+    let audiences = [(server.accounts.number_of(account), None), (server.accounts.system(), Some(account))];
+    for consumer in [None].into_iter().chain(durables.iter().map(|name| Some(&**name))) {
+        match (consumer, is_elected) {
+            (None, true) => tracing::info!("JetStream cluster new stream leader for '{account} > {stream}'"),
+            (None, false) => tracing::warn!("JetStream cluster stream '{account} > {stream}' has NO quorum, stalled"),
+            (Some(name), true) => {
+                tracing::info!("JetStream cluster new consumer leader for '{account} > {stream} > {name}'");
+            }
+            (Some(name), false) => {
+                tracing::warn!("JetStream cluster consumer '{account} > {stream} > {name}' has NO quorum, stalled.");
+            }
+        }
+        let leader = is_elected.then_some(&*server.name);
+        for (audience, account) in audiences.into_iter().filter_map(|(number, named)| Some((number?, named))) {
+            advisories::leadership(
+                context,
+                audience,
+                stream,
+                Leadership { account, consumer, leader, replicas: &replicas },
+            );
+        }
+    }
+}
+
+impl<'a> Context<'a> {
+    /// What infos say of the servers that have a stream; nothing on a standalone server.
+    pub(super) fn cluster_info(&self, of: Incarnation) -> Option<ClusterInfo<'a>> {
+        let (server, membership) = (self.server, &self.server.membership);
+        if membership.mode != Mode::Clustered {
+            return None;
+        }
+        let name = Some(&*membership.cluster_name);
+        let Some(status) = self.groups.status(self.now, &self.store, of) else {
+            return Some(ClusterInfo { name, leader: &server.name, ..ClusterInfo::default() });
+        };
+        let others = status.members.iter().filter(|member| Some(member.id) != self.groups.me());
+        let mut replicas: Vec<_> = others.map(|member| self.peer_info(&status, member)).collect();
+        replicas.sort_unstable_by_key(|replica| replica.name);
+        let storage = if self.store.stream(of)?.config().is_memory() { 'M' } else { 'F' };
+        Some(ClusterInfo {
+            name,
+            raft_group: Some(format!("S-R{}{storage}-{:x}", status.members.len(), status.id.number)),
+            leader: status.leader.and_then(|leader| membership.name_of(leader)).unwrap_or_default(),
+            leader_since: WireTime(status.since.filter(|_| status.role == Role::Leader)),
+            replicas,
+        })
+    }
+
+    fn peer_info(&self, status: &Status, member: &MemberStatus) -> PeerInfo<'a> {
+        PeerInfo {
+            name: self.server.membership.name_of(member.id).unwrap_or_default(),
+            current: member.is_current,
+            offline: member.is_offline,
+            active: member.last_heard.map_or(0, |at| self.now.tick() - at),
+            lag: if status.role == Role::Leader { status.commit.saturating_sub(member.matched) } else { 0 },
+            peer: member.id.to_string(),
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Back-pressure for one replicated stream.
+//!
+//! Its publishers are suspended while its group has too much uncommitted, or its backlog is long. A suspended
+//! connection reaches no other stream either. So they are resumed when the group has stopped committing, and what it
+//! cannot take is refused from then on.
+
+use super::Publish;
+use crate::base::clock::Tick;
+use crate::jetstream::home::{Context, Home, Timer};
+use crate::shard::service::Backpressure;
+use crate::storage::log::{Durable, Incarnation};
+
+/// How long a group may commit nothing while publishers wait for it.
+const STALL_NS: i64 = 500_000_000;
+
+/// The publishers that wait for one stream.
+#[derive(Debug)]
+pub(in crate::jetstream::home) struct Throttle {
+    pub(in crate::jetstream::home) pressure: Backpressure,
+    /// How far the group had committed when it was last looked at.
+    proof: Option<Durable>,
+    /// It has stalled if it has got no further by then.
+    deadline: Tick,
+}
+
+impl Home {
+    /// Suspends whoever publishes to a replica that cannot keep up. Returns whether the message is taken all the same.
+    #[cold]
+    pub(super) fn throttle(&mut self, context: &mut Context<'_>, of: Incarnation, publish: &Publish<'_>) -> bool {
+        let now = context.now.tick();
+        let throttle = self.leader.throttles.entry(of).or_insert_with(|| Throttle {
+            pressure: Backpressure::default(),
+            proof: context.store.proof_of(of),
+            deadline: now + STALL_NS,
+        });
+        let bytes = publish.subject.len() + publish.headers.len() + publish.payload.len();
+        now < throttle.deadline
+            && throttle.pressure.admits(&context.store, &context.server.budget, publish.source, bytes, context.out)
+    }
+
+    /// Resumes the publishers of the replicas that have room again, or have stalled.
+    pub(in crate::jetstream::home) fn review_throttles(&mut self, context: &mut Context<'_>) {
+        let now = context.now.tick();
+        self.leader.throttles.retain(|of, throttle| {
+            let is_long = self.streams[of].intake.backlog.is_long();
+            let is_behind = is_long || !context.store.has_room_in(*of);
+            let proof = context.store.proof_of(*of);
+            // A backlog may also wait for reads of the disk.
+            let last = context.store.pending_of(*of, context.draft(*of).last_seq());
+            if proof != throttle.proof || is_long && context.store.is_committed(*of, last) {
+                self.leader.timers.remove(&(throttle.deadline, Timer::Throttle(*of)));
+                (throttle.proof, throttle.deadline) = (proof, now + STALL_NS);
+            }
+            if is_behind && now < throttle.deadline {
+                self.leader.timers.insert((throttle.deadline, Timer::Throttle(*of)));
+            } else {
+                throttle.pressure.resume(context.out);
+            }
+            is_behind
+        });
+    }
+}

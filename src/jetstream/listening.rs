@@ -1,0 +1,118 @@
+//! The subjects on which JetStream takes requests, and the tags of its subscriptions.
+//!
+//! A standalone server takes all of them on every shard. In a cluster, acknowledgements, pull requests and direct gets
+//! are taken by the leader of their stream alone: they cross one route, and get a 503 while there is no leader. All
+//! other requests reach every server.
+
+use super::Server;
+use super::api::config::stream::StreamConfig;
+use super::api::subjects::{ACCOUNT_INFO, ACK, API, FLOW_CONTROL};
+use super::cluster::Mode;
+use crate::auth::AccountNo;
+use crate::base::server_id::name_hash;
+use crate::shard::service::{Outbox, Subscription};
+
+/// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
+pub(crate) const TAGS: u64 = 1 << 60;
+pub(super) const REQUESTS: u64 = TAGS;
+const ACKS: u64 = 2 << 60;
+const FLOW_CONTROLS: u64 = 3 << 60;
+
+/// Subjects that clients publish to under the name of a domain, too.
+pub(super) const BUCKETS: [&[u8]; 2] = [b"$KV.", b"$OBJ."];
+
+/// The requests that every server of a cluster takes.
+const CALLS_OF_ALL: [&str; 13] = [
+    "INFO",
+    "STREAM.>",
+    "CONSUMER.CREATE.>",
+    "CONSUMER.DELETE.>",
+    "CONSUMER.DURABLE.>",
+    "CONSUMER.INFO.>",
+    "CONSUMER.LEADER.>",
+    "CONSUMER.LIST.>",
+    "CONSUMER.NAMES.>",
+    "CONSUMER.PAUSE.>",
+    "CONSUMER.PEER.>",
+    "CONSUMER.RESET.>",
+    "CONSUMER.UNPIN.>",
+];
+
+/// A subject with wildcards, and the tag of the subscription to it.
+pub(super) type Pattern = (u64, Vec<u8>);
+
+/// What each shard takes in an account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Scope {
+    #[default]
+    Nothing,
+    Everything,
+    /// What is not for the leaders alone.
+    Shared,
+}
+
+impl Scope {
+    pub(super) fn of(server: &Server, account: AccountNo) -> Self {
+        match server.membership.mode {
+            Mode::Standalone => Self::Everything,
+            // No server can tell that no other answers what the account does not import.
+            _ if server.accounts.is_answered_elsewhere(account, ACCOUNT_INFO) => Self::Nothing,
+            Mode::Undecided | Mode::Clustered => Self::Shared,
+        }
+    }
+
+    /// Brings this shard's subscriptions in an account from `self` to `wanted`.
+    pub(super) fn change_to(&mut self, wanted: Self, server: &Server, account: AccountNo, out: &mut Outbox) {
+        if *self == wanted {
+            return;
+        }
+        for (tag, pattern) in std::mem::replace(self, wanted).patterns(server) {
+            out.unsubscribe(account, tag, &pattern);
+        }
+        for (tag, pattern) in wanted.patterns(server) {
+            out.subscribe(&Subscription { account, pattern, tag, of_own_shard: true });
+        }
+    }
+
+    fn patterns(self, server: &Server) -> Vec<Pattern> {
+        match self {
+            Self::Nothing => Vec::new(),
+            Self::Everything => {
+                let answers = [(ACKS, ACK), (FLOW_CONTROLS, FLOW_CONTROL)];
+                requests(server, ">").chain(answers.map(|(tag, prefix)| (tag, [prefix, b">"].concat()))).collect()
+            }
+            Self::Shared => CALLS_OF_ALL.iter().flat_map(|call| requests(server, call)).collect(),
+        }
+    }
+}
+
+/// A call under the plain prefix, and under that of the server's domain.
+fn requests(server: &Server, call: &str) -> impl Iterator<Item = Pattern> + use<> {
+    let of_domain = server.options.domain.as_ref().map(|domain| format!("$JS.{domain}.API.{call}").into_bytes());
+    [[API, call.as_bytes()].concat()].into_iter().chain(of_domain).map(|pattern| (REQUESTS, pattern))
+}
+
+/// What the leader of a stream in a cluster takes beside the stream's subjects.
+pub(super) fn of_leader(server: &Server, account: &str, config: &StreamConfig) -> Vec<Pattern> {
+    let (stream, domain) = (&config.name, server.options.domain.as_deref());
+    let (scope, hash) = (domain.unwrap_or("_"), name_hash::<8>(account));
+    // The long form has the domain where the short form has the stream.
+    let short = if stream == scope { "*.*.*.*.*.*" } else { ">" };
+    let long = format!("$JS.ACK.{scope}.{}.{stream}.*.*.*.*.*.>", String::from_utf8_lossy(&hash));
+    let mut patterns = vec![
+        (ACKS, format!("$JS.ACK.{stream}.{short}").into_bytes()),
+        (ACKS, long.into_bytes()),
+        (FLOW_CONTROLS, format!("$JS.FC.{stream}.>").into_bytes()),
+    ];
+    patterns.extend(requests(server, &format!("CONSUMER.MSG.NEXT.{stream}.>")));
+    if config.allow_direct {
+        patterns.extend(requests(server, &format!("DIRECT.GET.{stream}")));
+        patterns.extend(requests(server, &format!("DIRECT.GET.{stream}.>")));
+    }
+    if let Some(domain) = domain {
+        let is_of_bucket = |subject: &&String| BUCKETS.iter().any(|bucket| subject.as_bytes().starts_with(bucket));
+        let of_buckets = config.subjects.iter().filter(is_of_bucket);
+        patterns.extend(of_buckets.map(|subject| (REQUESTS, format!("$JS.{domain}.API.{subject}").into_bytes())));
+    }
+    patterns
+}
