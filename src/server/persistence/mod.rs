@@ -18,6 +18,7 @@
 
 mod cache_size;
 mod outlet;
+mod replicating;
 mod service;
 pub(crate) mod start;
 

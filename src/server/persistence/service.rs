@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::cache_size::CacheSize;
 use super::outlet;
+use super::replicating::{RELAYED_FRAME, Replicating};
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
@@ -16,8 +17,7 @@ use crate::shard::service::{
 };
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
-use crate::storage::replication;
-use crate::storage::shared::SharedLog;
+use crate::storage::shared::{Places, SharedLog};
 use crate::streaming::Streaming;
 
 /// One shard's instance.
@@ -25,6 +25,7 @@ use crate::streaming::Streaming;
 pub(super) struct Persistence {
     /// The logs of this shard.
     logs: Vec<SharedLog>,
+    places: Arc<Places>,
     /// Of their caches, in the same order.
     cache_sizes: Vec<CacheSize>,
     caches_grow: bool,
@@ -45,6 +46,8 @@ impl Service for Persistence {
 
     fn configured(&mut self, now: &Clock, config: &Config, out: &mut Outbox) {
         (self.budget, self.caches_grow) = (config.budget.clone(), config.caches_grow);
+        let me = ServerId::of(&config.info.server_name);
+        self.logs.iter_mut().for_each(|log| log.groups.start(now, &mut log.store, me));
         if let Some(streaming) = &mut self.streaming {
             streaming.configured(config, out);
         }
@@ -70,7 +73,11 @@ impl Service for Persistence {
         if self.stops {
             return;
         }
-        if said.first().is_some_and(|kind| *kind >= jetstream::relay::KINDS) {
+        if said.first() == Some(&RELAYED_FRAME) {
+            if let Some(mut replicating) = self.replicating(now, out) {
+                replicating.relayed(said);
+            }
+        } else if said.first().is_some_and(|kind| *kind >= jetstream::relay::KINDS) {
             if let Some(jetstream) = &mut self.jetstream {
                 jetstream.relayed(now, &mut self.logs, source, said, out);
             }
@@ -112,19 +119,29 @@ impl Service for Persistence {
     }
 
     fn link_changed(&mut self, now: &Clock, peer: ServerId, is_up: bool, out: &mut Outbox) {
-        if let Some(jetstream) = self.jetstream.as_mut().filter(|_| !self.stops) {
-            jetstream.link_changed(now, &mut self.logs, peer, is_up, out);
+        if let Some(mut replicating) = self.replicating(now, out) {
+            replicating.link_changed(peer, is_up);
         }
     }
 
     fn frame(&mut self, now: &Clock, from: ServerId, frame: &[u8], out: &mut Outbox) {
-        let Some(jetstream) = self.jetstream.as_mut().filter(|_| !self.stops) else { return };
-        if frame.first().is_some_and(|kind| *kind >= replication::FRAME_KINDS) {
-            jetstream.frame(now, &mut self.logs, from, frame, out);
+        if let Some(mut replicating) = self.replicating(now, out) {
+            replicating.frame(from, frame);
         }
     }
 
+    fn enter_lame_duck(&mut self, _: &Clock, _: &mut Outbox) {
+        self.logs.iter_mut().for_each(|log| log.groups.hand_over_all());
+    }
+
+    fn is_handing_over(&self) -> bool {
+        self.logs.iter().any(|log| log.groups.is_handing_over())
+    }
+
     fn turn(&mut self, now: &Clock, around: &mut Surroundings<'_>, out: &mut Outbox) -> Due {
+        if let Some(mut replicating) = self.replicating(now, out) {
+            replicating.begin_turn();
+        }
         let (logs, stops) = (&mut self.logs, self.stops);
         let streaming =
             self.streaming.as_mut().and_then(|streaming| streaming.turn(now, logs, around.interest, stops, out));
@@ -140,6 +157,9 @@ impl Service for Persistence {
         }
         let jetstream = self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(now, logs, around, out));
         let mut due = Due { again: false, deadline: [streaming, paused_until, jetstream].into_iter().flatten().min() };
+        if let Some(mut replicating) = self.replicating(now, out) {
+            replicating.end_turn(around, &mut due);
+        }
         for (index, (log, size)) in self.logs.iter_mut().zip(&mut self.cache_sizes).enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
@@ -166,9 +186,9 @@ impl Service for Persistence {
 
     fn memory(&self) -> Figures {
         let mut figures = Figures::default();
-        for SharedLog { store, .. } in &self.logs {
+        for SharedLog { store, groups, .. } in &self.logs {
             figures[Use::Unflushed] += store.log().unflushed();
-            figures[Use::Caches] += store.cache_figures().bytes;
+            figures[Use::Caches] += store.cache_figures().bytes + groups.cached_bytes();
             figures[Use::Streams] += store.memory_stream_bytes();
         }
         if let Some(jetstream) = &self.jetstream {
@@ -180,6 +200,7 @@ impl Service for Persistence {
     fn rest(&mut self) {
         for (log, size) in self.logs.iter_mut().zip(&self.cache_sizes) {
             log.store.rest();
+            log.groups.rest();
             if size.kept_until().is_none() {
                 log.store.clear_cache();
             }
@@ -217,9 +238,29 @@ impl Service for Persistence {
 }
 
 impl Persistence {
-    pub(super) fn new(logs: Vec<SharedLog>, streaming: Option<Streaming>, jetstream: Option<JetStream>) -> Self {
+    pub(super) fn new(
+        logs: Vec<SharedLog>,
+        places: Arc<Places>,
+        streaming: Option<Streaming>,
+        jetstream: Option<JetStream>,
+    ) -> Self {
         let cache_sizes = logs.iter().map(|log| CacheSize::new(log.store.cache_figures())).collect();
-        Self { logs, cache_sizes, caches_grow: false, budget: Arc::default(), streaming, jetstream, stops: false }
+        Self {
+            logs,
+            places,
+            cache_sizes,
+            caches_grow: false,
+            budget: Arc::default(),
+            streaming,
+            jetstream,
+            stops: false,
+        }
+    }
+
+    /// `None` without JetStream, and once the stores have been told to stop.
+    fn replicating<'a>(&'a mut self, now: &'a Clock, out: &'a mut Outbox) -> Option<Replicating<'a>> {
+        let jetstream = self.jetstream.as_mut().filter(|_| !self.stops)?;
+        Some(Replicating { now, logs: &mut self.logs, places: &self.places, jetstream, out })
     }
 
     fn report(&mut self, now: &Clock, want: &ServiceWant) -> ServiceReport {

@@ -241,7 +241,7 @@ pub(crate) fn assemble(
         let ids = logs.iter().map(|log| log.id).collect();
         let streaming = streaming.as_mut().map(|streaming| streaming.next(shard, &mut logs));
         let jetstream = jetstream.as_mut().map(|jetstream| jetstream.next(shard, &logs));
-        (Box::new(Persistence::new(logs, streaming, jetstream)) as Box<dyn Service + Send>, ids)
+        (Box::new(Persistence::new(logs, places.clone(), streaming, jetstream)) as Box<dyn Service + Send>, ids)
     });
     Ok(instances.collect())
 }

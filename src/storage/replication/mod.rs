@@ -1,70 +1,53 @@
 //! Raft groups, which keep the replicas of a stream on several servers alike.
+//!
+//! Each replicated stream is one group, and each log has one [`Groups`] for the replicas in its store. The leader's store
+//! decides and proposes entries; the group gets them flushed on a majority, and then lets every store apply them. Like
+//! the store it does no I/O: frames come in by [`Groups::receive`] and leave through a [`Transport`], time comes with
+//! each call, and all chance from one seeded generator, so a simulation repeats exactly.
+//!
+//! ```text
+//!       JetStream            Event ^   | create, step_down, add_member, status
+//!           |                      |   v
+//!   +-------v-------+  Proposal  +-------------------------------+  frames
+//!   | Store         +------------> Groups: timers, cache, links  <----------> other servers
+//!   |               <------------+   Group: one for each replica |
+//!   +---------------+  append,   |     Node: the raft crate      |
+//!                      commit    +-------------------------------+
+//! ```
+//!
+//! | Topic | Described in |
+//! |---|---|
+//! | the order within a turn; which groups are visited | [`groups`] |
+//! | what waits for a flush | [`group`] |
+//! | what the crate does, and is kept from; changes of members | [`raft`] |
+//! | losing a leader, campaigns | `group/election.rs` |
+//! | heartbeats, reads, sleep | `group/leading.rs` |
+//! | stepping down | `group/handover.rs` |
+//! | replicas that may have forgotten something | `group/doubt.rs` |
+//! | transfers | `group/sending.rs`, `group/receiving.rs` |
+//! | liveness of servers, queues, large entries | [`links`] |
+//! | formats | [`frame`], [`message`], [`state`] |
+//!
+//! **Cost.** A turn visits only groups that have had a message, a proposal, a flush or a timer. A group without work
+//! sleeps and has no timer. Under load an entry costs one append to each follower, and at most one response.
+//!
+//! **Memory.** Entries stay in memory until they are applied and all followers have them, since applied entries are not
+//! read back from disk. Beyond [`Limits::cache_bytes`] for the log they are dropped, and the follower gets a transfer.
+//!
+//! **Trust.** Peers have logged in, and are believed where they follow the protocol's form. No frame, whatever it holds,
+//! makes this server panic or take unbounded memory.
 
+mod entries;
+mod frame;
+mod group;
+mod groups;
+mod links;
+mod message;
+mod raft;
+mod state;
 mod surface;
+mod timing;
 
+pub(crate) use frame::{FRAME_KINDS, split};
+pub(crate) use groups::{Groups, Limits};
 pub(crate) use surface::{Birth, Event, GroupId, MemberStatus, Role, Status, StepDownError, Transport};
-
-use crate::base::clock::Clock;
-use crate::base::server_id::ServerId;
-use crate::storage::log::{Incarnation, LogId};
-use crate::storage::store::Store;
-use crate::storage::stream;
-
-/// The first byte of a frame of replication is below this.
-pub(crate) const FRAME_KINDS: u8 = 64;
-
-/// The groups of one log.
-#[derive(Debug)]
-pub(crate) struct Groups {}
-
-impl Groups {
-    pub(crate) fn open(_: LogId, _: &Store, _: fastrand::Rng) -> Self {
-        Self {}
-    }
-
-    pub(crate) fn me(&self) -> Option<ServerId> {
-        None
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "a group and its stream")]
-    pub(crate) fn create(
-        &mut self,
-        _: &Clock,
-        _: &mut Store,
-        _: GroupId,
-        _: &[ServerId],
-        _: Birth,
-        _: stream::Config,
-        _: &[u8],
-    ) -> Incarnation {
-        unreachable!("no server is clustered yet")
-    }
-
-    pub(crate) fn remove(&mut self, _: Incarnation) {}
-
-    pub(crate) fn find(&self, _: GroupId) -> Option<Incarnation> {
-        None
-    }
-
-    pub(crate) fn group_of(&self, _: Incarnation) -> Option<GroupId> {
-        None
-    }
-
-    pub(crate) fn leads(&self, _: Incarnation) -> bool {
-        false
-    }
-
-    pub(crate) fn leader(&self, _: Incarnation) -> Option<ServerId> {
-        None
-    }
-
-    pub(crate) fn status(&self, _: &Clock, _: &Store, _: Incarnation) -> Option<Status> {
-        None
-    }
-
-    pub(crate) fn step_down(&mut self, _: &Clock, _: Incarnation, _: Option<ServerId>) -> Result<(), StepDownError> {
-        Err(StepDownError::NotLeader)
-    }
-
-    pub(crate) fn add_member(&mut self, _: Incarnation, _: ServerId) {}
-}

@@ -1,7 +1,7 @@
 //! One log of a shard, with the store that all protocols share.
 
 use crate::storage::log::{Durable, LogId, Request};
-use crate::storage::replication::Groups;
+use crate::storage::replication::{Groups, Limits};
 use crate::storage::store::{Notice, Store};
 
 /// One log.
@@ -22,7 +22,7 @@ pub(crate) struct SharedLog {
 impl SharedLog {
     pub(crate) fn new(id: LogId, store: Store) -> Self {
         // Forked from the thread's, so that `fastrand::seed` decides it.
-        let groups = Groups::open(id, &store, fastrand::Rng::new());
+        let groups = Groups::open(id, &store, Limits::default(), fastrand::Rng::new());
         Self { id, store, groups, proof: None, faults: Vec::new(), requests: Vec::new() }
     }
 

@@ -256,7 +256,8 @@ impl Store {
         begun: &mut Option<(EntryId, Pending)>,
     ) -> Result<(), Unfinished> {
         let reader = &mut Reader::new(item);
-        let at = EntryId::decode(reader).filter(|at| at.index < u64::MAX).ok_or(Unfinished::Invalid)?;
+        let is_possible = |at: &EntryId| [at.term, at.index].iter().all(|number| (1..1 << 62).contains(number));
+        let at = EntryId::decode(reader).filter(is_possible).ok_or(Unfinished::Invalid)?;
         let [Ok(start), Ok(last)] = [(); 2].map(|()| reader.number()) else { return Err(Unfinished::Invalid) };
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
         let replica = slot.replica.as_mut().expect("a group has its replica");

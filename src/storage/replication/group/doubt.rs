@@ -1,0 +1,181 @@
+//! What a replica does that may have forgotten votes or entries, which Raft does not allow.
+//!
+//! After each start a replica takes no part until it has asked the other voters for their term, last entry and members.
+//! Its new boot id makes a leader forget what it had confirmed. It then goes on in the highest term reported, with its
+//! vote spent: any vote that it has forgotten was for a candidate that had flushed that term. Until its log is as good
+//! as the best one reported, it neither campaigns nor votes for a worse one: any entry that it has forgotten, and that
+//! was committed with its help, is in that log.
+//!
+//! - **Without a sign of loss** the waiting and the restriction end after three seconds, so a majority can start alone.
+//! - **In doubt** it records that first, and needs the reports of all other voters, since any of them may be the only
+//!   one that remembers. The signs: the store says that it may have lost something, the replica was created later than
+//!   its group, or a leader knows more of its log than it has.
+//!
+//! A replica that no report names as a voter needs only a majority of reports: had it ever been promoted, one of these
+//! would have the entry. The report of a server that restarts is replaced by a new one, so that replicas in memory go
+//! on empty when all of them have restarted.
+
+use super::{Context, Group, Wants};
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::storage::replication::message::{Body, Message};
+use crate::storage::replication::state::{MEMBERS_MAX, is_as_good};
+use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
+use crate::storage::store::EntryId;
+
+#[derive(Debug)]
+pub(super) struct Doubt {
+    /// Those who are asked.
+    servers: Vec<Asked>,
+    /// It takes no part yet.
+    is_waiting: bool,
+    /// Somebody knows this replica as a voter.
+    is_voter: bool,
+    /// The end of all caution, unless the replica is in doubt.
+    until: Tick,
+    ask_at: Tick,
+}
+
+#[derive(Debug)]
+struct Asked {
+    id: ServerId,
+    /// Somebody knows it as a voter.
+    is_voter: bool,
+    report: Option<Report>,
+    /// It has restarted since its report.
+    is_outdated: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    boot: u64,
+    term: u64,
+    last: EntryId,
+}
+
+impl Doubt {
+    /// Returns `None` if there are too many.
+    fn server(&mut self, id: ServerId) -> Option<&mut Asked> {
+        if self.servers.len() < MEMBERS_MAX && self.servers.iter().all(|asked| asked.id != id) {
+            self.servers.push(Asked { id, is_voter: false, report: None, is_outdated: false });
+            self.ask_at = Tick::MIN;
+        }
+        self.servers.iter_mut().find(|asked| asked.id == id)
+    }
+
+    fn learn_voters(&mut self, me: ServerId, voters: &[ServerId]) {
+        for voter in voters {
+            if *voter == me {
+                self.is_voter = true;
+            } else if let Some(asked) = self.server(*voter) {
+                asked.is_voter = true;
+            }
+        }
+    }
+
+    fn has_enough_reports(&self) -> bool {
+        let voters = self.servers.iter().filter(|asked| asked.is_voter);
+        let (count, answered) = (voters.clone().count(), voters.filter(|asked| asked.report.is_some()).count());
+        if self.is_voter { answered == count } else { answered * 2 > count }
+    }
+
+    fn reports(&self) -> impl Iterator<Item = Report> {
+        self.servers.iter().filter_map(|asked| asked.report)
+    }
+
+    fn is_met_by(&self, last: EntryId) -> bool {
+        self.reports().all(|report| is_as_good(last, report.last))
+    }
+}
+
+impl Group {
+    /// Asks the voters, and `others`, who may know them.
+    pub(super) fn begin_doubt(&mut self, now: Tick, others: &[ServerId]) {
+        let until = now + CAUTION_NS;
+        let mut doubt = Doubt { servers: Vec::new(), is_waiting: true, is_voter: false, until, ask_at: now };
+        doubt.learn_voters(self.state.me, &self.node.members().voters);
+        others.iter().filter(|other| **other != self.state.me).for_each(|other| _ = doubt.server(*other));
+        self.doubt = Some(Box::new(doubt));
+    }
+
+    pub(super) fn record_doubt(&mut self) {
+        self.is_state_changed |= !std::mem::replace(&mut self.state.is_in_doubt, true);
+    }
+
+    pub(super) fn is_waiting_for_reports(&self) -> bool {
+        self.doubt.as_ref().is_some_and(|doubt| doubt.is_waiting)
+    }
+
+    pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
+        self.doubt.as_ref().is_none_or(|doubt| doubt.is_met_by(last))
+    }
+
+    /// A server has spoken, so it has a replica.
+    pub(super) fn ask_too(&mut self, now: Tick, server: ServerId) {
+        let Some(doubt) = &mut self.doubt else { return };
+        if doubt.server(server).is_some_and(|asked| asked.report.is_none()) {
+            doubt.ask_at = doubt.ask_at.min(now + STAGGER_NS);
+        }
+    }
+
+    pub(super) fn ask_again(&mut self, now: Tick) {
+        self.doubt.iter_mut().for_each(|doubt| doubt.ask_at = now);
+    }
+
+    /// `matched` is from before the asker's progress was forgotten.
+    pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, matched: u64) {
+        let (last, members) = (self.node.entries().last(), Box::new(self.node.members().clone()));
+        self.send(cx, from, Body::Report { boot, last, matched, members });
+        let Some(asked) = self.doubt.as_mut().and_then(|doubt| doubt.server(from)) else { return };
+        if asked.report.is_none_or(|report| report.boot != boot) {
+            asked.is_outdated = true;
+            self.send(cx, from, Body::Inquiry);
+        }
+    }
+
+    pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
+        let Body::Report { boot: asker, last, matched, members } = message.body else { return };
+        let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
+        doubt.learn_voters(self.state.me, &members.voters);
+        // A later report of the same boot would only move the goal.
+        if let Some(asked) = doubt.server(from).filter(|asked| asked.report.is_none_or(|report| report.boot != boot)) {
+            (asked.report, asked.is_outdated) = (Some(Report { boot, term: message.term, last }), false);
+        }
+        if doubt.is_waiting && message.term >= self.node.term() && matched > self.node.entries().last().index {
+            self.record_doubt();
+        }
+    }
+
+    /// Asks, and ends the waiting and the restriction when it is time.
+    pub(super) fn review_doubt(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
+        let Some(mut doubt) = self.doubt.take() else { return };
+        let is_over = !self.state.is_in_doubt && cx.now >= doubt.until;
+        if doubt.is_waiting && (is_over || doubt.has_enough_reports()) {
+            doubt.is_waiting = false;
+            self.node.spend_vote(doubt.reports().map(|report| report.term).max().unwrap_or(0));
+            doubt.servers.iter().for_each(|asked| self.send(cx, asked.id, Body::Hello));
+            // A leader answers the greeting sooner.
+            self.schedule_campaign(cx, None, if doubt.servers.is_empty() { 0 } else { STAGGER_NS / 2 });
+        }
+        if is_over || (!doubt.is_waiting && doubt.is_met_by(self.node.entries().last())) {
+            // The entries and the vote go to the log before the record that relies on them.
+            self.write(cx);
+            self.is_state_changed |= std::mem::take(&mut self.state.is_in_doubt);
+            return;
+        }
+        if !self.state.is_in_doubt {
+            wants.wake_at(doubt.until);
+        }
+        let lacks = |asked: &&Asked| asked.is_outdated || (doubt.is_waiting && asked.report.is_none());
+        let unanswered = doubt.servers.iter().filter(lacks).map(|asked| asked.id);
+        let unanswered = unanswered.filter(|id| self.is_reachable(&cx.common.links, *id)).collect::<Vec<_>>();
+        if !unanswered.is_empty() {
+            if doubt.ask_at <= cx.now {
+                doubt.ask_at = cx.now + RETRY_NS;
+                unanswered.into_iter().for_each(|id| self.send(cx, id, Body::Inquiry));
+            }
+            wants.wake_at(doubt.ask_at);
+        }
+        self.doubt = Some(doubt);
+    }
+}

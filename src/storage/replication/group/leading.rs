@@ -1,0 +1,318 @@
+//! What a leader does: proposals, reads, heartbeats, new members, and putting its group to sleep.
+//!
+//! A leader *serves* once it has applied the first entry of its term, and with it all earlier ones. It resigns when it
+//! has not had a majority for a while, so that clients of a minority get an error and no silence.
+//!
+//! Followers learn of a commit with the next append or heartbeat, never by a message of its own. When all is committed,
+//! and every follower that is present has it, the heartbeat asks them to **sleep**. Once they have answered, nobody in
+//! the group has a timer: the pulses of the links stand in for its heartbeats. The next proposal or read wakes the
+//! leader, and its messages wake the followers. So does a follower that was away, by speaking.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::handover::Handover;
+use super::sending::Sending;
+use super::{Context, Group, Wants};
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::storage::replication::Event;
+use crate::storage::replication::links::Links;
+use crate::storage::replication::message::{Body, Message};
+use crate::storage::replication::state::MEMBERS_MAX;
+use crate::storage::replication::timing::{ABSENCE_NS, ELECTION_NS, HEARTBEAT_NS, MINORITY_NS, next_multiple};
+
+#[derive(Debug)]
+pub(super) struct Leading {
+    term: u64,
+    /// The store leads, and the users were told.
+    pub(super) serves: bool,
+    pub(super) followers: SmallVec<[Follower; 2]>,
+    /// `None` while asleep, and until the first visit after that.
+    heartbeat_at: Option<Tick>,
+    /// The commit index at the last heartbeat.
+    earlier_commit: u64,
+    /// The number of the latest wish to sleep, and whether it still stands.
+    sleep: u64,
+    wants_sleep: bool,
+    is_asleep: bool,
+    has_proposed: bool,
+    /// Counts of reads in this term.
+    reads_asked: u64,
+    reads_begun: u64,
+    reads_confirmed: u64,
+    minority_since: Option<Tick>,
+    /// Servers that are to become members.
+    joining: Vec<ServerId>,
+    pub(super) handover: Option<Handover>,
+}
+
+#[derive(Debug)]
+pub(super) struct Follower {
+    pub(super) id: ServerId,
+    /// The first heartbeat that it has not answered.
+    unanswered_since: Option<Tick>,
+    /// The latest wish to sleep that it has answered.
+    sleep: u64,
+    pub(super) transfer: Option<Box<Sending>>,
+}
+
+impl Leading {
+    pub(super) fn new(term: u64) -> Self {
+        Self {
+            term,
+            serves: false,
+            followers: SmallVec::new(),
+            heartbeat_at: None,
+            earlier_commit: 0,
+            sleep: 0,
+            wants_sleep: false,
+            is_asleep: false,
+            has_proposed: false,
+            reads_asked: 0,
+            reads_begun: 0,
+            reads_confirmed: 0,
+            minority_since: None,
+            joining: Vec::new(),
+            handover: None,
+        }
+    }
+
+    /// For heartbeats.
+    pub(super) fn sleep(&self) -> u64 {
+        if self.wants_sleep { self.sleep } else { 0 }
+    }
+
+    pub(super) fn is_asleep(&self) -> bool {
+        self.is_asleep
+    }
+
+    pub(super) fn wake(&mut self) {
+        (self.wants_sleep, self.is_asleep) = (false, false);
+    }
+
+    pub(super) fn has_open_reads(&self) -> bool {
+        self.reads_confirmed < self.reads_asked
+    }
+
+    pub(super) fn follower_mut(&mut self, id: ServerId) -> Option<&mut Follower> {
+        self.followers.iter_mut().find(|follower| follower.id == id)
+    }
+}
+
+impl Group {
+    /// Whether the stream may be changed.
+    pub(in crate::storage::replication) fn serves(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.serves)
+    }
+
+    /// What is not proposed is never committed: [`Event::Follows`] has come, or will.
+    pub(in crate::storage::replication) fn propose(&mut self, turn: u64, data: Bytes) {
+        if let Some(leading) = self.taking_proposals(turn) {
+            leading.has_proposed = true;
+            self.node.propose(data);
+        }
+    }
+
+    pub(in crate::storage::replication) fn ask_read(&mut self, turn: u64) {
+        if let Some(leading) = self.taking_proposals(turn) {
+            leading.reads_asked += 1;
+        }
+    }
+
+    fn taking_proposals(&mut self, turn: u64) -> Option<&mut Leading> {
+        let leading = self.leading.as_deref_mut().filter(|leading| leading.serves)?;
+        leading.wake();
+        leading.handover.is_none_or(|handover| handover.takes_proposals(turn)).then_some(leading)
+    }
+
+    pub(in crate::storage::replication) fn add_member(&mut self, server: ServerId) {
+        let Some(leading) = &mut self.leading else { return };
+        if !self.node.members().has(server) && !leading.joining.contains(&server) {
+            leading.joining.push(server);
+        }
+    }
+
+    /// Stops leading, if the node has.
+    pub(super) fn end_lost_lead(&mut self, cx: &mut Context<'_>) {
+        let term = self.node.is_leader().then(|| self.node.term());
+        let Some(leading) = self.leading.take_if(|leading| Some(leading.term) != term) else { return };
+        if leading.serves {
+            cx.store.follow(self.of);
+            cx.common.events.push_back(Event::Follows(self.of));
+        }
+        // Followers that sleep would wait for ever.
+        if self.node.leader().is_none() {
+            let successor = leading.handover.map(Handover::successor).filter(|_| leading.term == self.node.term());
+            self.send_to_members(cx, &Body::Resign { successor });
+        }
+    }
+
+    /// Messages to or from a follower may have been lost.
+    pub(super) fn restart_follower(&mut self, id: ServerId) {
+        if let Some(follower) = self.leading.as_mut().and_then(|leading| leading.follower_mut(id)) {
+            follower.transfer = None;
+        }
+        self.node.probe(id);
+        self.greet_follower(id);
+    }
+
+    /// A follower may not know of this leader: the next heartbeat leaves at once.
+    pub(super) fn greet_follower(&mut self, id: ServerId) {
+        let Some(leading) = &mut self.leading else { return };
+        if let Some(follower) = leading.follower_mut(id) {
+            follower.unanswered_since = None;
+            leading.wake();
+            leading.heartbeat_at = Some(Tick::MIN);
+        }
+    }
+
+    pub(super) fn take_from_follower(&mut self, cx: &mut Context<'_>, from: ServerId, message: Message) {
+        let leading = self.leading.as_mut().filter(|leading| leading.term == message.term);
+        let Some(follower) = leading.and_then(|leading| leading.follower_mut(from)) else {
+            // It may tell of a later term.
+            return self.node.step(from, message);
+        };
+        follower.unanswered_since = None;
+        match message.body {
+            Body::Transfer(number, step) => return self.take_transfer_response(cx, from, number, step),
+            Body::HeartbeatResponse { sleep, needs_transfer, .. } => {
+                follower.sleep = sleep;
+                if needs_transfer {
+                    self.need_transfer(cx.now, from);
+                }
+            }
+            _ => {}
+        }
+        self.node.step(from, message);
+    }
+
+    /// Whether a follower can be reached, and its replica answers.
+    pub(super) fn is_present(&self, now: Tick, links: &Links, follower: &Follower) -> bool {
+        let is_absent = |since| now - since >= ABSENCE_NS && now >= links.excused_until();
+        self.is_reachable(links, follower.id) && !follower.unanswered_since.is_some_and(is_absent)
+    }
+
+    /// Whether a follower is present, and at most a heartbeat behind.
+    pub(super) fn keeps_up(&self, now: Tick, links: &Links, id: ServerId) -> bool {
+        let Some(leading) = &self.leading else { return false };
+        let follower = leading.followers.iter().find(|follower| follower.id == id);
+        follower.is_some_and(|follower| follower.transfer.is_none() && self.is_present(now, links, follower))
+            && self.node.matched(id) >= leading.earlier_commit.max(1)
+    }
+
+    /// The visit of a leader.
+    pub(super) fn lead(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
+        self.change_members(cx);
+        self.list_followers();
+        // Before it may begin to serve: the users must find a leader when they hear of that.
+        if self.is_incomplete || !self.has_majority(cx) {
+            return self.lose_leader(cx, ELECTION_NS);
+        }
+        let Some(leading) = &mut self.leading else { return };
+        let entries = self.node.entries();
+        if !leading.serves && entries.applied() == entries.last().index {
+            leading.serves = true;
+            cx.store.lead(cx.clock, self.of);
+            cx.common.events.push_back(Event::Leads(self.of));
+        }
+        if std::mem::take(&mut leading.has_proposed) {
+            self.node.send_entries();
+        }
+        if leading.reads_begun < leading.reads_asked {
+            leading.reads_begun = leading.reads_asked;
+            self.node.begin_read(leading.reads_begun);
+        }
+        if let Some(confirmed) = self.node.take_confirmed_read().filter(|read| *read > leading.reads_confirmed) {
+            (leading.reads_confirmed..confirmed).for_each(|_| cx.store.confirm_read(self.of));
+            (leading.reads_confirmed, cx.common.has_advanced) = (confirmed, true);
+        }
+        self.go_on_sending(cx, wants);
+        self.share_entries();
+        self.go_on_handing_over(cx, wants);
+        self.beat(cx, wants);
+    }
+
+    /// Members only ever come.
+    fn list_followers(&mut self) {
+        let Some(leading) = &mut self.leading else { return };
+        for id in self.node.members().all().filter(|id| *id != self.state.me) {
+            if leading.follower_mut(id).is_none() {
+                leading.followers.push(Follower { id, unanswered_since: None, sleep: 0, transfer: None });
+            }
+        }
+    }
+
+    /// Adds a learner, or promotes one that has caught up: one at a time, and only after a commit in this term.
+    fn change_members(&mut self, cx: &mut Context<'_>) {
+        let Some(leading) = self.leading.as_ref().filter(|leading| leading.serves && leading.handover.is_none()) else {
+            return;
+        };
+        let members = self.node.members();
+        if self.node.has_proposed_members() || (members.learners.is_empty() && leading.joining.is_empty()) {
+            return;
+        }
+        let has_caught_up = |id| self.keeps_up(cx.now, &cx.common.links, id) && self.node.matched(id) >= members.index;
+        let learner = members.learners.iter().copied().find(|learner| has_caught_up(*learner));
+        let stranger = leading.joining.first().copied().filter(|_| members.all().count() < MEMBERS_MAX);
+        let Some(server) = learner.or(stranger) else { return };
+        self.propose(cx.common.turn, members.entry_that_advances(server));
+        self.leading.iter_mut().for_each(|leading| leading.joining.retain(|joining| *joining != server));
+    }
+
+    /// Drops the entries that no follower is going to be sent.
+    fn share_entries(&mut self) {
+        let Some(leading) = &self.leading else { return };
+        let base = self.node.entries().base().index;
+        let needs_after = |follower: &Follower| match &follower.transfer {
+            Some(transfer) => transfer.end().map(|end| end.index),
+            // Of one that has not answered in this term nothing is known.
+            None => Some(self.node.matched(follower.id)).filter(|matched| *matched == 0 || *matched >= base),
+        };
+        self.shared = leading.followers.iter().filter_map(needs_after).min().unwrap_or(self.node.commit());
+        self.node.entries_mut().drop_up_to(self.shared);
+    }
+
+    /// Whether it has a majority, or has had one a moment ago.
+    fn has_majority(&mut self, cx: &Context<'_>) -> bool {
+        let Some(leading) = &self.leading else { return false };
+        let present = leading.followers.iter().filter(|follower| self.is_present(cx.now, &cx.common.links, follower));
+        let counts = |voter| voter == self.state.me || present.clone().any(|follower| follower.id == voter);
+        let since = (!self.node.members().is_majority(counts)).then(|| leading.minority_since.unwrap_or(cx.now));
+        self.leading.iter_mut().for_each(|leading| leading.minority_since = since);
+        since.is_none_or(|since| cx.now - since < MINORITY_NS || cx.now < cx.common.links.excused_until())
+    }
+
+    /// Sends heartbeats when they are due, unless the group sleeps.
+    fn beat(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
+        let Some(leading) = &self.leading else { return };
+        let (entries, links) = (self.node.entries(), &cx.common.links);
+        let present = || leading.followers.iter().filter(|follower| self.is_present(cx.now, links, follower));
+        let has_all = |follower: &Follower| match &follower.transfer {
+            Some(transfer) => transfer.awaits_its_turn(cx.now),
+            None => self.node.matched(follower.id) == entries.last().index,
+        };
+        let is_idle = entries.applied() == entries.last().index
+            && !leading.has_open_reads()
+            && leading.handover.is_none()
+            && leading.minority_since.is_none()
+            && present().all(has_all);
+        let is_asleep = is_idle && leading.wants_sleep && present().all(|follower| follower.sleep == leading.sleep);
+        let Some(leading) = &mut self.leading else { return };
+        leading.wants_sleep &= is_idle;
+        leading.is_asleep = is_asleep;
+        if is_asleep {
+            (leading.heartbeat_at, leading.earlier_commit) = (None, self.node.commit());
+            return;
+        }
+        let next = next_multiple(cx.now, HEARTBEAT_NS);
+        if *leading.heartbeat_at.get_or_insert(next) <= cx.now {
+            leading.sleep += u64::from(is_idle && !leading.wants_sleep);
+            (leading.wants_sleep, leading.heartbeat_at, leading.earlier_commit) =
+                (is_idle, Some(next), self.node.commit());
+            leading.followers.iter_mut().for_each(|follower| _ = follower.unanswered_since.get_or_insert(cx.now));
+            self.node.send_heartbeats();
+        }
+        leading.heartbeat_at.into_iter().for_each(|due| wants.wake_at(due));
+    }
+}

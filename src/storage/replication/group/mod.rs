@@ -1,0 +1,558 @@
+//! One replica: joins its consensus ([`Node`]) to the store and the links.
+//!
+//! Messages and proposals change the node at once. All that follows from them happens in a *visit*, once in a turn:
+//! flushes are noted, committed entries applied, timers looked at, and what is new is given to the store.
+//!
+//! A message that promises something about the disk is *held* with the write that it depends on, and leaves with the
+//! flush of that. Nothing else waits: a leader's entries leave while it writes them, and a follower with a slow disk
+//! still confirms reads. The state is recorded only when term, vote, members or doubt have changed.
+
+mod doubt;
+mod election;
+mod handover;
+mod leading;
+mod receiving;
+mod sending;
+
+use std::collections::VecDeque;
+use std::mem::discriminant;
+
+use smallvec::SmallVec;
+
+use super::entries::Entries;
+use super::frame::Sender;
+use super::links::{Change, ChangeKind, Links};
+use super::message::{Body, Message, Step};
+use super::raft::{Beginning, Node};
+use super::state::{Members, ORIGIN, State};
+use super::timing::HEARTBEAT_NS;
+use super::{Birth, Event, GroupId, Limits, MemberStatus, Role, Status};
+use crate::base::clock::{Clock, Tick, Time};
+use crate::base::server_id::ServerId;
+use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::store::{EntryId, RECORDS, RaftEntry, Store};
+use doubt::Doubt;
+use election::Following;
+use leading::Leading;
+use receiving::Receiving;
+
+/// What the groups of a log have in common.
+#[derive(Debug)]
+pub(super) struct Common {
+    pub(super) links: Links,
+    pub(super) limits: Limits,
+    pub(super) random: fastrand::Rng,
+    pub(super) events: VecDeque<Event>,
+    /// Who waits for which flush, and since when, in order.
+    pub(super) flushes: VecDeque<(Pending, Tick, Incarnation)>,
+    /// Counts the turns.
+    pub(super) turn: u64,
+    /// The log does not flush.
+    pub(super) is_stalled: bool,
+    /// Transfers that may still be begun.
+    pub(super) free_transfers: usize,
+    /// A leader has applied entries or confirmed reads: answers may be waiting.
+    pub(super) has_advanced: bool,
+}
+
+/// What a group works with.
+pub(super) struct Context<'a> {
+    pub(super) clock: &'a Clock,
+    pub(super) now: Tick,
+    pub(super) store: &'a mut Store,
+    pub(super) common: &'a mut Common,
+}
+
+/// When a group wants its next visit, if no message, proposal or flush brings one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Wants {
+    /// In a turn that comes at once.
+    pub(super) again: bool,
+    /// In the next turn, whenever that is: it waits for the store.
+    pub(super) polls: bool,
+    /// When a transfer may be begun.
+    pub(super) transfer: bool,
+    pub(super) deadline: Option<Tick>,
+}
+
+#[derive(Debug)]
+pub(super) struct Group {
+    of: Incarnation,
+    node: Node,
+    /// Term, vote and members in it are those of the last record.
+    state: State,
+    /// Something else in `state` has changed, or the committed members have.
+    is_state_changed: bool,
+    /// The record of the present term and vote.
+    vote_pending: Pending,
+    /// The replicas that have spoken.
+    peers: SmallVec<[Peer; 2]>,
+    writes: VecDeque<Write>,
+    /// Promises that wait for the next write.
+    held: Held,
+    /// The store was told that the entries up to this one are committed.
+    told: u64,
+    /// No member needs the entries up to this one.
+    shared: u64,
+    /// The store has a part of a transfer.
+    is_incomplete: bool,
+    /// It has failed to read its stream for a transfer.
+    is_damaged: bool,
+    /// The leader that the users were told of, and since when.
+    leader: Option<(ServerId, Time)>,
+    following: Following,
+    leading: Option<Box<Leading>>,
+    doubt: Option<Box<Doubt>>,
+    receiving: Option<Box<Receiving>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Peer {
+    id: ServerId,
+    log: LogId,
+    boot: u64,
+}
+
+/// What was given to the store and is not flushed.
+#[derive(Debug)]
+struct Write {
+    pending: Pending,
+    since: Tick,
+    last: Option<EntryId>,
+    held: Held,
+}
+
+/// Promises. One of a kind is kept for each server, so they stay few while a disk stalls.
+#[derive(Debug, Default)]
+struct Held(Vec<(ServerId, Message)>);
+
+impl Group {
+    /// The state of a replica that is about to be created.
+    pub(super) fn first_state(id: GroupId, me: ServerId, members: &[ServerId], birth: Birth) -> State {
+        let members = if birth == Birth::Joining { Members::default() } else { Members::founders(members) };
+        State { id, me, term: 1, vote: None, is_in_doubt: birth != Birth::Fresh, transfer: ORIGIN, members }
+    }
+
+    /// A new replica, whose record waits for `pending`.
+    pub(super) fn create(
+        cx: &mut Context<'_>,
+        (of, pending): (Incarnation, Pending),
+        state: State,
+        members: &[ServerId],
+    ) -> Self {
+        let mut group = Self::new(cx.now, of, state, Entries::new(ORIGIN, []));
+        group.await_flush(cx, pending, None);
+        if group.state.is_in_doubt {
+            group.begin_doubt(cx.now, members);
+        } else if let Some(first) = members.first() {
+            group.await_first_election(cx, *first);
+        }
+        group
+    }
+
+    /// A replica that the store had when it was opened.
+    pub(super) fn open(cx: &mut Context<'_>, of: Incarnation, state: State) -> Option<Self> {
+        let replica = cx.store.replica(of)?;
+        let mut group = Self::new(cx.now, of, state, Entries::new(replica.applied(), replica.unapplied().cloned()));
+        if replica.may_have_lost() {
+            group.record_doubt();
+        }
+        group.is_incomplete = replica.is_incomplete();
+        group.begin_doubt(cx.now, &[]);
+        Some(group)
+    }
+
+    fn new(now: Tick, of: Incarnation, state: State, entries: Entries) -> Self {
+        Self {
+            of,
+            told: entries.applied(),
+            node: node_of(&state, entries),
+            state,
+            is_state_changed: false,
+            vote_pending: Pending::NONE,
+            peers: SmallVec::new(),
+            writes: VecDeque::new(),
+            held: Held::default(),
+            shared: 0,
+            is_incomplete: false,
+            is_damaged: false,
+            leader: None,
+            following: Following::new(now),
+            leading: None,
+            doubt: None,
+            receiving: None,
+        }
+    }
+
+    pub(super) fn id(&self) -> GroupId {
+        self.state.id
+    }
+
+    pub(super) fn leader(&self) -> Option<ServerId> {
+        self.leader.map(|(leader, _)| leader)
+    }
+
+    /// What its applied entries take in memory.
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.node.entries().cached_bytes()
+    }
+
+    pub(super) fn shrink_cache_to(&mut self, bytes: usize) {
+        self.node.entries_mut().shrink_to(bytes);
+    }
+
+    pub(super) fn receive(&mut self, cx: &mut Context<'_>, from: ServerId, sender: Sender, message: Message) {
+        if from == self.state.me {
+            return;
+        }
+        let matched = self.node.matched(from);
+        self.meet(from, sender);
+        let term = message.term;
+        match message.body {
+            Body::Inquiry => self.answer_inquiry(cx, from, sender.boot, matched),
+            Body::Report { .. } => self.take_report(cx, from, sender.boot, message),
+            _ if self.is_waiting_for_reports() => self.ask_too(cx.now, from),
+            Body::Hello => self.take_hello(cx, from),
+            Body::Resign { successor } => self.take_resignation(cx, from, term, successor),
+            Body::RequestVote { .. } => self.take_vote_request(cx, from, message),
+            Body::Vote { .. } => self.node.step(from, message),
+            Body::Append { .. } | Body::Heartbeat { .. } => self.take_from_leader(cx, from, message),
+            Body::Transfer(number, step @ (Step::Offer | Step::Begin { .. } | Step::Chunk { .. })) => {
+                self.take_transfer(cx, from, term, number, step);
+            }
+            Body::Appended { .. } | Body::Rejected { .. } | Body::HeartbeatResponse { .. } | Body::Transfer(..) => {
+                self.take_from_follower(cx, from, message);
+            }
+        }
+        self.note_role(cx);
+        self.dispatch(cx);
+    }
+
+    /// Returns whether the change concerns this group.
+    pub(super) fn link_changed(&mut self, cx: &mut Context<'_>, change: Change) -> bool {
+        let Change { server, log, kind } = change;
+        let is_known = self.node.members().has(server) || self.leader() == Some(server) || self.doubt.is_some();
+        if !is_known || log.zip(self.log_of(server)).is_some_and(|(changed, its)| changed != its) {
+            return false;
+        }
+        match kind {
+            ChangeKind::Fit => return self.leading.is_some() && !cx.common.links.is_fit(),
+            _ if self.leading.is_some() => self.restart_follower(server),
+            ChangeKind::Lost if self.leader() == Some(server) => self.lose_leader(cx, 0),
+            ChangeKind::Lost => return false,
+            ChangeKind::Found => self.find_member(cx),
+        }
+        true
+    }
+
+    pub(super) fn visit(&mut self, cx: &mut Context<'_>) -> Wants {
+        let mut wants = Wants::default();
+        self.note_flushes(cx);
+        self.apply(cx);
+        self.review_doubt(cx, &mut wants);
+        if self.leading.is_some() {
+            self.lead(cx, &mut wants);
+            self.note_role(cx);
+        }
+        if self.leading.is_none() {
+            self.go_on_receiving(cx, &mut wants);
+            self.follow(cx, &mut wants);
+            self.note_role(cx);
+            wants.again |= self.leading.is_some();
+        }
+        self.dispatch(cx);
+        self.write(cx);
+        // Entries in memory, and promises without a write, wait for nothing.
+        if self.note_flushes(cx) {
+            wants.again |= self.apply(cx) && self.leading.is_some();
+            self.dispatch(cx);
+        }
+        wants.polls |= self.node.entries().applied() < self.told && !self.is_incomplete;
+        if wants.polls {
+            wants.wake_at(cx.now + HEARTBEAT_NS);
+        }
+        if wants.deadline.is_none() && self.writes.is_empty() {
+            self.node.rest();
+            self.writes.shrink_to_fit();
+        }
+        wants
+    }
+
+    pub(super) fn status(&self, now: Tick, links: &Links) -> Status {
+        let (node, me) = (&self.node, self.state.me);
+        let is_reachable = |server| server == me || links.is_reachable(server, self.log_of(server));
+        let member = |id| MemberStatus {
+            id,
+            is_voter: node.members().is_voter(id),
+            matched: node.matched(id),
+            is_current: match &self.leading {
+                Some(_) => id == me || self.keeps_up(now, links, id),
+                None if id == me => self.leader.is_some() && !self.is_incomplete && self.receiving.is_none(),
+                None => self.leader() == Some(id),
+            },
+            is_offline: !is_reachable(id),
+            last_heard: if id == me { Some(now) } else { links.last_heard(id) },
+        };
+        let mut members = node.members().all().map(member).collect::<Vec<_>>();
+        members.sort_unstable_by_key(|member| member.id);
+        Status {
+            id: self.id(),
+            role: match (&self.leading, node.campaign_under_way()) {
+                (Some(_), _) => Role::Leader,
+                (None, Some(_)) => Role::Candidate,
+                (None, None) => Role::Follower,
+            },
+            leader: self.leader(),
+            since: self.leader.map(|(_, since)| since),
+            term: node.term(),
+            vote: node.vote(),
+            last: node.entries().last().index,
+            commit: node.commit(),
+            applied: node.entries().applied(),
+            has_quorum: self.leader.is_some() && (self.leading.is_none() || node.members().is_majority(is_reachable)),
+            is_in_doubt: self.state.is_in_doubt,
+            is_catching_up: self.is_incomplete || self.receiving.is_some(),
+            is_asleep: self.leading.as_ref().map_or(self.following.is_asleep(), |leading| leading.is_asleep()),
+            members,
+        }
+    }
+
+    fn log_of(&self, server: ServerId) -> Option<LogId> {
+        self.peers.iter().find(|peer| peer.id == server).map(|peer| peer.log)
+    }
+
+    fn is_reachable(&self, links: &Links, server: ServerId) -> bool {
+        server == self.state.me || links.is_reachable(server, self.log_of(server))
+    }
+
+    /// Notes where a replica is. One that has restarted may have lost what it had confirmed.
+    fn meet(&mut self, id: ServerId, Sender { log, boot, .. }: Sender) {
+        let met = Peer { id, log, boot };
+        let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) else { return self.peers.push(met) };
+        if std::mem::replace(peer, met).boot != boot && self.leading.is_some() {
+            self.node.forget_progress(id);
+            self.restart_follower(id);
+        }
+    }
+
+    /// Brings the store, the users and the rest of the group in line with the role that the node has now.
+    fn note_role(&mut self, cx: &mut Context<'_>) {
+        self.end_lost_lead(cx);
+        if self.node.is_leader() && self.leading.is_none() {
+            self.leading = Some(Box::new(Leading::new(self.node.term())));
+        }
+        if self.node.leader() != self.leader() {
+            self.leader = self.node.leader().map(|leader| (leader, cx.clock.time()));
+            self.receiving = None;
+            self.following.leader_changed(cx, self.leader.is_some());
+            cx.common.events.push_back(Event::LeaderChanged(self.of));
+        }
+    }
+
+    fn send(&self, cx: &mut Context<'_>, to: ServerId, body: Body) {
+        // Whatever is sent this way is repeated, or made up for when the link is found again.
+        let _ = cx.common.links.send(to, self.id(), Message { term: self.node.term(), body });
+    }
+
+    fn send_to_members(&self, cx: &mut Context<'_>, body: &Body) {
+        self.node.members().all().filter(|to| *to != self.state.me).for_each(|to| self.send(cx, to, body.clone()));
+    }
+
+    /// Sends or holds the messages that the node has made.
+    fn dispatch(&mut self, cx: &mut Context<'_>) {
+        let sleep = self.leading.as_ref().map_or(self.following.sleep(), |leading| leading.sleep());
+        // A single voter is elected before its vote is flushed. After a crash it would lead the same term again.
+        let is_term_flushed = self.state.term == self.node.term() && cx.store.is_flushed(self.vote_pending);
+        let lacks_state = self.is_incomplete && self.receiving.is_none();
+        let (id, links, peers, held) = (self.state.id, &mut cx.common.links, &self.peers, &mut self.held);
+        let mut paused = SmallVec::<[ServerId; 2]>::new();
+        self.node.take_messages(self.shared, sleep, |to, mut message| {
+            let log = peers.iter().find(|peer| peer.id == to).map(|peer| peer.log);
+            if let Body::HeartbeatResponse { needs_transfer, .. } = &mut message.body {
+                *needs_transfer = lacks_state;
+            }
+            if message.is_promise() {
+                held.push(to, message);
+            } else if message.is_bulk() {
+                if !is_term_flushed || !links.is_reachable(to, log) || links.send(to, id, message).is_err() {
+                    paused.push(to);
+                }
+            } else if links.is_reachable(to, log) {
+                let _ = links.send(to, id, message);
+            }
+        });
+        paused.into_iter().for_each(|follower| self.node.probe(follower));
+    }
+
+    /// Gives the store what has changed.
+    fn write(&mut self, cx: &mut Context<'_>) {
+        let mut pending = self.write_state(cx);
+        if self.node.entries().has_unwritten() {
+            self.drop_entries_if_incomplete(cx);
+        }
+        let last = self.node.entries().has_unwritten().then(|| self.node.entries().last());
+        for entries in self.node.entries_mut().take_unwritten() {
+            pending = pending.max(cx.store.append_entries(cx.clock, self.of, entries));
+        }
+        if last.is_some() || !pending.is_none() || !self.held.0.is_empty() {
+            self.await_flush(cx, pending, last);
+        }
+    }
+
+    /// The store may find an entry senseless at any flush, and takes no more then. The state must be written.
+    fn drop_entries_if_incomplete(&mut self, cx: &mut Context<'_>) {
+        let Some(replica) = cx.store.replica(self.of).filter(|replica| replica.is_incomplete()) else { return };
+        self.node = node_of(&self.state, Entries::new(replica.applied(), replica.unapplied().cloned()));
+        (self.told, self.is_incomplete, self.held) = (replica.applied().index, true, Held::default());
+        self.note_role(cx);
+    }
+
+    fn write_state(&mut self, cx: &mut Context<'_>) -> Pending {
+        let has_voted = (self.state.term, self.state.vote) != (self.node.term(), self.node.vote());
+        if !std::mem::take(&mut self.is_state_changed) && !has_voted {
+            return Pending::NONE;
+        }
+        (self.state.term, self.state.vote) = (self.node.term(), self.node.vote());
+        self.state.members.clone_from(self.node.committed_members());
+        let pending = cx.store.save_replica_state(cx.clock, self.of, &self.state.encode());
+        if has_voted {
+            self.vote_pending = pending;
+        }
+        pending
+    }
+
+    /// What is held waits for `pending`, and for all writes before it.
+    fn await_flush(&mut self, cx: &mut Context<'_>, pending: Pending, last: Option<EntryId>) {
+        if let Some(write) = self.writes.back_mut().filter(|write| write.pending >= pending) {
+            write.last = last.or(write.last);
+            return write.held.append(&mut self.held);
+        }
+        self.writes.push_back(Write { pending, since: cx.now, last, held: std::mem::take(&mut self.held) });
+        if !cx.store.is_flushed(pending) {
+            cx.common.flushes.push_back((pending, cx.now, self.of));
+        }
+    }
+
+    /// Returns whether a write was flushed.
+    fn note_flushes(&mut self, cx: &mut Context<'_>) -> bool {
+        let count = self.writes.iter().take_while(|write| cx.store.is_flushed(write.pending)).count();
+        let flushed = self.writes.drain(..count).reduce(|mut earlier, mut later| {
+            earlier.held.append(&mut later.held);
+            Write { last: later.last.or(earlier.last), ..earlier }
+        });
+        let Some(Write { since, last, held, .. }) = flushed else { return false };
+        if let Some(last) = last {
+            self.node.flushed(last);
+        }
+        for (to, message) in held.0 {
+            if matches!(message.body, Body::RequestVote { .. }) {
+                self.following.await_votes(cx, cx.now - since);
+            }
+            let _ = cx.common.links.send(to, self.id(), message);
+        }
+        true
+    }
+
+    /// Lets the store apply what is committed. Returns whether it has got further.
+    fn apply(&mut self, cx: &mut Context<'_>) -> bool {
+        let index = self.node.applicable();
+        if index > self.told && !self.is_incomplete && self.receiving.is_none() {
+            // Applied entries are not read again, so their members are recorded first.
+            if self.node.commit_members(index) {
+                self.is_state_changed = true;
+                self.write(cx);
+            }
+            self.told = index;
+            cx.store.commit_entries(cx.clock, self.of, index);
+        }
+        let Some(replica) = cx.store.replica(self.of) else { return false };
+        self.is_incomplete = replica.is_incomplete();
+        let applied = replica.applied().index.min(self.told);
+        let has_advanced = applied > self.node.entries().applied();
+        if has_advanced {
+            self.node.set_applied(applied);
+            cx.common.has_advanced |= self.leading.is_some();
+        }
+        self.node.entries_mut().drop_up_to(self.shared);
+        has_advanced
+    }
+
+    /// Takes an append or a heartbeat.
+    fn take_from_leader(&mut self, cx: &mut Context<'_>, from: ServerId, mut message: Message) {
+        if message.term < self.node.term() {
+            // The answer tells it the term.
+            return self.node.step(from, message);
+        }
+        if !self.hear_leader(cx, from, message.term) {
+            return;
+        }
+        match &mut message.body {
+            Body::Heartbeat { shared, sleep, .. } => {
+                self.shared = *shared;
+                self.following.set_sleep(*sleep);
+            }
+            Body::Append { shared, entries, .. } => {
+                // Appends and chunks keep their order, so the leader has given the transfer up.
+                (self.shared, self.receiving) = (*shared, None);
+                if self.is_incomplete {
+                    return self.send(cx, from, Body::HeartbeatResponse { read: 0, sleep: 0, needs_transfer: true });
+                }
+                // The leader notices the gap at its next append, and sends them again.
+                let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+                let is_memory = cx.store.stream(self.of).is_some_and(|stream| stream.config().is_memory());
+                if !(bytes == 0 || is_memory || cx.store.has_room_for_entries(bytes)) || !entries.iter().all(is_sound) {
+                    return;
+                }
+            }
+            _ => {}
+        }
+        self.node.step(from, message);
+    }
+}
+
+fn node_of(state: &State, entries: Entries) -> Node {
+    Node::new(Beginning {
+        me: state.me,
+        term: state.term,
+        vote: state.vote,
+        members: state.members.clone(),
+        entries,
+        // All servers act on what the meta group commits.
+        announces_commits: state.id.place == 0,
+    })
+}
+
+fn is_sound(entry: &RaftEntry) -> bool {
+    match entry.data.first() {
+        None => true,
+        Some(&RECORDS) => RaftEntry::is_sound(&entry.data),
+        Some(_) => Members::of_entry(entry).is_some(),
+    }
+}
+
+impl Wants {
+    fn wake_at(&mut self, due: Tick) {
+        self.deadline = Some(self.deadline.map_or(due, |deadline| deadline.min(due)));
+    }
+}
+
+impl Held {
+    fn push(&mut self, to: ServerId, message: Message) {
+        let is_alike =
+            |(other, held): &(_, Message)| *other == to && discriminant(&held.body) == discriminant(&message.body);
+        if let Some(at) = self.0.iter().position(is_alike) {
+            let earlier = &self.0[at].1;
+            if let (Body::Appended { index: before }, Body::Appended { index }) = (&earlier.body, &message.body)
+                && (earlier.term, before) >= (message.term, index)
+            {
+                return;
+            }
+            self.0.remove(at);
+        }
+        self.0.push((to, message));
+    }
+
+    fn append(&mut self, later: &mut Self) {
+        later.0.drain(..).for_each(|(to, message)| self.push(to, message));
+    }
+}

@@ -1,0 +1,193 @@
+//! The leader's side of a transfer, for a follower that lacks entries that are no longer in memory.
+//!
+//! ```text
+//!   leader                 follower
+//!     Offer          -->
+//!                    <--   Accept: what it has, and what it knows to be committed
+//!     Begin, Chunk … -->
+//!                    <--   Taken …
+//!                    <--   Appended, once the whole is flushed
+//! ```
+//!
+//! A log sends two transfers at a time, each at most a window ahead of what the follower's store has taken. The entries
+//! behind a transfer are the last to be dropped from memory. If they are dropped all the same, another transfer follows,
+//! of only the messages that have come since; so a follower catches up whenever it takes messages faster than they come.
+//!
+//! A new leader may need the follower for its first commit, so it does not wait for that. But it first applies what the
+//! follower knows to be committed, so that no transfer ends before an earlier one that was broken off.
+
+use std::collections::VecDeque;
+
+use super::{Context, Group, Wants};
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::storage::replication::message::{Body, Step};
+use crate::storage::replication::timing::{RETRY_NS, TRANSFER_NS};
+use crate::storage::store::{Chunk, EntryId, Outgoing};
+
+/// What a chunk counts beyond its bytes, so that a window of small ones is bounded too.
+pub(super) const CHUNK_WEIGHT: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Sending {
+    number: u64,
+    phase: Phase,
+    /// When it has last advanced.
+    since: Tick,
+    /// Chunks that the follower has taken, and the weights of those that it has not.
+    taken: u64,
+    untaken: VecDeque<usize>,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// For one of the log's places, from this time on.
+    Waiting(Tick),
+    Offered,
+    /// Until the entry `commit` is applied here.
+    Accepted {
+        start: u64,
+        commit: u64,
+    },
+    Running(Box<Outgoing>),
+    /// Until the follower has flushed the state as of this entry.
+    Sent(EntryId),
+}
+
+impl Sending {
+    fn waiting(from: Tick) -> Self {
+        Self { number: 0, phase: Phase::Waiting(from), since: from, taken: 0, untaken: VecDeque::new() }
+    }
+
+    /// The entry that it ends at, once that is decided.
+    pub(super) fn end(&self) -> Option<EntryId> {
+        match &self.phase {
+            Phase::Running(outgoing) => Some(outgoing.at()),
+            Phase::Sent(end) => Some(*end),
+            _ => None,
+        }
+    }
+
+    /// Whether all that it waits for is the end of another transfer. Its group may sleep meanwhile.
+    pub(super) fn awaits_its_turn(&self, now: Tick) -> bool {
+        matches!(self.phase, Phase::Waiting(from) if from <= now)
+    }
+
+    /// Whether it takes one of the log's places.
+    fn is_under_way(&self) -> bool {
+        match self.phase {
+            Phase::Waiting(_) => false,
+            Phase::Sent(_) => !self.untaken.is_empty(),
+            _ => true,
+        }
+    }
+}
+
+impl Group {
+    pub(in crate::storage::replication) fn transfers_under_way(&self) -> usize {
+        let followers = self.leading.iter().flat_map(|leading| &leading.followers);
+        followers.filter(|follower| follower.transfer.as_ref().is_some_and(|sending| sending.is_under_way())).count()
+    }
+
+    pub(super) fn need_transfer(&mut self, now: Tick, id: ServerId) {
+        let follower = self.leading.as_mut().and_then(|leading| leading.follower_mut(id));
+        if let Some(follower) = follower.filter(|follower| follower.transfer.is_none()) {
+            follower.transfer = Some(Box::new(Sending::waiting(now)));
+            self.node.suspend(id);
+        }
+    }
+
+    pub(super) fn take_transfer_response(&mut self, cx: &mut Context<'_>, from: ServerId, number: u64, step: Step) {
+        let follower = self.leading.as_mut().and_then(|leading| leading.follower_mut(from));
+        let sending = follower.and_then(|follower| follower.transfer.as_deref_mut());
+        let Some(sending) = sending.filter(|sending| sending.number == number) else { return };
+        match (step, &sending.phase) {
+            (Step::Accept { start, commit }, Phase::Offered) => {
+                // An entry that is not here is applied already, or of a history in memory that all have lost.
+                let commit = if self.node.commit_to(commit) { commit.index } else { 0 };
+                (sending.phase, sending.since) = (Phase::Accepted { start, commit }, cx.now);
+            }
+            (Step::Taken { count }, _) => {
+                while sending.taken < count && sending.untaken.pop_front().is_some() {
+                    (sending.taken, sending.since) = (sending.taken + 1, cx.now);
+                }
+            }
+            (Step::Abort, _) => *sending = Sending::waiting(cx.now + RETRY_NS),
+            _ => {}
+        }
+    }
+
+    pub(super) fn go_on_sending(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
+        for at in 0..self.leading.as_ref().map_or(0, |leading| leading.followers.len()) {
+            let Some(follower) = self.leading.as_ref().map(|leading| &leading.followers[at]) else { return };
+            let (id, is_present) = (follower.id, self.is_present(cx.now, &cx.common.links, follower));
+            if is_present && self.node.is_behind_base(id) {
+                self.need_transfer(cx.now, id);
+            }
+            let Some(mut sending) = self.leading.as_mut().and_then(|leading| leading.followers[at].transfer.take())
+            else {
+                continue;
+            };
+            if sending.end().is_some_and(|end| self.node.matched(id) >= end.index) && sending.untaken.is_empty() {
+                self.node.replicate(id);
+                wants.again |= self.node.is_behind_base(id);
+            } else if is_present && self.send_transfer(cx, wants, id, &mut sending) {
+                self.leading
+                    .iter_mut()
+                    .zip([sending])
+                    .for_each(|(to, sending)| to.followers[at].transfer = Some(sending));
+            } else {
+                self.node.probe(id);
+            }
+        }
+    }
+
+    /// Returns `false` if the follower has to be looked at anew.
+    fn send_transfer(&mut self, cx: &mut Context<'_>, wants: &mut Wants, to: ServerId, sending: &mut Sending) -> bool {
+        if cx.common.links.is_busy(to) {
+            sending.since = cx.now;
+        }
+        match sending.phase {
+            Phase::Waiting(from) if cx.now < from => {}
+            Phase::Waiting(_) if cx.common.free_transfers == 0 => wants.transfer = true,
+            Phase::Waiting(_) => {
+                cx.common.free_transfers -= 1;
+                (sending.number, sending.phase, sending.since) = (cx.common.random.u64(1..), Phase::Offered, cx.now);
+                self.send(cx, to, Body::Transfer(sending.number, Step::Offer));
+            }
+            _ if cx.now - sending.since >= TRANSFER_NS => return false,
+            Phase::Accepted { start, commit } if self.node.entries().applied() >= commit => {
+                let outgoing = cx.store.begin_transfer(self.of, start);
+                let members = Box::new(self.node.committed_members().clone());
+                self.send(cx, to, Body::Transfer(sending.number, Step::Begin { at: outgoing.at(), members }));
+                sending.phase = Phase::Running(Box::new(outgoing));
+            }
+            _ => {}
+        }
+        while let Phase::Running(outgoing) = &mut sending.phase
+            && sending.untaken.iter().sum::<usize>() < cx.common.limits.window_bytes
+        {
+            match cx.store.next_chunk(outgoing) {
+                Chunk::Bytes(data) => {
+                    let number = sending.taken + sending.untaken.len() as u64;
+                    sending.untaken.push_back(data.len() + CHUNK_WEIGHT);
+                    sending.since = cx.now;
+                    self.send(cx, to, Body::Transfer(sending.number, Step::Chunk { number, data }));
+                }
+                Chunk::Later => {
+                    wants.polls = true;
+                    break;
+                }
+                Chunk::End => sending.phase = Phase::Sent(outgoing.at()),
+                Chunk::Failed => {
+                    *sending = Sending::waiting(cx.now + RETRY_NS);
+                    // Another replica may do better. Only once, or damaged replicas would pass the lead around.
+                    if !self.is_damaged {
+                        self.is_damaged = self.step_down(cx.now, &cx.common.links, None).is_ok();
+                    }
+                }
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,463 @@
+//! The groups of one log, and which of them a turn visits.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use super::frame::{self, Item, Sender};
+use super::group::{Common, Context, Group};
+use super::links::{Links, PIECE_BYTES_MAX};
+use super::message::Message;
+use super::state::State;
+use super::timing::STALL_NS;
+use super::{Birth, Event, GroupId, Status, StepDownError, Transport};
+use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
+use crate::storage::log::{Incarnation, LogId};
+use crate::storage::store::{Next, Proposal, Store};
+use crate::storage::stream;
+
+/// Most transfers that a log sends at a time.
+const TRANSFERS_MAX: usize = 2;
+/// Most groups that timers and changes of links wake in one turn.
+const WAKES_MAX: usize = 256;
+
+/// The sizes that a simulation makes small. All servers have the same.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// Most bytes of applied entries that a log keeps for followers.
+    pub(crate) cache_bytes: usize,
+    /// A transfer is at most so many bytes, and one chunk, ahead of the follower's store.
+    pub(crate) window_bytes: usize,
+    /// Longer messages are cut into pieces. At most the default.
+    pub(crate) piece_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { cache_bytes: 64 << 20, window_bytes: 4 << 20, piece_bytes: PIECE_BYTES_MAX }
+    }
+}
+
+/// The Raft groups of the replicas in one store.
+///
+/// A turn of the shard calls [`Groups::begin_turn`], lets the users of the store work, calls [`Groups::end_turn`], and
+/// then [`Store::turn`]. After each call that takes the store, the [events](Groups::take_event) must reach those users before
+/// they touch the store again.
+#[derive(Debug)]
+pub(crate) struct Groups {
+    /// Known from [`Groups::start`] on.
+    me: Option<ServerId>,
+    common: Common,
+    slots: BTreeMap<Incarnation, Box<Slot>>,
+    /// Replicas that take no part: all before the start, then those of a server with another name.
+    dormant: BTreeMap<Incarnation, State>,
+    by_id: BTreeMap<GroupId, Incarnation>,
+    /// To be visited in this turn.
+    dirty: Vec<Incarnation>,
+    /// To be visited in the next turn.
+    polled: BTreeSet<Incarnation>,
+    timers: BTreeSet<(Tick, Incarnation)>,
+    /// Those that want to begin a transfer, in order.
+    awaiting_transfer: VecDeque<Incarnation>,
+    /// Sums over the slots.
+    cached_bytes: usize,
+    transfers: usize,
+    is_leaving: bool,
+    /// Of the last turn.
+    now: Tick,
+    again: bool,
+    proposals: Vec<Proposal>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    group: Group,
+    is_dirty: bool,
+    awaits_transfer: bool,
+    armed: Option<Tick>,
+    /// Its shares of the sums, as of its last visit.
+    cached_bytes: usize,
+    transfers: usize,
+}
+
+impl Groups {
+    /// Finds the replicas of a store. `random` decides all chance, the boot id included.
+    pub(crate) fn open(log: LogId, store: &Store, limits: Limits, mut random: fastrand::Rng) -> Self {
+        let mut dormant = BTreeMap::new();
+        for (of, replica) in store.streams().filter_map(|of| Some((of, store.replica(of)?))) {
+            match State::decode(replica.state()) {
+                Some(state) => _ = dormant.insert(of, state),
+                None => tracing::error!("JetStream: log {}: the Raft state of stream {} is unknown", log.0, of.get()),
+            }
+        }
+        let common = Common {
+            links: Links::new(log, random.u64(..), limits.piece_bytes),
+            limits,
+            random,
+            events: VecDeque::new(),
+            flushes: VecDeque::new(),
+            turn: 0,
+            is_stalled: false,
+            free_transfers: 0,
+            has_advanced: false,
+        };
+        Self {
+            me: None,
+            common,
+            slots: BTreeMap::new(),
+            by_id: dormant.iter().map(|(of, state)| (state.id, *of)).collect(),
+            dormant,
+            dirty: Vec::new(),
+            polled: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            awaiting_transfer: VecDeque::new(),
+            cached_bytes: 0,
+            transfers: 0,
+            is_leaving: false,
+            now: Tick::MIN,
+            again: false,
+            proposals: Vec::new(),
+        }
+    }
+
+    /// Lets the replicas take part, as those of this server. Only the first call counts.
+    pub(crate) fn start(&mut self, now: &Clock, store: &mut Store, me: ServerId) {
+        if self.me.is_some() {
+            return;
+        }
+        self.me = Some(me);
+        for (of, state) in std::mem::take(&mut self.dormant) {
+            // The votes and entries of one server say nothing of another's.
+            if state.me != me {
+                self.dormant.insert(of, state);
+            } else if let Some(group) = Group::open(&mut context(now, store, &mut self.common), of, state) {
+                self.insert(of, group);
+                self.arm(of, now.tick());
+            }
+        }
+        if let Some(State { me: other, .. }) = self.dormant.values().next() {
+            let count = self.dormant.len();
+            tracing::error!(
+                "JetStream: {count} replicas are not served: they are of peer {other}, another server_name"
+            );
+        }
+    }
+
+    /// This server, from the start on.
+    pub(crate) fn me(&self) -> Option<ServerId> {
+        self.me
+    }
+
+    /// Creates this server's replica of a group, as an empty stream. All founders name the same `members`, of which the
+    /// first campaigns at once. For [`Birth::Joining`] they are any servers that may know the members.
+    ///
+    /// # Panics
+    /// Before the start, or if the group has a replica here.
+    #[expect(clippy::too_many_arguments, reason = "a group and its stream")]
+    pub(crate) fn create(
+        &mut self,
+        now: &Clock,
+        store: &mut Store,
+        id: GroupId,
+        members: &[ServerId],
+        birth: Birth,
+        config: stream::Config,
+        meta: &[u8],
+    ) -> Incarnation {
+        let me = self.me.expect("groups are created after the start");
+        assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
+        let state = Group::first_state(id, me, members, birth);
+        let (of, pending) = store.create_replica(now, config, meta, &state.encode());
+        let group = Group::create(&mut context(now, store, &mut self.common), (of, pending), state, members);
+        self.by_id.insert(id, of);
+        self.insert(of, group);
+        self.touch(of);
+        of
+    }
+
+    /// Forgets a group, without an event. The caller deletes its stream.
+    pub(crate) fn remove(&mut self, of: Incarnation) {
+        if let Some(id) = self.group_of(of) {
+            self.by_id.remove(&id);
+        }
+        self.dormant.remove(&of);
+        self.common.events.retain(|event| event.of() != of);
+        let Some(slot) = self.slots.remove(&of) else { return };
+        self.cached_bytes -= slot.cached_bytes;
+        self.transfers -= slot.transfers;
+        if let Some(due) = slot.armed {
+            self.timers.remove(&(due, of));
+        }
+    }
+
+    /// The replica of a group.
+    pub(crate) fn find(&self, id: GroupId) -> Option<Incarnation> {
+        self.by_id.get(&id).copied()
+    }
+
+    /// The group of a replica.
+    pub(crate) fn group_of(&self, of: Incarnation) -> Option<GroupId> {
+        self.group(of).map(Group::id).or_else(|| self.dormant.get(&of).map(|state| state.id))
+    }
+
+    /// Whether a replica is between [`Event::Leads`] and [`Event::Follows`].
+    pub(crate) fn leads(&self, of: Incarnation) -> bool {
+        self.group(of).is_some_and(Group::serves)
+    }
+
+    /// The leader that a replica knows of.
+    pub(crate) fn leader(&self, of: Incarnation) -> Option<ServerId> {
+        self.group(of)?.leader()
+    }
+
+    /// `None` also for a replica that takes no part, since it is of a server with another name.
+    pub(crate) fn status(&self, now: &Clock, _: &Store, of: Incarnation) -> Option<Status> {
+        Some(self.group(of)?.status(now.tick(), &self.common.links))
+    }
+
+    /// Hands the lead to `preferred`, or to another voter if that cannot have it. [`Event::Yields`] and
+    /// [`Event::Follows`] come in later turns.
+    pub(crate) fn step_down(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        preferred: Option<ServerId>,
+    ) -> Result<(), StepDownError> {
+        let slot = self.slots.get_mut(&of).ok_or(StepDownError::NotLeader)?;
+        slot.group.step_down(now.tick(), &self.common.links, preferred)?;
+        self.touch(of);
+        Ok(())
+    }
+
+    /// Makes a server a learner, and a voter once it has caught up. Only a leader does so, and it forgets the wish with
+    /// its lead unless the learner was added by then.
+    pub(crate) fn add_member(&mut self, of: Incarnation, server: ServerId) {
+        if let Some(slot) = self.slots.get_mut(&of) {
+            slot.group.add_member(server);
+            self.touch(of);
+        }
+    }
+
+    /// From now on this log leads only what no other can.
+    pub(crate) fn hand_over_all(&mut self) {
+        self.is_leaving = true;
+    }
+
+    /// Whether [`Groups::hand_over_all`] has left something to do.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.is_leaving && self.slots.values().any(|slot| slot.group.can_hand_over(self.now, &self.common.links))
+    }
+
+    /// The oldest event that was not taken yet.
+    pub(crate) fn take_event(&mut self) -> Option<Event> {
+        self.common.events.pop_front()
+    }
+
+    /// Bytes of applied entries that are kept for followers.
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.cached_bytes
+    }
+
+    /// Frames can now, or can no longer, be sent to a server.
+    pub(crate) fn link_changed(&mut self, now: &Clock, store: &mut Store, server: ServerId, is_up: bool) {
+        self.common.links.set_up(server, is_up);
+        self.spread_changes(now, store);
+    }
+
+    /// Takes a frame, or [the part of one](super::split) that is for this log. What is malformed is ignored, and so are
+    /// messages for groups that are not here: a replica speaks first when it appears.
+    pub(crate) fn receive(&mut self, now: &Clock, store: &mut Store, from: ServerId, frame: &[u8]) {
+        let Some((sender, items)) = frame::parse(frame) else { return };
+        self.common.links.hear(now.tick(), from, sender);
+        self.spread_changes(now, store);
+        for (item, _) in items {
+            let (place, decoded) = match item {
+                Item::Pulse(_) => continue,
+                Item::Message { place, bytes } => (place, Message::decode(bytes, Bytes::copy_from_slice)),
+                Item::Piece { place, total, offset, bytes } => {
+                    let whole = self.common.links.assemble((from, sender.log), (total, offset), bytes);
+                    (place, whole.and_then(|whole| Message::decode(&whole, |data| whole.slice_ref(data))))
+                }
+            };
+            if let Some((number, message)) = decoded {
+                self.deliver(now, store, GroupId { place, number }, (from, sender), message);
+            }
+        }
+    }
+
+    /// Acts on the frames, flushes and timers since the last turn: commits, and changes of leaders.
+    pub(crate) fn begin_turn(&mut self, now: &Clock, store: &mut Store) {
+        self.now = now.tick();
+        self.common.links.watch(now.tick(), !self.slots.is_empty());
+        if self.slots.is_empty() {
+            return;
+        }
+        self.spread_changes(now, store);
+        while let Some((_, _, of)) = self.common.flushes.front().copied().filter(|(due, ..)| store.is_flushed(*due)) {
+            self.common.flushes.pop_front();
+            self.touch(of);
+        }
+        self.review_fitness(now.tick(), store);
+        std::mem::take(&mut self.polled).into_iter().for_each(|of| self.touch(of));
+        for _ in 0..WAKES_MAX {
+            let Some((due, of)) = self.timers.first().copied().filter(|(due, _)| *due <= now.tick()) else { break };
+            self.timers.remove(&(due, of));
+            self.slots.entry(of).and_modify(|slot| slot.armed = None);
+            self.touch(of);
+        }
+        self.visit_dirty(now, store);
+        self.common.has_advanced = false;
+    }
+
+    /// Proposes what the users have decided, and sends what the turn has made.
+    pub(crate) fn end_turn(&mut self, now: &Clock, store: &mut Store, transport: &mut impl Transport) -> Next {
+        if self.slots.is_empty() {
+            self.common.flushes.clear();
+            return Next { again: self.common.links.flush(transport), deadline: None };
+        }
+        let mut proposals = std::mem::take(&mut self.proposals);
+        store.take_proposals(now, &mut proposals);
+        for proposal in proposals.drain(..) {
+            let (Proposal::Entry(of, _) | Proposal::Read(of)) = proposal;
+            let Some(slot) = self.slots.get_mut(&of) else { continue };
+            match proposal {
+                Proposal::Entry(_, data) => slot.group.propose(self.common.turn, data),
+                Proposal::Read(_) => slot.group.ask_read(self.common.turn),
+            }
+            self.touch(of);
+        }
+        self.proposals = proposals;
+        self.visit_dirty(now, store);
+        self.shrink_cache();
+        self.common.turn += 1;
+        let common = &mut self.common;
+        let again = common.links.flush(transport) | std::mem::take(&mut self.again);
+        let stall = common.flushes.front().filter(|_| !common.is_stalled).map(|(_, since, _)| *since + STALL_NS);
+        let deadlines = [self.timers.first().map(|(due, _)| *due), common.links.deadline(), stall];
+        Next {
+            again: again || common.has_advanced || !common.events.is_empty(),
+            deadline: deadlines.into_iter().flatten().min(),
+        }
+    }
+
+    /// Nothing has happened for a while: gives back the memory of buffers.
+    pub(crate) fn rest(&mut self) {
+        self.common.links.rest();
+        self.common.flushes.shrink_to_fit();
+        self.dirty.shrink_to_fit();
+        self.proposals.shrink_to_fit();
+    }
+
+    fn group(&self, of: Incarnation) -> Option<&Group> {
+        self.slots.get(&of).map(|slot| &slot.group)
+    }
+
+    fn insert(&mut self, of: Incarnation, group: Group) {
+        let slot = Slot { group, is_dirty: false, awaits_transfer: false, armed: None, cached_bytes: 0, transfers: 0 };
+        self.slots.insert(of, Box::new(slot));
+    }
+
+    fn deliver(&mut self, now: &Clock, store: &mut Store, id: GroupId, from: (ServerId, Sender), message: Message) {
+        let Some(of) = self.find(id) else { return };
+        if let Some(slot) = self.slots.get_mut(&of) {
+            slot.group.receive(&mut context(now, store, &mut self.common), from.0, from.1, message);
+            self.touch(of);
+        }
+    }
+
+    /// Tells the groups what has happened to the links. Their visits go by the timers, so they spread over turns.
+    fn spread_changes(&mut self, now: &Clock, store: &mut Store) {
+        for change in self.common.links.take_changes() {
+            let cx = &mut context(now, store, &mut self.common);
+            let slots = self.slots.iter_mut();
+            let concerned = slots.filter_map(|(of, slot)| slot.group.link_changed(cx, change).then_some(*of));
+            concerned.collect::<Vec<_>>().into_iter().for_each(|of| self.arm(of, now.tick()));
+        }
+    }
+
+    /// A log is not fit to lead while it is faulted, full or stalled, and when its server is about to leave.
+    fn review_fitness(&mut self, now: Tick, store: &Store) {
+        let is_slow = self.common.flushes.front().is_some_and(|(_, since, _)| now - *since >= STALL_NS);
+        self.common.is_stalled = is_slow || store.log().fault().is_some();
+        let is_fit = !(self.common.is_stalled || self.is_leaving || store.log().is_full());
+        if is_fit == self.common.links.is_fit() {
+            return;
+        }
+        self.common.links.set_fit(is_fit);
+        let leaders = self.slots.iter().filter(|(_, slot)| !is_fit && slot.group.leader() == self.me);
+        leaders.map(|(of, _)| *of).collect::<Vec<_>>().into_iter().for_each(|of| self.arm(of, now));
+    }
+
+    fn touch(&mut self, of: Incarnation) {
+        if self.slots.get_mut(&of).is_some_and(|slot| !std::mem::replace(&mut slot.is_dirty, true)) {
+            self.dirty.push(of);
+        }
+    }
+
+    /// Makes sure of a visit by `due`. A timer is never moved back: a visit that comes too early sets it anew, which is
+    /// cheaper than moving it with each message.
+    fn arm(&mut self, of: Incarnation, due: Tick) {
+        let slot = self.slots.get_mut(&of).filter(|slot| slot.armed.is_none_or(|armed| due < armed));
+        let Some(slot) = slot else { return };
+        if let Some(before) = slot.armed.replace(due) {
+            self.timers.remove(&(before, of));
+        }
+        self.timers.insert((due, of));
+    }
+
+    fn visit_dirty(&mut self, now: &Clock, store: &mut Store) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.drain(..).for_each(|of| self.visit(now, store, of, 0));
+        self.dirty = dirty;
+        while self.transfers < TRANSFERS_MAX
+            && let Some(of) = self.awaiting_transfer.pop_front()
+        {
+            self.slots.entry(of).and_modify(|slot| slot.awaits_transfer = false);
+            self.visit(now, store, of, TRANSFERS_MAX - self.transfers);
+        }
+    }
+
+    /// The group may begin so many transfers.
+    fn visit(&mut self, now: &Clock, store: &mut Store, of: Incarnation, transfers: usize) {
+        let Some(slot) = self.slots.get_mut(&of) else { return };
+        (slot.is_dirty, self.common.free_transfers) = (false, transfers);
+        let wants = slot.group.visit(&mut context(now, store, &mut self.common));
+        let (cached_bytes, transfers) = (slot.group.cached_bytes(), slot.group.transfers_under_way());
+        self.cached_bytes = self.cached_bytes - std::mem::replace(&mut slot.cached_bytes, cached_bytes) + cached_bytes;
+        self.transfers = self.transfers - std::mem::replace(&mut slot.transfers, transfers) + transfers;
+        if wants.transfer && !std::mem::replace(&mut slot.awaits_transfer, true) {
+            self.awaiting_transfer.push_back(of);
+        }
+        if wants.again || wants.polls {
+            self.polled.insert(of);
+            self.again |= wants.again;
+        }
+        match wants.deadline {
+            Some(due) => self.arm(of, due),
+            None => slot.armed.take().into_iter().for_each(|due| _ = self.timers.remove(&(due, of))),
+        }
+    }
+
+    /// Drops a quarter of the cached entries when they are too many: from the groups that have most, and last from those
+    /// that send a transfer.
+    fn shrink_cache(&mut self) {
+        let limit = self.common.limits.cache_bytes;
+        if self.cached_bytes <= limit {
+            return;
+        }
+        let mut slots = self.slots.values_mut().filter(|slot| slot.cached_bytes > 0).collect::<Vec<_>>();
+        slots.sort_by_key(|slot| (slot.transfers > 0, Reverse(slot.cached_bytes)));
+        for slot in slots {
+            let excess = self.cached_bytes.saturating_sub(limit - limit / 4);
+            slot.group.shrink_cache_to(slot.cached_bytes.saturating_sub(excess));
+            let left = slot.group.cached_bytes();
+            self.cached_bytes = self.cached_bytes - std::mem::replace(&mut slot.cached_bytes, left) + left;
+        }
+    }
+}
+
+fn context<'a>(clock: &'a Clock, store: &'a mut Store, common: &'a mut Common) -> Context<'a> {
+    Context { clock, now: clock.tick(), store, common }
+}

@@ -1,0 +1,302 @@
+//! What the replicas of a group say to each other, and its encoding.
+//!
+//! ```text
+//! number of the group | term | kind | the fields of the kind, in their order | data
+//! ```
+//!
+//! Fields are written as in [`super::state`]. An append lists the term and the length of each entry, and their data
+//! follows at the end, so that the sender need not copy it before it goes into a frame. Decoding refuses whatever no
+//! correct replica sends and can be told without knowing the receiver's log.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::state::{Members, put_entry_id, put_server, take_counter, take_entry_id, take_flag, take_server, take_term};
+use crate::base::server_id::ServerId;
+use crate::storage::log::format::varint::{self, Reader};
+use crate::storage::store::{EntryId, RaftEntry};
+
+/// Most entries in an append.
+pub(super) const APPEND_ENTRIES_MAX: usize = 4096;
+
+/// A message from one replica to another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Message {
+    /// The sender's; in a pre-vote and its grant, the one that the candidate would begin.
+    pub(super) term: u64,
+    pub(super) body: Body,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Body {
+    /// Entries that follow `previous`. No member needs those up to `shared` any more.
+    Append {
+        previous: EntryId,
+        commit: u64,
+        shared: u64,
+        entries: Vec<RaftEntry>,
+    },
+    /// The log is the leader's, and flushed, up to this index.
+    Appended {
+        index: u64,
+    },
+    /// The entry at `index` is not there, or another. The logs may agree at `hint`.
+    Rejected {
+        index: u64,
+        hint: EntryId,
+    },
+    /// `read` and `sleep` number a read and a wish to sleep, or are 0.
+    Heartbeat {
+        commit: EntryId,
+        shared: u64,
+        read: u64,
+        sleep: u64,
+    },
+    /// Repeats the numbers of a heartbeat.
+    HeartbeatResponse {
+        read: u64,
+        sleep: u64,
+        needs_transfer: bool,
+    },
+    RequestVote {
+        campaign: Campaign,
+        last: EntryId,
+    },
+    Vote {
+        is_pre_vote: bool,
+        is_granted: bool,
+    },
+    /// The sender leads no longer. The successor campaigns at once.
+    Resign {
+        successor: Option<ServerId>,
+    },
+    /// The sender takes part, and waits to hear from a leader or a candidate.
+    Hello,
+    /// The sender has started, and asks what it may have forgotten.
+    Inquiry,
+    /// Answers the inquiry of a `boot`. `matched` is what the sender, as leader, knew of the asker's log.
+    Report {
+        boot: u64,
+        last: EntryId,
+        matched: u64,
+        members: Box<Members>,
+    },
+    /// A step of the transfer with this number.
+    Transfer(u64, Step),
+}
+
+/// The kind of an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Campaign {
+    PreVote,
+    Election,
+    /// The leader has asked for it.
+    Handover,
+}
+
+/// The messages of a transfer, in their order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Offer,
+    /// The follower has what comes before `start`, and knows that `commit` is committed.
+    Accept {
+        start: u64,
+        commit: EntryId,
+    },
+    /// The chunks make the state as of `at`.
+    Begin {
+        at: EntryId,
+        members: Box<Members>,
+    },
+    /// Counted from 0.
+    Chunk {
+        number: u64,
+        data: Bytes,
+    },
+    /// The follower's store has taken so many chunks.
+    Taken {
+        count: u64,
+    },
+    /// The follower does not go on.
+    Abort,
+}
+
+/// The data that follows the fields of a message.
+pub(super) type Data = SmallVec<[Bytes; 2]>;
+
+impl Message {
+    /// Whether it keeps its order with entries and chunks; other messages overtake those.
+    pub(super) fn is_bulk(&self) -> bool {
+        matches!(
+            self.body,
+            Body::Append { .. } | Body::Transfer(_, Step::Offer | Step::Begin { .. } | Step::Chunk { .. })
+        )
+    }
+
+    /// Whether it says something about what its sender has stored, so that it must wait for the flush.
+    pub(super) fn is_promise(&self) -> bool {
+        match self.body {
+            Body::Appended { .. } | Body::Rejected { .. } => true,
+            Body::RequestVote { campaign, .. } => campaign != Campaign::PreVote,
+            Body::Vote { is_pre_vote, .. } => !is_pre_vote,
+            _ => false,
+        }
+    }
+
+    /// Appends all but the data to `out`.
+    pub(super) fn encode(self, group: u64, out: &mut Vec<u8>) -> Data {
+        let numbers = |out: &mut Vec<u8>, numbers: &[u64]| numbers.iter().for_each(|number| varint::put(out, *number));
+        numbers(out, &[group, self.term]);
+        match self.body {
+            Body::Append { previous, commit, shared, entries } => {
+                numbers(out, &[APPEND, previous.term, previous.index, commit, shared, entries.len() as u64]);
+                entries.iter().for_each(|entry| numbers(out, &[entry.id.term, entry.data.len() as u64]));
+                return entries.into_iter().map(|entry| entry.data).collect();
+            }
+            Body::Appended { index } => numbers(out, &[APPENDED, index]),
+            Body::Rejected { index, hint } => numbers(out, &[REJECTED, index, hint.term, hint.index]),
+            Body::Heartbeat { commit, shared, read, sleep } => {
+                numbers(out, &[HEARTBEAT, commit.term, commit.index, shared, read, sleep]);
+            }
+            Body::HeartbeatResponse { read, sleep, needs_transfer } => {
+                numbers(out, &[HEARTBEAT_RESPONSE, read, sleep, needs_transfer.into()]);
+            }
+            Body::RequestVote { campaign, last } => {
+                numbers(out, &[REQUEST_VOTE, campaign as u64, last.term, last.index])
+            }
+            Body::Vote { is_pre_vote, is_granted } => numbers(out, &[VOTE, is_pre_vote.into(), is_granted.into()]),
+            Body::Resign { successor } => {
+                numbers(out, &[RESIGN]);
+                put_server(out, successor);
+            }
+            Body::Hello => numbers(out, &[HELLO]),
+            Body::Inquiry => numbers(out, &[INQUIRY]),
+            Body::Report { boot, last, matched, members } => {
+                numbers(out, &[REPORT, boot, last.term, last.index, matched]);
+                members.put(out);
+            }
+            Body::Transfer(transfer, Step::Offer) => numbers(out, &[OFFER, transfer]),
+            Body::Transfer(transfer, Step::Accept { start, commit }) => {
+                numbers(out, &[ACCEPT, transfer, start]);
+                put_entry_id(out, commit);
+            }
+            Body::Transfer(transfer, Step::Begin { at, members }) => {
+                numbers(out, &[BEGIN, transfer, at.term, at.index]);
+                members.put(out);
+            }
+            Body::Transfer(transfer, Step::Chunk { number, data }) => {
+                numbers(out, &[CHUNK, transfer, number]);
+                return Data::from_iter([data]);
+            }
+            Body::Transfer(transfer, Step::Taken { count }) => numbers(out, &[TAKEN, transfer, count]),
+            Body::Transfer(transfer, Step::Abort) => numbers(out, &[ABORT, transfer]),
+        }
+        Data::new()
+    }
+
+    /// The number of the group, and the message. `keep` gives the data, a part of `bytes`, an owner.
+    pub(super) fn decode(bytes: &[u8], keep: impl FnOnce(&[u8]) -> Bytes) -> Option<(u64, Self)> {
+        let reader = &mut Reader::new(bytes);
+        let (group, term) = (reader.number().ok()?, take_term(reader)?);
+        let entry_id = |reader: &mut Reader<'_>| take_entry_id(reader).filter(|id| id.term <= term);
+        let number = |reader: &mut Reader<'_>| reader.number().ok();
+        let body = match number(reader)? {
+            APPEND => {
+                let (previous, commit, shared) = (entry_id(reader)?, take_counter(reader)?, take_counter(reader)?);
+                let entries = take_entries(reader, previous, term, keep)?;
+                Body::Append { previous, commit, shared, entries }
+            }
+            APPENDED => Body::Appended { index: take_counter(reader)? },
+            REJECTED => Body::Rejected { index: take_counter(reader)?, hint: take_hint(reader)? },
+            HEARTBEAT => Body::Heartbeat {
+                commit: entry_id(reader)?,
+                shared: take_counter(reader)?,
+                read: number(reader)?,
+                sleep: number(reader)?,
+            },
+            HEARTBEAT_RESPONSE => Body::HeartbeatResponse {
+                read: number(reader)?,
+                sleep: number(reader)?,
+                needs_transfer: take_flag(reader)?,
+            },
+            REQUEST_VOTE => {
+                let kinds = [Campaign::PreVote, Campaign::Election, Campaign::Handover];
+                Body::RequestVote { campaign: *kinds.get(reader.small().ok()? as usize)?, last: entry_id(reader)? }
+            }
+            VOTE => Body::Vote { is_pre_vote: take_flag(reader)?, is_granted: take_flag(reader)? },
+            RESIGN => Body::Resign { successor: take_server(reader)? },
+            HELLO => Body::Hello,
+            INQUIRY => Body::Inquiry,
+            REPORT => Body::Report {
+                boot: number(reader)?,
+                last: entry_id(reader)?,
+                matched: take_counter(reader)?,
+                members: Box::new(Members::take(reader)?),
+            },
+            kind => {
+                let transfer = number(reader)?;
+                let step = match kind {
+                    OFFER => Step::Offer,
+                    ACCEPT => Step::Accept { start: number(reader)?, commit: take_entry_id(reader)? },
+                    BEGIN => Step::Begin { at: entry_id(reader)?, members: Box::new(Members::take(reader)?) },
+                    CHUNK => Step::Chunk { number: take_counter(reader)?, data: keep(take_rest(reader)?) },
+                    TAKEN => Step::Taken { count: take_counter(reader)? },
+                    ABORT => Step::Abort,
+                    _ => return None,
+                };
+                Body::Transfer(transfer, step)
+            }
+        };
+        reader.end().ok().map(|()| (group, Self { term, body }))
+    }
+}
+
+fn take_rest<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    reader.slice(reader.rest().len() as u64).ok()
+}
+
+/// Its term is 0 where the sender no longer knows it.
+fn take_hint(reader: &mut Reader<'_>) -> Option<EntryId> {
+    Some(EntryId { term: take_counter(reader)?, index: take_counter(reader)? })
+}
+
+/// Their terms never fall, and do not exceed the leader's.
+fn take_entries(
+    reader: &mut Reader<'_>,
+    previous: EntryId,
+    leader_term: u64,
+    keep: impl FnOnce(&[u8]) -> Bytes,
+) -> Option<Vec<RaftEntry>> {
+    let count = reader.count().ok().filter(|count| *count <= APPEND_ENTRIES_MAX)?;
+    let mut heads = reader.clone();
+    for _ in 0..2 * count {
+        reader.number().ok()?;
+    }
+    let mut data = keep(take_rest(reader)?);
+    let (mut entries, mut id) = (Vec::with_capacity(count), previous);
+    for _ in 0..count {
+        let term = take_term(&mut heads).filter(|term| (id.term..=leader_term).contains(term))?;
+        let bytes = usize::try_from(heads.number().ok()?).ok().filter(|bytes| *bytes <= data.len())?;
+        id = EntryId { term, index: id.index + 1 };
+        entries.push(RaftEntry { id, data: data.split_to(bytes) });
+    }
+    data.is_empty().then_some(entries)
+}
+
+const APPEND: u64 = 1;
+const APPENDED: u64 = 2;
+const REJECTED: u64 = 3;
+const HEARTBEAT: u64 = 4;
+const HEARTBEAT_RESPONSE: u64 = 5;
+const REQUEST_VOTE: u64 = 6;
+const VOTE: u64 = 7;
+const RESIGN: u64 = 8;
+const HELLO: u64 = 9;
+const INQUIRY: u64 = 10;
+const REPORT: u64 = 11;
+const OFFER: u64 = 12;
+const ACCEPT: u64 = 13;
+const BEGIN: u64 = 14;
+const CHUNK: u64 = 15;
+const TAKEN: u64 = 16;
+const ABORT: u64 = 17;

@@ -1,0 +1,41 @@
+//! All times of replication. Safety depends on none of them.
+
+use crate::base::clock::Tick;
+
+const MS: i64 = 1_000_000;
+
+/// Between two pulses of a log.
+pub(super) const PULSE_NS: i64 = 250 * MS;
+/// A log that is not heard for so long is lost.
+pub(super) const SILENCE_NS: i64 = 1000 * MS;
+/// A log that was itself held up gives the others so long to be heard.
+pub(super) const EXCUSE_NS: i64 = 500 * MS;
+/// Between two heartbeats of a group that is awake.
+pub(super) const HEARTBEAT_NS: i64 = 100 * MS;
+/// A replica that says nothing for so long, although its log is heard, is taken to be gone.
+pub(super) const ABSENCE_NS: i64 = 3000 * MS;
+/// A leader without a majority resigns after so long. A link that is only replaced is back by then.
+pub(super) const MINORITY_NS: i64 = 750 * MS;
+/// Between the campaigns of the followers of a lost leader; also the first wait for the answers to a pre-vote.
+pub(super) const STAGGER_NS: i64 = 100 * MS;
+/// The least that an election is given before another one is begun.
+pub(super) const ELECTION_NS: i64 = 500 * MS;
+/// A replica whose log is not fit to lead leaves the others so long to do it.
+pub(super) const UNFIT_NS: i64 = 2000 * MS;
+/// Without a leader for so long, the quorum counts as lost.
+pub(super) const QUORUM_LOST_NS: i64 = 5000 * MS;
+/// A log whose flush takes so long is not fit to lead.
+pub(super) const STALL_NS: i64 = 2000 * MS;
+/// The most that each phase of a handover takes.
+pub(super) const HANDOVER_NS: i64 = 1000 * MS;
+/// A replica without a sign of loss waits so long for the others after a start.
+pub(super) const CAUTION_NS: i64 = 3000 * MS;
+/// Before an inquiry, or a transfer that has failed, is tried again.
+pub(super) const RETRY_NS: i64 = 1000 * MS;
+/// A transfer that does not advance for so long is given up.
+pub(super) const TRANSFER_NS: i64 = 10_000 * MS;
+
+/// The first multiple of `period_ns` after `now`. What is due at such times shares turns and frames.
+pub(super) fn next_multiple(now: Tick, period_ns: i64) -> Tick {
+    now + (period_ns - (now - Tick::new(0)).rem_euclid(period_ns))
+}
