@@ -178,7 +178,7 @@ pub trait Outlet {
     }
 
     /// Messages of a stream have gone although nobody has asked for that just now: they were too old, or are needed no
-    /// longer.
+    /// longer. Of a follower, each change is told so.
     fn shrunk(&mut self, stream: Incarnation) {
         let _ = stream;
     }

@@ -120,7 +120,14 @@ impl Store {
 
     /// A stream has had so many bytes before something happened that nobody has asked for.
     pub(super) fn note_size(&mut self, of: Incarnation, before: u64) {
-        if self.bytes_of(of) < before && self.shrunk.last() != Some(&of) {
+        if self.bytes_of(of) < before {
+            self.note_resized(of);
+        }
+    }
+
+    /// The face is to hear that a stream has another size.
+    pub(super) fn note_resized(&mut self, of: Incarnation) {
+        if self.shrunk.last() != Some(&of) {
             self.shrunk.push(of);
         }
     }

@@ -110,6 +110,9 @@ impl Store {
             self.apply_entry(now, of, unapplied);
         }
         let applied = self.replica_mut(of).applied;
+        if applied != before && self.streams[&of].is_follower() {
+            self.note_resized(of);
+        }
         if applied != before && !self.streams[&of].stream.config().is_memory() {
             // Before all that cleaning appends because of these entries, so that recovery meets it in this order.
             self.log.control(now, Some(of), Kind::RaftMark, &records::commit(applied), Urgency::RideAlong);

@@ -315,6 +315,7 @@ impl Store {
         let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
         self.discard(dropped.ok_or(Unfinished::Invalid)?);
         self.has_found = true;
+        self.note_resized(of);
         if is_memory {
             return Ok(Pending::NONE);
         }
