@@ -191,16 +191,14 @@ impl Store {
     pub fn purge(&mut self, now: &Clock, of: Incarnation, purge: &Purge<'_>) -> Result<Option<Purged>, Refused> {
         let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
         let purged = draft.on(stream).purge(purge, &mut recorder);
-        // A request is asked again in each turn, so waking a stream that waits for the disk would keep the core busy.
-        let waits = matches!(purged, Ok(None)) && draft.waits_for_disk();
         if let (Ok(Some(_)), Some(slot)) = (&purged, self.streams.get_mut(&of)) {
             slot.purged_below = slot.draft.first_seq();
         }
         self.await_commit(of, &[]);
-        if !waits {
+        if matches!(purged, Ok(Some(_))) {
             self.wake(Wake::Stream(of));
         }
-        self.expedite(of);
+        self.wake_stream(of);
         match purged {
             Ok(None) if self.is_stalled(of) => Err(FULL),
             purged => purged.map_err(|Full| FULL),

@@ -153,7 +153,10 @@ impl Store {
     /// Somebody waits for a stream: it settles in the next turn, and what it has decided is committed without delay.
     pub(crate) fn wake_stream(&mut self, of: Incarnation) {
         self.expedite(of);
-        self.wake(Wake::Stream(of));
+        // Whoever waits asks again in each turn, so waking a stream that the disk is going to wake would keep the core busy.
+        if !self.slot(of).is_some_and(|slot| slot.draft.waits_for_disk()) {
+            self.wake(Wake::Stream(of));
+        }
     }
 
     /// A consumer that could not deliver may be able to now.
