@@ -23,7 +23,7 @@ const SEGMENT: u64 = 0;
 pub(crate) struct SubjectHash(u64);
 
 /// The blocks behind a directory.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Bloom {
     pub(crate) directory: Part,
     pub(crate) blocks: u32,

@@ -162,7 +162,7 @@ impl Header {
         self.bloom().end().expect("a header is parsed or built")
     }
 
-    fn bloom(&self) -> Bloom {
+    pub(crate) fn bloom(&self) -> Bloom {
         Bloom { directory: self.directory, blocks: self.bloom_blocks }
     }
 

@@ -111,37 +111,44 @@ impl Decider<'_> {
         match purge.filter.filter(|filter| *filter != b">") {
             None => self.purge_upto(upto, purge.keep),
             Some(filter) => {
-                let purpose = Purpose::Purge { keep: purge.keep };
-                let has_begun = self.draft.gathers.iter().any(|gather| gather.is_for(filter, purpose, upto));
-                let victims = match (!has_begun).then(|| self.listed(filter, upto, PURGE_SLICE)).flatten() {
-                    Some(mut victims) => {
-                        victims.retain(|(seq, _)| self.is_live(*seq));
-                        victims.truncate((victims.len() as u64).saturating_sub(purge.keep) as usize);
-                        victims
-                    }
-                    None => {
-                        let Some(place) = self.search_for(filter, purpose, upto) else { return Ok(None) };
-                        let gather = &mut self.draft.gathers[place];
-                        if !recorder.has_room_beside_reserve(ACCOUNTS_ROOM_BYTES) {
-                            (gather.is_at_once, gather.known) = (true, BTreeMap::new());
-                        }
-                        if gather.has_slice() {
-                            self.purge_slice(place, recorder);
-                            return Ok(None);
-                        }
-                        if !self.is_gathered(&self.draft.gathers[place]) {
-                            return Ok(None);
-                        }
-                        let gather = self.draft.gathers.swap_remove(place);
-                        in_slices = gather.removed;
-                        self.victims_of(&gather, purge.keep)
-                    }
-                };
+                let Some((victims, removed)) = self.choose(filter, upto, purge.keep, recorder) else { return Ok(None) };
+                in_slices = removed;
                 self.reserve_for(&victims, recorder)?;
                 self.evict_all(victims);
             }
         }
         Ok(Some(Purged { count: in_slices + before - self.draft.messages, after: self.record_request(recorder) }))
+    }
+
+    /// What is left for a purge with a filter to remove, and how many its slices have removed. `None` until it is the rest.
+    fn choose(
+        &mut self,
+        filter: &[u8],
+        upto: u64,
+        keep: u64,
+        recorder: &mut impl Recorder,
+    ) -> Option<(Vec<Victim>, u64)> {
+        let purpose = Purpose::Purge { keep };
+        let has_begun = self.draft.gathers.iter().any(|gather| gather.is_for(filter, purpose, upto));
+        if !has_begun && let Some(mut victims) = self.listed(filter, upto, PURGE_SLICE) {
+            victims.retain(|(seq, _)| self.is_live(*seq));
+            victims.truncate((victims.len() as u64).saturating_sub(keep) as usize);
+            return Some((victims, 0));
+        }
+        let place = self.search_for(filter, purpose, upto)?;
+        let gather = &mut self.draft.gathers[place];
+        if !recorder.has_room_beside_reserve(ACCOUNTS_ROOM_BYTES) {
+            (gather.is_at_once, gather.known) = (true, BTreeMap::new());
+        }
+        if gather.has_slice() {
+            self.purge_slice(place, recorder);
+            return None;
+        }
+        if !self.is_gathered(&self.draft.gathers[place]) {
+            return None;
+        }
+        let gather = self.draft.gathers.swap_remove(place);
+        Some((self.victims_of(&gather, keep), gather.removed))
     }
 
     /// Removes the oldest slice of what a search has found, once the slice before is committed.
@@ -273,9 +280,9 @@ impl Decider<'_> {
         let bytes = victims.iter().map(|(seq, known)| {
             let subject = known.map(|known| known.subject);
             let (seq_before, subject_before) = std::mem::replace(&mut before, (*seq, subject));
-            match subject {
+            match known {
                 None if *seq == seq_before + 1 => 0,
-                Some(id) if subject != subject_before => CHANGE_BYTES + self.stream.subjects.text(id).len(),
+                Some(known) if subject != subject_before => self.account_bytes(known),
                 _ => CHANGE_BYTES,
             }
         });

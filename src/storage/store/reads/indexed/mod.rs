@@ -25,7 +25,7 @@ use self::slices::SliceRead;
 pub use self::upkeep::Indexing;
 use self::upkeep::{Chore, Upkeep};
 use super::cache::IndexItem;
-use crate::storage::log::index::{Directory, Part, Slice};
+use crate::storage::log::index::{Bloom, Directory, Part, Slice};
 use crate::storage::log::{IndexTask, OpenSegment, Outcome, RequestId, SegmentNo};
 use crate::storage::store::{Store, Wake};
 
@@ -99,7 +99,7 @@ struct Index {
     directory: Part,
     /// See [`Header::covered`](crate::storage::log::index::Header::covered).
     covered: u32,
-    bloom_blocks: u32,
+    bloom: Bloom,
 }
 
 impl Indexes {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{Index, Indexed, PartKind, known};
 use crate::base::clock::Clock;
 use crate::base::subject::has_wildcard;
-use crate::storage::log::index::{Bloom, Directory, Posting, Section, Sizes, SubjectHash};
+use crate::storage::log::index::{Directory, Posting, Section, Sizes, SubjectHash};
 use crate::storage::log::{Detail, Incarnation, Position};
 use crate::storage::store::reads::cache::IndexItem;
 use crate::storage::store::{Store, Wake};
@@ -229,14 +229,13 @@ impl Store {
         let (mut cached, mut missing) = (Vec::new(), Vec::new());
         let are_subjects = filters.len() <= BLOOM_SUBJECTS_MAX && !filters.iter().any(|filter| has_wildcard(filter));
         // A small cache would not keep them beside the other parts.
-        if index.bloom_blocks == 0 || !are_subjects || !self.cache.is_roomy() {
+        if index.bloom.blocks == 0 || !are_subjects || !self.cache.is_roomy() {
             return Indexed::Known(cached);
         }
-        let bloom = Bloom { directory: index.directory, blocks: index.bloom_blocks };
         for hash in filters.iter().map(|subject| SubjectHash::new(of, subject)) {
-            match self.cache.index_item(index.segment, bloom.block(hash)) {
+            match self.cache.index_item(index.segment, index.bloom.block(hash)) {
                 Some(IndexItem::Bloom(block)) => cached.push((hash, block.clone())),
-                _ => missing.push(bloom.block(hash)),
+                _ => missing.push(index.bloom.block(hash)),
             }
         }
         if missing.is_empty() {

@@ -99,8 +99,8 @@ impl Upkeep {
     }
 
     fn index_of(&self, segment: SegmentNo) -> Option<Index> {
-        let Header { directory, covered, bloom_blocks, .. } = self.segments.get(&segment)?.header?;
-        Some(Index { segment, directory, covered, bloom_blocks })
+        let header = self.segments.get(&segment)?.header?;
+        Some(Index { segment, directory: header.directory, covered: header.covered, bloom: header.bloom() })
     }
 
     pub(super) fn is_current(&self, index: Index) -> bool {
