@@ -192,14 +192,11 @@ fn slices_go_oldest_first_whatever_else_is_read() {
     assert_eq!(messages(&mut world, of), 1000);
 }
 
-/// A purge may remove every other message of many. It does so in slices, of which a crash leaves the older ones.
-#[test]
-fn a_purge_removes_scattered_messages() {
-    const COUNT: u64 = 100_000;
-    const KEEP: u64 = 10_000;
+/// A stream with so many messages, on `s.even` and `s.odd` in turn.
+fn alternating(count: u64) -> (World, Incarnation) {
     let mut world = World::new(5, Faults::default(), Shape::Plain);
     let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
-    for index in 0..COUNT {
+    for index in 0..count {
         let subject: &[u8] = if index % 2 == 0 { b"s.even" } else { b"s.odd" };
         world.store.publish(&Clock::at(world.now), of, &Inbound { subject, ..Default::default() }).expect("is taken");
         if !world.store.has_room() {
@@ -207,6 +204,35 @@ fn a_purge_removes_scattered_messages() {
         }
     }
     world.settle();
+    (world, of)
+}
+
+/// A rollup removes in one entry, however much: here more than one record can tell.
+#[test]
+fn a_rollup_removes_scattered_messages() {
+    const COUNT: u64 = 300_000;
+    let (mut world, of) = alternating(COUNT);
+    let rollup = Inbound { subject: b"s.even", rollup: stream::Rollup::Subject, ..Default::default() };
+    while let Err(refused) = world.store.publish(&Clock::at(world.now), of, &rollup) {
+        assert_eq!(refused.why, stream::RefusalReason::Unsettled);
+        world.step();
+    }
+    while world.store.stream(of).expect("is there").is_live(1) {
+        world.step();
+    }
+    world.disk.crash();
+    world.open();
+    let stream = world.store.stream(of).expect("is there");
+    assert!((1..=COUNT + 1).all(|seq| stream.is_live(seq) == (seq % 2 == 0 || seq > COUNT)));
+    assert_eq!(messages(&mut world, of), COUNT / 2 + 1);
+}
+
+/// A purge may remove every other message of many. It does so in slices, of which a crash leaves the older ones.
+#[test]
+fn a_purge_removes_scattered_messages() {
+    const COUNT: u64 = 100_000;
+    const KEEP: u64 = 10_000;
+    let (mut world, of) = alternating(COUNT);
     let purge = stream::Purge { filter: Some(b"s.even"), below: Some(COUNT + 1), keep: KEEP };
     while world.store.stream(of).expect("is there").is_live(1) {
         assert_eq!(world.store.purge(&Clock::at(world.now), of, &purge), Ok(None));
