@@ -322,10 +322,10 @@ mod tests {
     fn a_later_format_is_told_from_damage() {
         let dir = tempfile::tempdir().unwrap();
         let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, format: Format::Plain };
-        let mut later = Identity { format: 7, ..Identity::new(named) };
+        let mut later = Identity { format: 9, ..Identity::new(named) };
         later.checksum = later.sum();
         later.write(dir.path()).unwrap();
         let untold = read(dir.path()).unwrap_err().to_string();
-        assert!(untold.ends_with("store.json: format 7 is later than 6, which this version knows"), "{untold}");
+        assert!(untold.ends_with("store.json: format 9 is later than 8, which this version knows"), "{untold}");
     }
 }
