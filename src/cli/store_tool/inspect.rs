@@ -135,6 +135,9 @@ pub(crate) struct StreamFacts {
     pub(crate) subjects: Option<u64>,
     /// Numbers between the first and the last whose messages are gone; absent as `bytes`.
     pub(crate) deleted: Option<u64>,
+    /// How far it has come in its group, if it is replicated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replica: Option<crate::storage::store::ReplicaProgress>,
     /// Its consumers.
     pub(crate) consumers: Vec<ConsumerFacts>,
 }
@@ -352,6 +355,7 @@ fn facts_of_stream(reading: &mut Reading<'_>, of: Incarnation) -> Option<StreamF
         bytes: state.map(|state| state.bytes),
         subjects: state.map(|state| state.subjects),
         deleted: state.map(|state| state.deleted),
+        replica: reading.report().replicas.get(&of).copied(),
         consumers: store.consumers(of).filter_map(|key| facts_of_consumer(store, key)).collect(),
     })
 }

@@ -98,6 +98,11 @@ fn stream_facts(stream: &StreamFacts, out: &mut impl Write) -> io::Result<()> {
     if let (Some(first), Some(last)) = (&stream.first_time, &stream.last_time) {
         writeln!(out, "    stored {first} to {last}")?;
     }
+    if let Some(replica) = &stream.replica {
+        let during = if replica.incomplete { ", during a transfer" } else { "" };
+        let (applied, term, unapplied) = (replica.applied, replica.term, replica.unapplied);
+        writeln!(out, "    replica at entry {applied} of term {term}, {unapplied} more not applied{during}")?;
+    }
     writeln!(out, "    {}", serde_json::to_string(&stream.config)?)?;
     stream.consumers.iter().try_for_each(|consumer| consumer_facts(consumer, out))
 }

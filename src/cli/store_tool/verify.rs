@@ -5,7 +5,7 @@
 //! it, which tries the checkpoint and makes sense of control records; and each message that the opened log takes for
 //! living must have been found sound where the index of its stream has it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -272,8 +272,8 @@ pub fn verify(directory: &StoreDirectory, on_read: &dyn Fn(u64)) -> Result<Verif
 fn verify_log(directory: &StoreDirectory, log: LogId, on_read: &dyn Fn(u64)) -> Result<LogVerdict, Unusable> {
     let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
-    let mut audit = Audit::default();
     let reading = reading::open(directory, log, on_read)?;
+    let mut audit = Audit { replicas: reading.report().replicas.keys().copied().collect(), ..Audit::default() };
     let store = reading.store();
     survey(&mut files, log, directory.store(), |survey| audit.log(survey, store)).map_err(refused)?;
     audit.opened(&reading);
@@ -297,6 +297,8 @@ struct Audit {
     last: HashMap<Incarnation, u64>,
     /// The same before batches that were lost.
     before_loss: HashMap<Incarnation, u64>,
+    /// Streams in which another leader may have given numbers again.
+    replicas: HashSet<Incarnation>,
     open: HashMap<Transaction, Open>,
 }
 
@@ -449,7 +451,7 @@ impl Audit {
 
     /// Sequence numbers of a stream ascend along the log, but for messages that cleaning has moved.
     fn order(&mut self, run: &PlacedRun, slot: Slot) {
-        if run.moved_from.is_some() {
+        if run.moved_from.is_some() || self.replicas.contains(&run.stream) {
             return;
         }
         let &PlacedRun { stream, position, first_seq, last_seq, .. } = run;

@@ -70,6 +70,7 @@ pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
 pub use reads::views::Barrier;
 pub(crate) use reads::views::Hold;
+pub(crate) use replica::Progress as ReplicaProgress;
 pub use replica::{Chunk, EntryId, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
 pub use turn::Next;
 

@@ -37,6 +37,8 @@ pub struct Report {
     pub senseless: u64,
     /// Batches that were read, beside snapshots.
     pub(crate) batches: u64,
+    /// Of a store that is only read: the streams that are replicas. It has their committed state as ordinary streams.
+    pub(crate) replicas: BTreeMap<Incarnation, replica::Progress>,
 }
 
 impl Store {
@@ -102,8 +104,10 @@ impl Store {
         store: StoreId,
         options: Options,
     ) -> Opened {
+        let to_read = opening.streams.iter_mut().filter(|_| access == Access::Read);
+        let replicas = to_read.filter_map(|(of, slot)| Some((*of, slot.leave_group()?))).collect();
         let mut report =
-            Report { repairs: recovered.repairs, senseless: opening.senseless, batches: recovered.batches };
+            Report { repairs: recovered.repairs, senseless: opening.senseless, batches: recovered.batches, replicas };
         let latest = opening.streams.values().filter_map(|slot| slot.stream.last_time()).max();
         // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
         let latest = latest.min(recovered.written_at);

@@ -64,6 +64,18 @@ pub struct Replica {
     base: Box<[u8]>,
 }
 
+/// How far a replica has come, for tools.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+pub(crate) struct Progress {
+    /// The index of the last entry that it has applied, and its term.
+    pub(crate) applied: u64,
+    pub(crate) term: u64,
+    /// The entries after that. Its group may have committed them.
+    pub(crate) unapplied: u64,
+    /// See [`Replica::is_incomplete`].
+    pub(crate) incomplete: bool,
+}
+
 #[derive(Debug)]
 enum Role {
     Follower,
@@ -194,6 +206,14 @@ impl StreamSlot {
         let mut slot = Self::new(Stream::new(config, of), meta);
         slot.replica = Some(replica);
         slot
+    }
+
+    /// Makes an ordinary stream of what a replica has committed, if it is one.
+    pub(super) fn leave_group(&mut self) -> Option<Progress> {
+        let replica = self.replica.take()?;
+        let (EntryId { term, index }, incomplete) = (replica.applied, replica.is_incomplete());
+        (self.consumers, self.next_consumer) = (replica.committed.consumers, replica.committed.next_consumer);
+        Some(Progress { applied: index, term, unapplied: replica.unapplied.len() as u64, incomplete })
     }
 
     /// Whether its draft is of no use: it is a replica that neither leads nor gets a transfer.
