@@ -155,14 +155,25 @@ pub(crate) struct Account {
     service_end: SubSlot,
     /// Subjects that the service wants to know the interest in; `None` where it never has.
     watched: Option<Box<Watched>>,
-    /// Subscriptions that get some of the [`ACKS`] and not others.
+    /// Subscriptions that get some of the [`ACKS`] and not others, but for those that `by_stream` counts.
     choosy: u32,
+    /// Those that get the usual acknowledgements of whole streams, or none of them: of leaders in a cluster.
+    by_stream: u32,
 }
 
 /// Acknowledgements of JetStream: each has a subject of its own.
 const ACKS: &[u8] = b"$JS.ACK.>";
 /// One that stands for all.
 const ANY_ACK: &[u8] = b"$JS.ACK._";
+
+/// Tokens of the usual form, behind `ACK`: the stream, the consumer and five numbers.
+const ACK_TOKENS: usize = 7;
+
+/// What follows `$JS.ACK.`.
+#[inline]
+fn behind_acks(subject: &[u8]) -> Option<&[u8]> {
+    subject.strip_prefix(&ACKS[..ACKS.len() - 1])
+}
 
 /// Whether a subscription gets some of the [`ACKS`] and not others.
 fn is_choosy(pattern: &[u8]) -> bool {
@@ -213,6 +224,7 @@ impl Account {
             service_end: SubSlot(0),
             watched: None,
             choosy: 0,
+            by_stream: 0,
         }
     }
 
@@ -250,10 +262,27 @@ impl Account {
     }
 
     /// The subject under which destinations are known: one for all acknowledgements of JetStream, unless somebody
-    /// chooses among them.
+    /// chooses among them, and one for each consumer while they are chosen by stream only.
     #[inline]
     pub(crate) fn common<'a>(&self, subject: &'a [u8]) -> &'a [u8] {
-        if self.choosy == 0 && subject.starts_with(&ACKS[..ACKS.len() - 1]) { ANY_ACK } else { subject }
+        let Some(rest) = behind_acks(subject).filter(|_| self.choosy == 0) else { return subject };
+        if self.by_stream == 0 {
+            return ANY_ACK;
+        }
+        let mut dots = memchr::memchr_iter(b'.', rest);
+        let consumer_end = dots.nth(1).filter(|_| dots.count() == ACK_TOKENS - 3);
+        consumer_end.map_or(subject, |end| &subject[..subject.len() - rest.len() + end])
+    }
+
+    /// Counts a subscription that has come or gone, if it chooses among acknowledgements.
+    fn count_choosy(&mut self, pattern: &[u8], by: i32) {
+        if is_choosy(pattern) {
+            let is_by_stream = behind_acks(pattern).is_some_and(|rest| {
+                subject::tokens(rest).nth(1) == Some(b">") || subject::tokens(rest).count() > ACK_TOKENS
+            });
+            let count = if is_by_stream { &mut self.by_stream } else { &mut self.choosy };
+            *count = count.checked_add_signed(by).expect("only what was counted goes");
+        }
     }
 
     fn look_up(&mut self, subject: &[u8]) -> Rc<Destinations> {
@@ -403,7 +432,7 @@ impl Account {
     pub(crate) fn subscribe_here(&mut self, pattern: &[u8], queue: Option<&[u8]>, slot: SubSlot) {
         self.last = None;
         self.touch(pattern);
-        self.choosy += u32::from(is_choosy(pattern));
+        self.count_choosy(pattern, 1);
         self.index.insert(pattern, queue, Target::Sub(slot));
         self.note(None, pattern, queue, 1);
         if subject::has_wildcard(pattern) {
@@ -430,7 +459,7 @@ impl Account {
         self.last = None;
         self.touch(pattern);
         let was_there = self.index.remove(pattern, queue, Target::Sub(slot));
-        self.choosy -= u32::from(was_there && is_choosy(pattern));
+        self.count_choosy(pattern, -i32::from(was_there));
         debug_assert!(was_there, "a live subscription stands in the index");
         self.note(None, pattern, queue, -1);
         if subject::has_wildcard(pattern) {
@@ -472,10 +501,10 @@ impl Account {
         if old > 0 {
             let was_there = self.index.remove(pattern, queue, target(old));
             debug_assert!(was_there, "others take back only what they have told");
-            self.choosy -= u32::from(was_there && is_choosy(pattern));
+            self.count_choosy(pattern, -i32::from(was_there));
         }
         if new > 0 {
-            self.choosy += u32::from(is_choosy(pattern));
+            self.count_choosy(pattern, 1);
             self.index.insert(pattern, queue, target(new));
         }
     }

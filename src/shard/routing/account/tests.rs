@@ -56,6 +56,20 @@ fn acknowledgements_go_one_way_until_somebody_chooses() {
 }
 
 #[test]
+fn acknowledgements_go_one_way_for_each_consumer_where_leaders_take_those_of_their_streams() {
+    let mut account = Account::new("$G", true);
+    account.subscribe(b"$JS.ACK.s.>", None, SubSlot(1));
+    account.subscribe(b"$JS.ACK._.hash.s.*.*.*.*.*.>", None, SubSlot(2));
+    account.sibling_interest(SiblingPos(5), b"$JS.ACK.t.>", 0, 1);
+    assert_eq!(account.common(b"$JS.ACK.s.c.1.1.1.0.0"), b"$JS.ACK.s.c");
+    assert_eq!(destinations(&mut account, b"$JS.ACK.s.c.1.1.1.0.0"), (vec![1], SiblingMask::NONE));
+    assert_eq!(destinations(&mut account, b"$JS.ACK.t.c.1.1.1.0.0"), (vec![], SiblingPos(5).into()));
+    assert_eq!(destinations(&mut account, b"$JS.ACK._.hash.s.c.1.1.1.0.0"), (vec![2], SiblingMask::NONE));
+    account.subscribe(b"$JS.ACK.s.c.2.>", None, SubSlot(3));
+    assert_eq!(destinations(&mut account, b"$JS.ACK.s.c.2.1.2.0.0"), (vec![1, 3], SiblingMask::NONE));
+}
+
+#[test]
 fn siblings_are_told_only_transitions_and_weights() {
     let mut account = Account::new("$G", true);
     let told = |account: &mut Account| {
