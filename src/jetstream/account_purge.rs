@@ -2,12 +2,14 @@
 //! the configuration no longer has.
 //!
 //! The catalog forgets the streams and orders all shards to delete them. Each reports back when its logs have flushed
-//! that, and the last report brings the answer.
+//! that, and the last report brings the answer. In a cluster the meta leader deletes them, see [`super::cluster`].
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use serde_json::json;
 
+use super::Server;
 use super::api::answers;
 use super::catalog::{CATALOG, Catalog, Office};
 use super::home::post;
@@ -20,6 +22,35 @@ use crate::storage::shared::SharedLog;
 
 /// Follows the prefix of the API in the subject of a request.
 pub(super) const PATTERN: &[u8] = b"ACCOUNT.PURGE.*";
+
+pub(super) const ANSWER_TYPE: &str = "account_purge_response";
+
+/// Servers without JetStream pass the requests of all accounts into the system account, with a header field. It is
+/// searched for as text, since a client could malform its headers to hide it from a parser.
+pub(super) fn is_of_other_account(request: Passed<'_>) -> bool {
+    memchr::memmem::find(request.headers, b"Nats-Request-Info").is_some()
+}
+
+/// The account that a request names; `None` if the request is not of the system account.
+pub(super) fn account(request: Passed<'_>) -> Option<Cow<'_, str>> {
+    let name = crate::base::subject::tokens(request.subject).last().unwrap_or_default();
+    (!is_of_other_account(request)).then(|| String::from_utf8_lossy(name))
+}
+
+/// Has the catalog forget the streams of an account, and returns their names.
+pub(super) fn forget(server: &Server, catalog: &mut Catalog, account: &str) -> Vec<String> {
+    let names = catalog.forget_account(server, account);
+    let (streams, has_account) = (names.len(), server.accounts.number_of(account).is_some());
+    tracing::info!(
+        "Purge request for account {} (streams: {streams}, hasAccount: {has_account})",
+        account.escape_debug()
+    );
+    names
+}
+
+pub(super) fn answer() -> Vec<u8> {
+    answers::success(ANSWER_TYPE, &json!({ "initiated": true }))
+}
 
 /// The purges under way, as one shard sees them.
 #[derive(Debug, Default)]
@@ -43,20 +74,10 @@ struct PurgeRequest {
 impl AccountPurges {
     /// Takes a request, on the catalog's shard.
     pub(super) fn begin(&mut self, office: &mut Office<'_>, catalog: &mut Catalog, request: Passed<'_>) {
-        // Servers without JetStream pass the requests of all accounts into the system account, with this field. It is
-        // searched for as text, since a client could malform its headers to hide it from a parser.
-        if memchr::memmem::find(request.headers, b"Nats-Request-Info").is_some() {
-            return;
-        }
-        let account =
-            &*String::from_utf8_lossy(crate::base::subject::tokens(request.subject).last().unwrap_or_default());
-        let streams = catalog.forget_account(office.server, account);
+        let Some(account) = account(request) else { return };
+        let account = &*account;
+        forget(office.server, catalog, account);
         let change = office.server.accounts.number_of(account).map(|account| office.uncommitted.begin(account));
-        let has_account = change.is_some();
-        tracing::info!(
-            "Purge request for account {} (streams: {streams}, hasAccount: {has_account})",
-            account.escape_debug()
-        );
         self.last_number += 1;
         let (number, shards_left) = (self.last_number, office.places.shards());
         self.requests.insert(
@@ -90,8 +111,7 @@ impl AccountPurges {
         let request = self.requests.get_mut(&number).expect("each shard reports once");
         request.shards_left -= 1;
         if request.shards_left == 0 {
-            let answer = answers::success("account_purge_response", &json!({ "initiated": true }));
-            post(office.out, request.system_account, &request.reply, 0, &answer);
+            post(office.out, request.system_account, &request.reply, 0, &answer());
             if let Some(change) = request.change {
                 office.uncommitted.committed(office.out, change);
             }

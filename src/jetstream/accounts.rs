@@ -1,74 +1,157 @@
 //! The accounts, as far as they have streams: what they may store, and what they have.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
 
 use crate::auth::access_table::AccountFacts;
 use crate::auth::{AccessTable, AccountNo};
-use crate::config::jetstream::{StorageLimits, TIER, Tiers};
+use crate::config::jetstream::{REPLICAS_MAX, StorageLimits, TIER, Tiers};
 
-/// Bytes in memory, and on disk.
-#[derive(Debug, Default)]
-struct Stored {
-    memory: AtomicI64,
-    storage: AtomicI64,
+/// The name of the limits for streams with so many replicas.
+pub(crate) fn tier_name(replicas: usize) -> &'static str {
+    const NAMES: [&str; REPLICAS_MAX] = [TIER, "R2", "R3", "R4", "R5"];
+    NAMES[replicas - 1]
 }
 
-impl Stored {
-    fn bytes(&self, is_memory: bool) -> &AtomicI64 {
-        if is_memory { &self.memory } else { &self.storage }
+/// What an account has on one server, or on several. A stream counts once, where it is led.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Figures<T = i64> {
+    /// By the number of replicas from 1 on: bytes on disk and in memory, and consumers.
+    stored: [[T; 2]; REPLICAS_MAX],
+    consumers: [T; REPLICAS_MAX],
+    requests: T,
+    /// Requests that were refused.
+    refusals: T,
+}
+
+impl<T> Figures<T> {
+    fn all(&self) -> impl Iterator<Item = &T> {
+        self.stored.iter().flatten().chain(&self.consumers).chain([&self.requests, &self.refusals])
+    }
+}
+
+fn read(figure: &AtomicI64) -> i64 {
+    figure.load(Ordering::SeqCst)
+}
+
+/// What concerns all accounts of the server.
+#[derive(Debug, Default)]
+struct Totals {
+    /// Bytes on disk, and in memory.
+    stored: [AtomicI64; 2],
+    /// The accounts whose figures other servers have not been told yet.
+    changed: Mutex<Vec<Arc<str>>>,
+    /// Something has changed since the last report.
+    is_changed: AtomicBool,
+    /// No shard has asked for the next report yet.
+    has_news: AtomicBool,
+}
+
+/// Sets a flag that is nearly always set, and returns whether it was not.
+#[inline]
+fn raise(flag: &AtomicBool) -> bool {
+    !flag.load(Ordering::SeqCst) && !flag.swap(true, Ordering::SeqCst)
+}
+
+impl Totals {
+    fn add_stored(&self, is_memory: bool, bytes: i64) {
+        self.stored[usize::from(is_memory)].fetch_add(bytes, Ordering::SeqCst);
+        self.note_change();
+    }
+
+    fn note_change(&self) {
+        if raise(&self.is_changed) {
+            self.has_news.store(true, Ordering::SeqCst);
+        }
     }
 }
 
 /// What an account has on all shards. Touched once a turn, and at requests.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    stored: Stored,
-    /// What all accounts have together.
-    of_server: Arc<Stored>,
-    consumers: AtomicI64,
-    /// Requests, and those that were refused.
-    pub(crate) requests: AtomicU64,
-    pub(crate) refusals: AtomicU64,
+    name: Arc<str>,
+    here: Figures<AtomicI64>,
+    /// The sum of what the other servers of the cluster have reported.
+    elsewhere: Figures<AtomicI64>,
+    of_server: Arc<Totals>,
+    /// It is among [`Totals::changed`].
+    is_changed: AtomicBool,
 }
 
 impl Usage {
-    /// Bytes in memory or on disk.
+    /// Bytes in memory or on disk, of the streams that this server leads.
     pub(crate) fn stored(&self, is_memory: bool) -> i64 {
-        self.stored.bytes(is_memory).load(Ordering::Relaxed)
+        self.here.stored.iter().map(|tier| read(&tier[usize::from(is_memory)])).sum()
     }
 
-    /// The same of all accounts.
+    /// Those of all accounts and all replicas on this server.
     pub(crate) fn stored_by_all(&self, is_memory: bool) -> i64 {
-        self.of_server.bytes(is_memory).load(Ordering::Relaxed)
+        read(&self.of_server.stored[usize::from(is_memory)])
     }
 
-    pub(crate) fn add_stored(&self, is_memory: bool, bytes: i64) {
-        self.stored.bytes(is_memory).fetch_add(bytes, Ordering::Relaxed);
-        self.of_server.bytes(is_memory).fetch_add(bytes, Ordering::Relaxed);
+    /// Those of all replicas on all servers: of the streams with `tier` replicas, or of all.
+    pub(crate) fn stored_in_cluster(&self, tier: Option<usize>, is_memory: bool) -> i64 {
+        let kind = usize::from(is_memory);
+        self.sum(tier, |figures, replicas| read(&figures.stored[replicas - 1][kind]).saturating_mul(replicas as i64))
     }
 
-    /// Requests since the start.
+    pub(crate) fn consumers_in_cluster(&self, tier: Option<usize>) -> i64 {
+        self.sum(tier, |figures, replicas| read(&figures.consumers[replicas - 1]))
+    }
+
+    fn sum(&self, tier: Option<usize>, figure: impl Fn(&Figures<AtomicI64>, usize) -> i64) -> i64 {
+        let tiers = tier.map_or(1..=REPLICAS_MAX, |replicas| replicas..=replicas);
+        tiers.flat_map(|it| [figure(&self.here, it), figure(&self.elsewhere, it)]).fold(0, i64::saturating_add)
+    }
+
+    /// Requests that this server has answered since its start.
     pub(crate) fn requests(&self) -> u64 {
-        self.requests.load(Ordering::Relaxed)
+        read(&self.here.requests).unsigned_abs()
     }
 
     /// Those that were refused.
     pub(crate) fn refusals(&self) -> u64 {
-        self.refusals.load(Ordering::Relaxed)
+        read(&self.here.refusals).unsigned_abs()
     }
 
-    pub(crate) fn consumers(&self) -> i64 {
-        self.consumers.load(Ordering::Relaxed)
+    /// These two of all servers.
+    pub(crate) fn requests_in_cluster(&self) -> (u64, u64) {
+        let [requests, refusals] =
+            [&self.elsewhere.requests, &self.elsewhere.refusals].map(|it| read(it).unsigned_abs());
+        (self.requests() + requests, self.refusals() + refusals)
     }
 
-    pub(crate) fn add_consumer(&self) {
-        self.consumers.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn add_stored(&self, replicas: usize, is_memory: bool, bytes: i64) {
+        if bytes != 0 {
+            self.add(&self.here.stored[replicas - 1][usize::from(is_memory)], bytes);
+            self.of_server.add_stored(is_memory, bytes);
+        }
     }
 
-    pub(crate) fn remove_consumer(&self) {
-        self.consumers.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn add_consumers(&self, replicas: usize, count: i64) {
+        self.add(&self.here.consumers[replicas - 1], count);
+    }
+
+    fn add(&self, figure: &AtomicI64, amount: i64) {
+        figure.fetch_add(amount, Ordering::SeqCst);
+        if raise(&self.is_changed) {
+            self.of_server.changed.lock().unwrap_or_else(PoisonError::into_inner).push(self.name.clone());
+            self.of_server.note_change();
+        }
+    }
+
+    fn figures(&self) -> (String, Figures) {
+        let Figures { stored, consumers, requests, refusals } = &self.here;
+        let figures = Figures {
+            stored: stored.each_ref().map(|tier| tier.each_ref().map(read)),
+            consumers: consumers.each_ref().map(read),
+            requests: read(requests),
+            refusals: read(refusals),
+        };
+        (self.name.to_string(), figures)
     }
 }
 
@@ -76,7 +159,7 @@ impl Usage {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
     accounts: Arc<Mutex<HashMap<Arc<str>, Arc<Usage>>>>,
-    of_server: Arc<Stored>,
+    of_server: Arc<Totals>,
     /// Atomic batches that are not complete.
     batches: Arc<AtomicUsize>,
 }
@@ -95,7 +178,7 @@ impl Ledger {
     /// What an account has, made if nobody has asked before.
     fn of(&self, name: &Arc<str>) -> Arc<Usage> {
         let mut known = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Arc::new(Usage { of_server: self.of_server.clone(), ..Usage::default() });
+        let new = || Arc::new(Usage { name: name.clone(), of_server: self.of_server.clone(), ..Usage::default() });
         known.entry(name.clone()).or_insert_with(new).clone()
     }
 }
@@ -114,9 +197,10 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Whether its limits are for streams with more replicas only.
-    pub(crate) fn lacks_tier(&self) -> bool {
-        !self.tiers.is_empty() && !self.tiers.contains_key(TIER)
+    /// Its limits for streams with so many replicas; `None` if it may have none of those.
+    #[inline]
+    pub(crate) fn limits_for(&self, replicas: usize) -> Option<StorageLimits> {
+        if self.tiers.is_empty() { self.limits } else { self.tiers.get(tier_name(replicas)).copied() }
     }
 
     /// Its limits for streams of all kinds: none of those that depend on the number of replicas.
@@ -178,7 +262,57 @@ impl Accounts {
 
     /// Counts bytes of replicas that follow: against the limits of the server, and of no account.
     pub(crate) fn add_held(&self, is_memory: bool, bytes: i64) {
-        self.ledger.of_server.bytes(is_memory).fetch_add(bytes, Ordering::Relaxed);
+        if bytes != 0 {
+            self.ledger.of_server.add_stored(is_memory, bytes);
+        }
+    }
+
+    /// See [`Account::limits_for`].
+    pub(crate) fn limits_for(&self, number: AccountNo, replicas: usize) -> Option<StorageLimits> {
+        self.get(number)?.limits_for(replicas)
+    }
+
+    pub(crate) fn count_request(&self, number: AccountNo) {
+        self.get(number).iter().for_each(|account| account.usage.add(&account.usage.here.requests, 1));
+    }
+
+    pub(crate) fn count_refusal(&self, number: AccountNo) {
+        self.get(number).iter().for_each(|account| account.usage.add(&account.usage.here.refusals, 1));
+    }
+
+    /// Bytes of all replicas on this server: on disk, and in memory.
+    pub(crate) fn held(&self) -> [i64; 2] {
+        self.ledger.of_server.stored.each_ref().map(read)
+    }
+
+    /// Whether something has changed since [`Accounts::take_changed`]. One shard is told so, once.
+    #[inline]
+    pub(crate) fn take_news(&self) -> bool {
+        let has_news = &self.ledger.of_server.has_news;
+        has_news.load(Ordering::Relaxed) && has_news.swap(false, Ordering::SeqCst)
+    }
+
+    /// The figures of the accounts that have changed since the last call.
+    pub(crate) fn take_changed(&self) -> Vec<(String, Figures)> {
+        let totals = &self.ledger.of_server;
+        totals.is_changed.store(false, Ordering::SeqCst);
+        let names = std::mem::take(&mut *totals.changed.lock().unwrap_or_else(PoisonError::into_inner));
+        let usages = names.iter().map(|name| self.ledger.of(name));
+        usages.inspect(|usage| usage.is_changed.store(false, Ordering::SeqCst)).map(|usage| usage.figures()).collect()
+    }
+
+    /// The figures of all accounts that have used anything.
+    pub(crate) fn figures(&self) -> Vec<(String, Figures)> {
+        let all = self.list.iter().filter(|account| account.usage.here.all().any(|figure| read(figure) != 0));
+        all.map(|account| account.usage.figures()).collect()
+    }
+
+    /// Another server has reported `new` of an account, after `old`.
+    pub(crate) fn replace_elsewhere(&self, account: &str, old: &Figures, new: &Figures) {
+        let usage = self.ledger.of(&account.into());
+        for ((sum, old), new) in usage.elsewhere.all().zip(old.all()).zip(new.all()) {
+            sum.fetch_add(new.wrapping_sub(*old), Ordering::SeqCst);
+        }
     }
 
     /// The system account.

@@ -89,7 +89,8 @@ impl Audits {
         refusal_only: bool,
         reply: &[u8],
     ) -> Option<Vec<u8>> {
-        if !self.listened.contains(&account) {
+        // A request that has waited for the server's mode comes a second time.
+        if !self.listened.contains(&account) || reply.first() == Some(&ADDRESSED) {
             return None;
         }
         while (self.awaited.len() >= AWAITED_MAX || self.awaited_bytes > AWAITED_BYTES_MAX)
@@ -101,7 +102,7 @@ impl Audits {
         let request = AuditedRequest { account, source, subject: subject.into(), body: body.into(), refusal_only };
         self.awaited_bytes += request.bytes();
         self.awaited.insert(self.last, request);
-        Some([&[ADDRESSED], &source.shard.to_le_bytes()[..], &self.last.to_le_bytes(), reply].concat())
+        Some(addressed(source.shard, self.last, reply))
     }
 
     /// A request has been answered so.
@@ -116,6 +117,16 @@ impl Audits {
         let audit = Audit { subject: &subject, request: &body, response: &answer };
         advisories::audit(now, server, out, request.account, request.source, &audit);
     }
+}
+
+/// A reply subject whose answer is also told to a shard, under a number.
+pub(super) fn addressed(shard: u16, number: u64, reply: &[u8]) -> Vec<u8> {
+    [&[ADDRESSED], &shard.to_le_bytes()[..], &number.to_le_bytes(), reply].concat()
+}
+
+/// The reply subject of the client, without an address before it.
+pub(super) fn client(reply: &[u8]) -> &[u8] {
+    reply.get(ADDRESS_BYTES..).filter(|_| reply[0] == ADDRESSED).unwrap_or(reply)
 }
 
 /// Where an answer goes: the reply subject of the client. A copy goes to whoever has put an address before it.

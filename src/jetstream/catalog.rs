@@ -4,14 +4,15 @@
 //! are at home. So requests that create, change, delete or list streams come here. What is allowed is a [`Command`] to
 //! the stream's home, which carries it out and answers. What the catalog knows is what it has decided, and the homes
 //! follow in the same order. They report each commit, which the catalog's own answers wait for ([`Uncommitted`]).
+//!
+//! In a cluster only the meta leader has a catalog, and another [`Executive`] carries out its decisions.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::accounts::Account;
+use super::accounts::{Account, tier_name};
 use super::api::answers::{self, AccountInfo, ApiUsage, Page, StreamNames, TierInfo};
 use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::{STREAM, StreamConfig};
@@ -19,21 +20,21 @@ use super::api::document;
 use super::api::errors::{self, ApiError};
 use super::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
 use super::api::requests::{self, PageRequest, RestoreRequest};
-use super::api::subjects::Call;
+use super::api::subjects::{Call, number};
 use super::channels::channel_of;
-use super::cluster::Assignment;
+use super::cluster::{Assignment, Mode};
 use super::home::{Asker, post};
-use super::records::KnownStream;
 use super::relay::RelayMessage;
-use super::uncommitted::{Uncommitted, tells_of_streams};
+use super::uncommitted::{Change, Uncommitted, tells_of_streams};
 use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
 use crate::config::DEFAULT_ACCOUNT;
-use crate::config::jetstream::{Options, StorageLimits, TIER};
+use crate::config::jetstream::{Options, REPLICAS_MAX, StorageLimits};
 use crate::shard::service::{Outbox, Source};
 use crate::storage::shared::Places;
+use crate::wire::headers::header_value;
 
 /// The shard of the catalog.
 pub(super) const CATALOG: u16 = 0;
@@ -153,6 +154,13 @@ impl Command {
         };
         place_key(&server.options, account, name.as_bytes())
     }
+
+    /// Sends it to the home of its stream, which reports the commit of `change`.
+    pub(super) fn send(self, server: &Server, places: &Places, change: Option<Change>, out: &mut Outbox) {
+        let (shard, _) = places.of(&self.place_key(server));
+        let source = Source::of_service(CATALOG);
+        out.relay(Some(shard), source, |bytes| RelayMessage::Command(change, Box::new(self)).encode(bytes));
+    }
 }
 
 /// A list whose parts are on their way.
@@ -161,7 +169,9 @@ struct Gather {
     asker: Asker,
     page: Page,
     parts: Vec<Option<Vec<u8>>>,
-    missing: usize,
+    awaited: usize,
+    /// Streams whose leaders have not answered.
+    missing: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -169,6 +179,8 @@ struct StreamList<'a> {
     #[serde(flatten)]
     page: Page,
     streams: Vec<&'a RawValue>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missing: Vec<String>,
 }
 
 /// The streams of an account.
@@ -179,8 +191,22 @@ struct AccountStreams {
     creations: HashMap<String, Creation>,
     /// Those of all of them.
     subjects: OverlapSet,
-    /// Bytes that they have reserved on disk and in memory.
-    reserved: [i128; 2],
+    /// By the number of replicas, from 1 on.
+    tiers: [Reserved; REPLICAS_MAX],
+}
+
+/// What some streams take of the limits of their account.
+#[derive(Clone, Copy, Debug, Default)]
+struct Reserved {
+    streams: usize,
+    /// On disk, and in memory.
+    bytes: [i128; 2],
+}
+
+impl Reserved {
+    fn shown(&self, is_memory: bool) -> i64 {
+        i64::try_from(self.bytes[usize::from(is_memory)]).unwrap_or(i64::MAX)
+    }
 }
 
 impl AccountStreams {
@@ -188,7 +214,9 @@ impl AccountStreams {
         self.remove(&config.name);
         config.subjects.iter().for_each(|subject| self.subjects.insert(subject.as_bytes()));
         let (bytes, is_memory) = config.reservation();
-        self.reserved[usize::from(is_memory)] += i128::from(bytes);
+        let tier = &mut self.tiers[config.replicas() - 1];
+        tier.streams += 1;
+        tier.bytes[usize::from(is_memory)] += i128::from(bytes);
         self.by_name.insert(config.name.clone(), config);
     }
 
@@ -196,11 +224,13 @@ impl AccountStreams {
         let config = self.by_name.remove(name)?;
         config.subjects.iter().for_each(|subject| self.subjects.remove(subject.as_bytes()));
         let (bytes, is_memory) = config.reservation();
-        self.reserved[usize::from(is_memory)] -= i128::from(bytes);
+        let tier = &mut self.tiers[config.replicas() - 1];
+        tier.streams -= 1;
+        tier.bytes[usize::from(is_memory)] -= i128::from(bytes);
         Some(config)
     }
 
-    fn delete(&mut self, office: &mut Office<'_>, asker: Asker, name: String) -> Result<(), ApiError> {
+    fn delete(&mut self, office: &mut dyn Executive<'_>, asker: Asker, name: String) -> Result<(), ApiError> {
         let old = self.remove(&name).ok_or(errors::STREAM_NOT_FOUND)?;
         self.creations.remove(&name);
         let account = asker.account;
@@ -210,7 +240,7 @@ impl AccountStreams {
     }
 
     /// Tells the streams that are alone with a deliver subject now that `old` is replaced or deleted.
-    fn unshare(&self, office: &mut Office<'_>, account: AccountNo, old: &StreamConfig) {
+    fn unshare(&self, office: &mut dyn Executive<'_>, account: AccountNo, old: &StreamConfig) {
         let mut left: HashSet<&str> = old.deliver_subjects().collect();
         if left.is_empty() {
             return;
@@ -225,8 +255,10 @@ impl AccountStreams {
         }
     }
 
-    fn reserved_in(&self, is_memory: bool) -> i64 {
-        i64::try_from(self.reserved[usize::from(is_memory)]).unwrap_or(i64::MAX)
+    /// What all of them have reserved, each times `weight` of its number of replicas.
+    fn reserved(&self, weight: impl Fn(usize) -> usize) -> Reserved {
+        let bytes = |kind: usize| self.tiers.iter().zip(1..).map(|(it, n)| it.bytes[kind] * weight(n) as i128).sum();
+        Reserved { streams: self.by_name.len(), bytes: [0, 1].map(bytes) }
     }
 
     /// Whether a stream would take a message of a subject that another one takes too.
@@ -253,7 +285,33 @@ pub(super) struct Catalog {
     last_creation: Creation,
 }
 
-/// What the catalog needs to carry out a request.
+/// Who carries out what the catalog decides, and sends its answers.
+pub(super) trait Executive<'a> {
+    fn server(&self) -> &'a Server;
+
+    fn out(&mut self) -> &mut Outbox;
+
+    /// Carries out a creation, a restore or an update, unless the servers cannot take it.
+    fn admit(&mut self, command: Command) -> Result<(), ApiError>;
+
+    /// Carries out any other command.
+    fn command(&mut self, command: Command);
+
+    /// Answers when what the catalog knows now is committed.
+    fn post(&mut self, asker: &Asker, payload: &[u8]);
+
+    fn refuse(&mut self, asker: &Asker, error: &ApiError) {
+        self.server().accounts.count_refusal(asker.account);
+        let answer = answers::failure(&asker.answer_type, error);
+        if tells_of_streams(error) {
+            self.post(asker, &answer);
+        } else {
+            post(self.out(), asker.account, &asker.reply, 0, &answer);
+        }
+    }
+}
+
+/// The executive of a standalone server: it commands the homes.
 pub(super) struct Office<'a> {
     pub(super) server: &'a Server,
     pub(super) places: &'a Places,
@@ -261,29 +319,28 @@ pub(super) struct Office<'a> {
     pub(super) out: &'a mut Outbox,
 }
 
-impl Office<'_> {
+impl<'a> Executive<'a> for Office<'a> {
+    fn server(&self) -> &'a Server {
+        self.server
+    }
+
+    fn out(&mut self) -> &mut Outbox {
+        self.out
+    }
+
+    fn admit(&mut self, command: Command) -> Result<(), ApiError> {
+        self.command(command);
+        Ok(())
+    }
+
     fn command(&mut self, command: Command) {
         let changes = !matches!(command, Command::Show { .. } | Command::Describe { .. } | Command::Unshare { .. });
         let change = command.stream().filter(|_| changes).map(|(account, _)| self.uncommitted.begin(account));
-        let (shard, _) = self.places.of(&command.place_key(self.server));
-        let source = Source::of_service(CATALOG);
-        self.out.relay(Some(shard), source, |bytes| RelayMessage::Command(change, Box::new(command)).encode(bytes));
+        command.send(self.server, self.places, change, self.out);
     }
 
     fn post(&mut self, asker: &Asker, payload: &[u8]) {
         self.uncommitted.answer(self.out, asker, payload);
-    }
-
-    fn refuse(&mut self, asker: &Asker, error: &ApiError) {
-        if let Some(account) = self.server.accounts.get(asker.account) {
-            account.usage.refusals.fetch_add(1, Ordering::Relaxed);
-        }
-        let answer = answers::failure(&asker.answer_type, error);
-        if tells_of_streams(error) {
-            self.post(asker, &answer);
-        } else {
-            post(self.out, asker.account, &asker.reply, 0, &answer);
-        }
     }
 }
 
@@ -318,15 +375,15 @@ pub(super) fn described(out: &mut Outbox, gather: u64, index: u32, info: &[u8]) 
 }
 
 impl Catalog {
-    /// With the streams of before.
-    pub(super) fn new(known: impl Iterator<Item = KnownStream>) -> Self {
+    /// With the streams of before, each with the name of its account.
+    pub(super) fn new(known: impl Iterator<Item = (String, StreamConfig)>) -> Self {
         let mut catalog = Self::default();
-        known.for_each(|known| catalog.add(&known.account, known.config));
+        known.for_each(|(account, config)| catalog.add(&account, config));
         catalog
     }
 
     /// A channel of NATS Streaming has come or gone.
-    pub(super) fn channel_changed(&mut self, office: &mut Office<'_>, news: ChannelNews) {
+    pub(super) fn channel_changed(&mut self, office: &mut dyn Executive<'_>, news: ChannelNews) {
         match news {
             ChannelNews::Made { of, created, mut config } => {
                 let streams = self.accounts.entry(DEFAULT_ACCOUNT.to_owned()).or_default();
@@ -343,8 +400,13 @@ impl Catalog {
     }
 
     /// What becomes of a request to create, change or delete a stream that is a channel, or has the name of one.
-    fn refuse_channel(office: &Office<'_>, account: &Account, name: &str, deletes: bool) -> Result<(), ApiError> {
-        let Server { options, serves_streaming, .. } = office.server;
+    fn refuse_channel(
+        office: &dyn Executive<'_>,
+        account: &Account,
+        name: &str,
+        deletes: bool,
+    ) -> Result<(), ApiError> {
+        let Server { options, serves_streaming, .. } = office.server();
         if !is_channel(options, &account.name, name) {
             return Ok(());
         }
@@ -359,33 +421,55 @@ impl Catalog {
         self.accounts.entry(account.to_owned()).or_default().insert(config);
     }
 
-    /// Forgets the streams of an account, but for channels of NATS Streaming. Returns how many there were.
-    pub(super) fn forget_account(&mut self, server: &Server, account: &str) -> usize {
-        let Some(streams) = self.accounts.get_mut(account) else { return 0 };
-        let names = streams.by_name.keys().filter(|name| !is_channel(&server.options, account, name));
-        let names = names.cloned().collect::<Vec<_>>();
-        for name in &names {
+    /// Takes a stream that exists already, unless its name or its subjects are taken.
+    pub(super) fn adopt(&mut self, account: &str, config: StreamConfig) -> Result<(), ApiError> {
+        let streams = self.accounts.entry(account.to_owned()).or_default();
+        if streams.by_name.contains_key(&config.name) {
+            return Err(ApiError::stream_config("the cluster has another stream of that name"));
+        }
+        if streams.overlaps(&config)? {
+            return Err(errors::SUBJECTS_OVERLAP);
+        }
+        streams.insert(config);
+        Ok(())
+    }
+
+    pub(super) fn forget(&mut self, account: &str, name: &str) {
+        if let Some(streams) = self.accounts.get_mut(account) {
             streams.remove(name);
             streams.creations.remove(name);
         }
-        names.len()
+    }
+
+    /// Forgets the streams of an account, but for channels of NATS Streaming. Returns their names.
+    pub(super) fn forget_account(&mut self, server: &Server, account: &str) -> Vec<String> {
+        let names = self.accounts.get(account).into_iter().flat_map(|streams| streams.by_name.keys());
+        let names: Vec<_> = names.filter(|name| !is_channel(&server.options, account, name)).cloned().collect();
+        names.iter().for_each(|name| self.forget(account, name));
+        names
+    }
+
+    /// Those who wait for a list.
+    pub(super) fn into_askers(self) -> impl Iterator<Item = Asker> {
+        self.gathers.into_values().map(|gather| gather.asker)
     }
 
     /// Carries out a request.
-    pub(super) fn request(&mut self, office: &mut Office<'_>, call: Call<'_>, asker: Asker, body: &[u8]) {
-        let Some(account) = office.server.accounts.get(asker.account).cloned() else { return };
-        let Some(limits) = account.limits else { return };
+    pub(super) fn request(&mut self, office: &mut dyn Executive<'_>, call: Call<'_>, asker: Asker, body: &[u8]) {
+        let Some(account) = office.server().accounts.get(asker.account).cloned() else { return };
+        let Some(limits) = account.general_limits() else { return };
         let outcome = match call {
             Call::AccountInfo => {
-                self.account_info(office, &account, &limits, &asker);
+                self.account_info(office, &account, limits, &asker);
                 Ok(())
             }
-            Call::CreateStream(name) => self.create(office, &account, &limits, &asker, name, body),
-            Call::UpdateStream(name) => self.update(office, &account, &limits, &asker, name, body),
-            Call::RestoreStream(name) => self.restore(office, &account, &limits, &asker, name, body),
+            Call::CreateStream(name) => self.create(office, &account, &asker, name, body),
+            Call::UpdateStream(name) => self.update(office, &account, &asker, name, body),
+            Call::RestoreStream(name) => self.restore(office, &account, &asker, name, body),
             Call::DeleteStream(name) => self.delete(office, &account, &asker, name, body),
             Call::StreamNames => self.names(office, &account, &asker, body),
             Call::StreamList => self.list(office, &account, &asker, body),
+            Call::OfCluster(_) if is_clustered(office) => Err(errors::FIXED_PEERS),
             Call::OfCluster(_) => Err(errors::CLUSTER_REQUIRED),
             _ => Ok(()),
         };
@@ -401,55 +485,62 @@ impl Catalog {
     /// Bytes that all streams have reserved in memory and on disk.
     pub(super) fn reserved(&self) -> (i64, i64) {
         let sum = |is_memory| {
-            self.accounts.values().map(|streams| streams.reserved_in(is_memory)).fold(0, i64::saturating_add)
+            self.accounts.values().map(|streams| streams.reserved(|_| 1).shown(is_memory)).fold(0, i64::saturating_add)
         };
         (sum(true), sum(false))
     }
 
-    fn account_info(&self, office: &mut Office<'_>, account: &Account, limits: &StorageLimits, asker: &Asker) {
-        let (usage, streams) = (&account.usage, self.accounts.get(&*account.name));
-        let all = TierInfo {
-            memory: usage.stored(true),
-            storage: usage.stored(false),
-            reserved_memory: streams.map_or(0, |streams| streams.reserved_in(true)),
-            reserved_storage: streams.map_or(0, |streams| streams.reserved_in(false)),
-            streams: streams.map_or(0, |streams| streams.by_name.len()),
-            consumers: usage.consumers(),
-            limits: account.general_limits().unwrap_or(*limits),
+    fn account_info(&self, office: &mut dyn Executive<'_>, account: &Account, limits: StorageLimits, asker: &Asker) {
+        let (usage, none) = (&account.usage, AccountStreams::default());
+        let streams = self.accounts.get(&*account.name).unwrap_or(&none);
+        let info = |tier: Option<usize>, limits| {
+            let reserved = tier.map_or_else(|| streams.reserved(|_| 1), |replicas| streams.tiers[replicas - 1]);
+            TierInfo {
+                memory: usage.stored_in_cluster(tier, true),
+                storage: usage.stored_in_cluster(tier, false),
+                reserved_memory: reserved.shown(true),
+                reserved_storage: reserved.shown(false),
+                streams: reserved.streams,
+                consumers: usage.consumers_in_cluster(tier),
+                limits,
+            }
         };
         let tier = |(name, limits): (&String, &StorageLimits)| {
-            let used = if name == TIER { all } else { TierInfo::default() };
-            (name.clone(), TierInfo { limits: *limits, ..used })
+            let replicas = (1..=REPLICAS_MAX).find(|replicas| tier_name(*replicas) == name);
+            let unused = TierInfo { limits: *limits, ..TierInfo::default() };
+            (name.clone(), replicas.map_or(unused, |replicas| info(Some(replicas), *limits)))
         };
+        let (requests, errors) = usage.requests_in_cluster();
         let info = AccountInfo {
-            all,
-            domain: office.server.options.domain.as_deref(),
+            all: info(None, limits),
+            domain: office.server().options.domain.as_deref(),
             // All but this one.
-            api: ApiUsage { level: API_LEVEL, total: usage.requests().saturating_sub(1), errors: usage.refusals() },
+            api: ApiUsage { level: API_LEVEL, total: requests.saturating_sub(1), errors },
             tiers: account.tiers.iter().map(tier).collect(),
         };
         let answer = answers::success(&asker.answer_type, &info);
         office.post(asker, &answer);
     }
 
-    fn read(office: &Office<'_>, body: &[u8]) -> Result<StreamConfig, ApiError> {
-        document::read(body, &STREAM, !office.server.options.is_lenient).map_err(ApiError::json)
+    fn read(office: &dyn Executive<'_>, body: &[u8]) -> Result<StreamConfig, ApiError> {
+        document::read(body, &STREAM, !office.server().options.is_lenient).map_err(ApiError::json)
     }
 
     /// Whether account and server have room for a stream, instead of `old` if that is given.
     fn check_room(
         &mut self,
-        office: &Office<'_>,
+        office: &dyn Executive<'_>,
         account: &Account,
-        limits: &StorageLimits,
         config: &StreamConfig,
         old: Option<&StreamConfig>,
     ) -> Result<(), ApiError> {
-        if account.lacks_tier() {
-            return Err(errors::NO_TIER);
-        }
-        let known = self.accounts.get(&*account.name).map_or(0, |streams| streams.by_name.len());
-        if old.is_none() && limits.max_streams > 0 && known as i64 >= limits.max_streams {
+        let limits = account.limits_for(config.replicas()).ok_or(errors::NO_TIER)?;
+        // The limits of a tier are for each replica, and others for all replicas together.
+        let weight = |replicas| if account.tiers.is_empty() { replicas } else { 1 };
+        let known = self.accounts.get(&*account.name).map_or_else(Reserved::default, |streams| {
+            if account.tiers.is_empty() { streams.reserved(weight) } else { streams.tiers[config.replicas() - 1] }
+        });
+        if old.is_none() && limits.max_streams > 0 && known.streams as i64 >= limits.max_streams {
             return Err(errors::MAX_STREAMS);
         }
         if limits.max_consumers > 0 && config.max_consumers > limits.max_consumers {
@@ -463,22 +554,27 @@ impl Catalog {
         if most > 0 && bytes > most {
             return Err(errors::MAX_STREAM_BYTES);
         }
-        let options = &office.server.options;
+        let options = &office.server().options;
         let of_account = if is_memory { limits.max_memory } else { limits.max_storage };
         let of_server = if is_memory { options.max_memory } else { options.max_storage };
         let by_default = if is_memory { options.default_max_memory } else { options.default_max_storage };
         let replaced = old.map_or(0, |old| old.reservation().0);
-        let reserved = |streams: &AccountStreams| streams.reserved[usize::from(is_memory)];
-        let everything: i128 = self.accounts.values().map(reserved).sum();
-        let all = self.accounts.get(&*account.name).map_or(0, reserved);
+        let reserved = |streams: &AccountStreams| streams.reserved(|_| 1).bytes[usize::from(is_memory)];
+        let everything = || self.accounts.values().map(reserved).sum::<i128>();
+        let all = known.bytes[usize::from(is_memory)];
         // Where everything is reserved there is no room for a stream without a size either.
         let bytes = if old.is_none() { bytes.max(1) } else { bytes };
         let more = i128::from(bytes) - i128::from(replaced);
-        let exceeds = of_account >= 0 && all + more > i128::from(of_account)
-            || of_server.is_some_and(|max| everything + more > i128::from(max))
-            || of_server.is_none() && more > 0 && by_default.is_some_and(|max| bytes > max.max(1));
-        if bytes > 0 && exceeds {
-            return Err(if is_memory { errors::NO_MEMORY } else { errors::NO_STORAGE });
+        let exceeds_account =
+            of_account >= 0 && all + more * weight(config.replicas()) as i128 > i128::from(of_account);
+        // In a cluster, placement looks at the servers.
+        let exceeds_server = !is_clustered(office)
+            && match of_server {
+                Some(max) => everything() + more > i128::from(max),
+                None => more > 0 && by_default.is_some_and(|max| bytes > max.max(1)),
+            };
+        if bytes > 0 && (exceeds_account || exceeds_server) {
+            return Err(errors::no_room(is_memory));
         }
         if self.accounts.get_mut(&*account.name).map_or(Ok(false), |streams| streams.overlaps(config))? {
             return Err(errors::SUBJECTS_OVERLAP);
@@ -495,10 +591,7 @@ impl Catalog {
 
     /// A mirror that gives out the messages of a stream, which is not there itself.
     pub(super) fn mirror_of(&self, account: &str, origin: &str) -> Option<&str> {
-        let copies = |config: &&StreamConfig| {
-            let mirror = config.mirror.as_ref().filter(|mirror| mirror.external.is_none() && mirror.name == origin);
-            config.mirror_direct && mirror.is_some()
-        };
+        let copies = |config: &&StreamConfig| config.direct_origin() == Some(origin);
         Some(&self.accounts.get(account)?.by_name.values().find(copies)?.name)
     }
 
@@ -511,18 +604,25 @@ impl Catalog {
         }
     }
 
-    fn add_new(&mut self, account: &str, config: StreamConfig) -> Creation {
+    /// Adds a new stream, if the executive takes the command that makes it.
+    fn add_new(
+        &mut self,
+        office: &mut dyn Executive<'_>,
+        account: &str,
+        config: StreamConfig,
+        command: impl FnOnce(StreamConfig, Creation) -> Command,
+    ) -> Result<(), ApiError> {
         self.last_creation.0 += 1;
+        office.admit(command(config.clone(), self.last_creation))?;
         self.accounts.entry(account.to_owned()).or_default().creations.insert(config.name.clone(), self.last_creation);
         self.add(account, config);
-        self.last_creation
+        Ok(())
     }
 
     fn create(
         &mut self,
-        office: &mut Office<'_>,
+        office: &mut dyn Executive<'_>,
         account: &Account,
-        limits: &StorageLimits,
         asker: &Asker,
         name: &str,
         body: &[u8],
@@ -540,8 +640,8 @@ impl Catalog {
         if config.mirror_direct && config.mirror.is_none() {
             return Err(ApiError::stream_config("stream has no mirror but does have mirror direct"));
         }
-        let mut config = config.checked(office.server.options.duplicate_window)?;
-        if config.num_replicas > 1 {
+        let mut config = config.checked(office.server().options.duplicate_window)?;
+        if config.num_replicas > 1 && !is_clustered(office) {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
         self.inherit(account, &mut config);
@@ -554,23 +654,21 @@ impl Catalog {
             return Ok(());
         }
         Self::refuse_channel(office, account, name, false)?;
-        self.check_room(office, account, limits, &config, None)?;
-        let creation = self.add_new(&account.name, config.clone());
-        office.command(Command::Create { asker: asker.clone(), config, creation });
-        Ok(())
+        self.check_room(office, account, &config, None)?;
+        let asker = asker.clone();
+        self.add_new(office, &account.name, config, |config, creation| Command::Create { asker, config, creation })
     }
 
     /// A stream is to be made from a snapshot.
     fn restore(
         &mut self,
-        office: &mut Office<'_>,
+        office: &mut dyn Executive<'_>,
         account: &Account,
-        limits: &StorageLimits,
         asker: &Asker,
         name: &str,
         body: &[u8],
     ) -> Result<(), ApiError> {
-        let is_strict = !office.server.options.is_lenient;
+        let is_strict = !office.server().options.is_lenient;
         let request: RestoreRequest = document::read(body, &requests::RESTORE, is_strict).map_err(ApiError::json)?;
         if document::is_empty(body) {
             return Err(errors::BAD_REQUEST);
@@ -585,52 +683,50 @@ impl Catalog {
         if name.contains(['/', '\\']) {
             return Err(errors::STREAM_PATH);
         }
-        let mut config = config.checked(office.server.options.duplicate_window)?;
+        let mut config = config.checked(office.server().options.duplicate_window)?;
         if self.accounts.get(&*account.name).is_some_and(|streams| streams.by_name.contains_key(name)) {
             return Err(errors::NAME_IN_USE_FOR_RESTORE);
         }
         Self::refuse_channel(office, account, name, false)?;
-        if config.num_replicas > 1 {
+        if config.num_replicas > 1 && !is_clustered(office) {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
         self.inherit(account, &mut config);
-        self.check_room(office, account, limits, &config, None)?;
-        let creation = self.add_new(&account.name, config.clone());
-        office.command(Command::Restore { asker: asker.clone(), config, creation });
-        Ok(())
+        self.check_room(office, account, &config, None)?;
+        let asker = asker.clone();
+        self.add_new(office, &account.name, config, |config, creation| Command::Restore { asker, config, creation })
     }
 
     fn update(
         &mut self,
-        office: &mut Office<'_>,
+        office: &mut dyn Executive<'_>,
         account: &Account,
-        limits: &StorageLimits,
         asker: &Asker,
         name: &str,
         body: &[u8],
     ) -> Result<(), ApiError> {
-        let config = Self::read(office, body)?.checked(office.server.options.duplicate_window)?;
+        let config = Self::read(office, body)?.checked(office.server().options.duplicate_window)?;
         if config.name != name {
             return Err(errors::STREAM_MISMATCH);
         }
         Self::refuse_channel(office, account, name, false)?;
         let known = self.accounts.get(&*account.name).and_then(|streams| streams.by_name.get(name));
         let known = known.cloned().ok_or(errors::STREAM_NOT_FOUND)?;
-        if config.num_replicas > 1 {
+        if config.num_replicas > 1 && !is_clustered(office) {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
         let mut config = config.replacing(&known)?;
         self.inherit(account, &mut config);
-        self.check_room(office, account, limits, &config, Some(&known))?;
-        self.add(&account.name, config.clone());
-        office.command(Command::Update { asker: asker.clone(), config });
+        self.check_room(office, account, &config, Some(&known))?;
+        office.admit(Command::Update { asker: asker.clone(), config: config.clone() })?;
+        self.add(&account.name, config);
         self.accounts[&*account.name].unshare(office, asker.account, &known);
         Ok(())
     }
 
     fn delete(
         &mut self,
-        office: &mut Office<'_>,
+        office: &mut dyn Executive<'_>,
         account: &Account,
         asker: &Asker,
         name: &str,
@@ -645,9 +741,9 @@ impl Catalog {
     }
 
     /// Deletes a stream that its home has given up, unless a client has done that first.
-    pub(super) fn abandoned(&mut self, office: &mut Office<'_>, Abandoned { asker, name, creation }: Abandoned) {
+    pub(super) fn abandoned(&mut self, office: &mut dyn Executive<'_>, Abandoned { asker, name, creation }: Abandoned) {
         let streams =
-            office.server.accounts.get(asker.account).and_then(|account| self.accounts.get_mut(&*account.name));
+            office.server().accounts.get(asker.account).and_then(|account| self.accounts.get_mut(&*account.name));
         if let Some(streams) = streams.filter(|streams| streams.creations.get(&name) == Some(&creation)) {
             // Nobody waits for an answer.
             let _ = streams.delete(office, asker, name);
@@ -655,8 +751,13 @@ impl Catalog {
     }
 
     /// The names of the streams that a request is for, and its offset.
-    fn wanted(&self, office: &Office<'_>, account: &Account, body: &[u8]) -> Result<(Vec<String>, i64), ApiError> {
-        let is_strict = !office.server.options.is_lenient;
+    fn wanted(
+        &self,
+        office: &dyn Executive<'_>,
+        account: &Account,
+        body: &[u8],
+    ) -> Result<(Vec<String>, i64), ApiError> {
+        let is_strict = !office.server().options.is_lenient;
         let request: PageRequest =
             document::read(document::optional(body), &requests::PAGE, is_strict).map_err(ApiError::json)?;
         let is_wanted = |config: &&StreamConfig| {
@@ -668,7 +769,13 @@ impl Catalog {
         Ok((names, request.offset))
     }
 
-    fn names(&self, office: &mut Office<'_>, account: &Account, asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+    fn names(
+        &self,
+        office: &mut dyn Executive<'_>,
+        account: &Account,
+        asker: &Asker,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
         let (names, offset) = self.wanted(office, account, body)?;
         let page = Page::new(names.len(), offset, NAMES_PER_PAGE);
         let names = names.into_iter().skip(page.offset).take(page.limit).collect::<Vec<_>>();
@@ -678,14 +785,20 @@ impl Catalog {
         Ok(())
     }
 
-    fn list(&mut self, office: &mut Office<'_>, account: &Account, asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+    fn list(
+        &mut self,
+        office: &mut dyn Executive<'_>,
+        account: &Account,
+        asker: &Asker,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
         let (names, offset) = self.wanted(office, account, body)?;
         let page = Page::new(names.len(), offset, STREAMS_PER_PAGE);
         let names = names.into_iter().skip(page.offset).take(page.limit).collect::<Vec<_>>();
         let gather = self.next_gather;
         self.next_gather += 1;
-        let (parts, missing) = (vec![None; names.len()], names.len());
-        self.gathers.insert(gather, Gather { asker: asker.clone(), page, parts, missing });
+        let (parts, awaited) = (vec![None; names.len()], names.len());
+        self.gathers.insert(gather, Gather { asker: asker.clone(), page, parts, awaited, missing: Vec::new() });
         for (index, name) in (0..).zip(names) {
             office.command(Command::Describe { account: asker.account, gather, index, name });
         }
@@ -694,29 +807,49 @@ impl Catalog {
     }
 
     /// A part of a list has come; an empty one if the stream has gone meanwhile.
-    pub(super) fn described(&mut self, office: &mut Office<'_>, gather: u64, index: u32, info: &[u8]) {
+    pub(super) fn described(&mut self, office: &mut dyn Executive<'_>, gather: u64, index: u32, info: &[u8]) {
         let Some(gathered) = self.gathers.get_mut(&gather) else { return };
         let Some(part) = gathered.parts.get_mut(index as usize) else { return };
-        gathered.missing -= usize::from(part.is_none());
+        gathered.awaited -= usize::from(part.is_none());
         *part = Some(info.to_vec());
         self.finish(office, gather);
     }
 
-    /// Answers if nothing is missing.
-    fn finish(&mut self, office: &mut Office<'_>, gather: u64) {
-        if self.gathers.get(&gather).is_none_or(|gathered| gathered.missing > 0) {
+    /// A part of a list will not come, because its stream has no leader.
+    pub(super) fn missed(&mut self, office: &mut dyn Executive<'_>, gather: u64, index: u32, name: String) {
+        self.gathers.entry(gather).and_modify(|gathered| gathered.missing.push(name));
+        self.described(office, gather, index, b"");
+    }
+
+    /// Answers if no part is awaited.
+    fn finish(&mut self, office: &mut dyn Executive<'_>, gather: u64) {
+        if self.gathers.get(&gather).is_none_or(|gathered| gathered.awaited > 0) {
             return;
         }
-        let Some(Gather { asker, page, parts, .. }) = self.gathers.remove(&gather) else { return };
+        let Some(Gather { asker, page, parts, mut missing, .. }) = self.gathers.remove(&gather) else { return };
+        missing.sort();
         let parts = parts.iter().flatten().filter(|part| !part.is_empty());
         let streams = parts.filter_map(|part| serde_json::from_slice(part).ok()).collect();
-        let answer = answers::success(&asker.answer_type, &StreamList { page, streams });
+        let answer = answers::success(&asker.answer_type, &StreamList { page, streams, missing });
         office.post(&asker, &answer);
     }
 }
 
-/// Who may not be served at all, and why.
-pub(super) fn closed(server: &Server, asker: &Asker) -> Option<ApiError> {
+fn is_clustered(office: &dyn Executive<'_>) -> bool {
+    office.server().membership.mode == Mode::Clustered
+}
+
+/// Whether a request needs a later level of the API.
+pub(super) fn is_too_new(headers: &[u8]) -> bool {
+    let level = header_value(headers, "Nats-Required-Api-Level");
+    level.is_some_and(|level| number(level).is_none_or(|level| level > API_LEVEL.into()))
+}
+
+/// Why a request is not served at all.
+pub(super) fn barred(server: &Server, asker: &Asker, headers: &[u8]) -> Option<ApiError> {
+    if is_too_new(headers) {
+        return Some(errors::API_LEVEL);
+    }
     let account = server.accounts.get(asker.account)?;
     account.limits.is_none().then_some(errors::NOT_ENABLED_FOR_ACCOUNT)
 }

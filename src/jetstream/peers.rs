@@ -1,6 +1,7 @@
 //! What JetStream hears of other servers, and of its Raft groups.
 
 use super::JetStream;
+use super::cluster::{self, Cluster, Desk};
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::shard::service::{Outbox, Roster};
@@ -8,6 +9,18 @@ use crate::storage::replication::Event;
 use crate::storage::shared::SharedLog;
 
 impl JetStream {
+    /// Lets the cluster work, if this is the catalog's shard.
+    pub(super) fn with_cluster<T>(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        out: &mut Outbox,
+        work: impl FnOnce(&mut Cluster, &mut Desk<'_>) -> T,
+    ) -> Option<T> {
+        let cluster = self.cluster.as_mut()?;
+        Some(work(cluster, &mut Desk { now, server: &self.server, places: &self.places, log: &mut logs[0], out }))
+    }
+
     /// Something has happened to a replica of the log at `place` in `logs`.
     pub(crate) fn group_event(
         &mut self,
@@ -17,7 +30,11 @@ impl JetStream {
         event: Event,
         out: &mut Outbox,
     ) {
-        self.stream_event(now, logs, place, event, out);
+        if place != 0
+            || self.with_cluster(now, logs, out, |cluster, desk| cluster.group_event(desk, event)) != Some(true)
+        {
+            self.stream_event(now, logs, place, event, out);
+        }
     }
 
     /// Takes a frame of another server's JetStream.
@@ -29,7 +46,9 @@ impl JetStream {
         frame: &[u8],
         out: &mut Outbox,
     ) {
-        let _ = (now, logs, from, frame, out);
+        if self.with_cluster(now, logs, out, |cluster, desk| cluster.frame(desk, from, frame)).is_none() {
+            cluster::pass_on(from, frame, out);
+        }
     }
 
     /// This shard can now, or can no longer, send frames to a peer.
@@ -41,11 +60,11 @@ impl JetStream {
         is_up: bool,
         out: &mut Outbox,
     ) {
-        let _ = (now, logs, peer, is_up, out);
+        self.with_cluster(now, logs, out, |cluster, desk| cluster.link_changed(desk, peer, is_up));
     }
 
     /// The servers with which this one can replicate have changed.
     pub(crate) fn roster_changed(&mut self, now: &Clock, logs: &mut [SharedLog], roster: &Roster, out: &mut Outbox) {
-        let _ = (now, logs, roster, out);
+        self.with_cluster(now, logs, out, |cluster, desk| cluster.roster_changed(desk, roster));
     }
 }

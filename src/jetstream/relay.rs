@@ -4,6 +4,7 @@ use super::catalog::{Abandoned, ChannelNews, Command};
 use super::cluster::{HomeReport, Membership};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
+use crate::base::server_id::ServerId;
 use crate::shard::service::ReturnPath;
 
 /// Their first byte is not below this: NATS Streaming has the others.
@@ -24,6 +25,7 @@ const ABANDONED: u8 = KINDS + 12;
 const UNLED: u8 = KINDS + 13;
 const HOME: u8 = KINDS + 14;
 const MEMBERSHIP: u8 = KINDS + 15;
+const FRAME: u8 = KINDS + 16;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +74,8 @@ pub(super) enum RelayMessage<'a> {
     Home(HomeReport),
     /// To all: the mode of the server or the names of the others have changed.
     Membership(Box<Membership>),
+    /// To the catalog's shard: what a server has sent to its JetStream.
+    Frame { from: ServerId, frame: &'a [u8] },
 }
 
 impl<'a> RelayMessage<'a> {
@@ -106,6 +110,11 @@ impl<'a> RelayMessage<'a> {
                 out.push(ANSWERED);
                 out.extend_from_slice(&number.to_le_bytes());
                 out.extend_from_slice(answer);
+            }
+            Self::Frame { from, frame } => {
+                out.push(FRAME);
+                out.extend_from_slice(&from.get().to_le_bytes());
+                out.extend_from_slice(frame);
             }
             Self::Unled(passed) => passed.encode(UNLED, out),
             Self::Home(report) => {
@@ -153,6 +162,10 @@ impl<'a> RelayMessage<'a> {
             ANSWERED => {
                 let (number, answer) = rest.split_first_chunk()?;
                 Self::Answered { number: u64::from_le_bytes(*number), answer }
+            }
+            FRAME => {
+                let (from, frame) = rest.split_first_chunk()?;
+                Self::Frame { from: ServerId::new(u64::from_le_bytes(*from))?, frame }
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
             HOME => Self::Home(serde_json::from_slice(rest).ok()?),

@@ -7,6 +7,7 @@ use super::api::answers::{SequencePair, StreamState};
 use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::StreamConfig;
 use super::api::time::WireTime;
+use super::cluster::ClusterSnapshot;
 use crate::storage::log::{Incarnation, LogId};
 use crate::storage::replication::Status;
 
@@ -59,6 +60,8 @@ pub(crate) struct JetStreamSnapshot {
     pub(crate) accounts: Arc<[Account]>,
     /// Bytes that all streams have reserved in memory and on disk; told by one of the shards only.
     pub(crate) reserved: Option<(i64, i64)>,
+    /// Likewise, and only if the server is not standalone.
+    pub(crate) cluster: Option<ClusterSnapshot>,
     pub(crate) found: Found,
     pub(crate) streams: Vec<StreamSnapshot>,
     pub(crate) consumers: Vec<ConsumerSnapshot>,

@@ -1,21 +1,19 @@
 //! JetStream on one shard: takes what has arrived apart, and gives it to whoever it is for.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
+use super::Server;
 use super::account_purge::{self, AccountPurges};
-use super::api::errors;
-use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call, number};
+use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
-use super::catalog::{CATALOG, Catalog, Command, Office, closed, place_key};
-use super::cluster::{Membership, Mode};
+use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
+use super::cluster::{self, Cluster, Membership, Mode};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::listening::{BUCKETS, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
-use super::start::{KnownChannel, Named};
+use super::start::{KnownChannel, Named, known_streams};
 use super::uncommitted::{Change, Uncommitted};
-use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard;
@@ -28,7 +26,6 @@ use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, Places, SharedLog};
 use crate::storage::store::{Barrier, ConsumerKey};
-use crate::wire::headers::header_value;
 
 const ACCOUNT_PURGES: u64 = REQUESTS + 1;
 /// Behind this: the place of the log among those of the shard, and the stream.
@@ -38,13 +35,15 @@ const LOG_BITS: u32 = 48;
 /// One shard's instance.
 #[derive(Debug)]
 pub(crate) struct JetStream {
-    server: Server,
-    places: Arc<Places>,
+    pub(super) server: Server,
+    pub(super) places: Arc<Places>,
     shard: u16,
     /// The streams of the shard's logs, in their order.
     homes: Vec<Home>,
-    /// On one shard.
+    /// On one shard. It decides while the server is standalone.
     catalog: Option<Catalog>,
+    /// On the same shard.
+    pub(super) cluster: Option<Cluster>,
     /// Begins the subjects of requests that name the server's domain.
     domain_api: Option<Vec<u8>>,
     /// What is listened to in each account; `None` for the system account.
@@ -101,7 +100,7 @@ impl JetStream {
         places: Arc<Places>,
         shard: u16,
         logs: &[SharedLog],
-        catalog: Option<Catalog>,
+        central: Option<(Catalog, Cluster)>,
         named: &Named,
         channels: &[KnownChannel],
     ) -> Self {
@@ -119,12 +118,14 @@ impl JetStream {
         };
         let homes = logs.iter().enumerate().map(home).collect();
         let domain_api = domain.map(|domain| format!("$JS.{domain}.API.").into_bytes());
+        let (catalog, cluster) = central.unzip();
         Self {
             server,
             places,
             shard,
             homes,
             catalog,
+            cluster,
             domain_api,
             scopes: Vec::new(),
             last_ack: None,
@@ -144,6 +145,7 @@ impl JetStream {
         self.server.max_payload = config.max_payload;
         self.server.budget = config.budget.clone();
         self.server.accounts.learn(&config.access);
+        self.cluster.iter_mut().for_each(|cluster| cluster.configured(&self.server, &config.server_tags));
         for (number, facts) in config.access.accounts().iter().enumerate().skip(self.scopes.len()) {
             let account = AccountNo::at(number);
             self.scopes.push((!facts.is_system).then(Scope::default));
@@ -176,6 +178,9 @@ impl JetStream {
         if std::mem::replace(&mut self.server.membership, membership).mode != self.server.membership.mode {
             self.last_ack = None;
             self.serve_accounts(now, logs, out);
+            if self.server.membership.mode == Mode::Clustered {
+                known_streams(&self.server.options, logs).iter().for_each(|known| cluster::offer(out, &known.stream));
+            }
         }
     }
 
@@ -227,7 +232,7 @@ impl JetStream {
             .return_path()
             .map(|path| serde_json::to_vec(&path).expect("plain strings and numbers always serialise"));
         let passed = Passed { account, subject, reply, path: path.as_deref().unwrap_or_default(), headers, payload };
-        if tag == REQUESTS {
+        if tag == REQUESTS || tag == cluster::TAG {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
             if let Some(call) = of_domain.filter(|call| BUCKETS.iter().any(|bucket| call.starts_with(bucket))) {
                 // A value for a bucket is a publish and no request, whatever a mirror's API prefix says.
@@ -237,12 +242,16 @@ impl JetStream {
                 return out.post(&letter, |bytes| bytes.extend([headers, payload].concat()));
             }
             let renamed = of_domain.map(|call| [API, call].concat());
+            let passed = Passed { subject: renamed.as_deref().unwrap_or(subject), ..passed };
+            if tag == cluster::TAG {
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.message(desk, source, passed));
+                return;
+            }
             if renamed.as_deref().is_some_and(|call| Call::parse(call).is_none()) {
                 // Nothing else is there under the name of a domain.
                 return out.refuse(account, source, subject, reply);
             }
-            let subject = renamed.as_deref().unwrap_or(subject);
-            self.request(now, logs, source, Passed { subject, ..passed }, out);
+            self.request(now, logs, source, passed, out);
         } else if tag == ACCOUNT_PURGES {
             out.relay(Some(CATALOG), source, |bytes| RelayMessage::PurgeRequest(passed).encode(bytes));
         } else {
@@ -268,7 +277,8 @@ impl JetStream {
                 self.answer_for_origin(now, logs, source, mirror, passed, out);
             }
             Some(RelayMessage::Command(change, command)) => self.command(now, logs, change, *command, out),
-            Some(RelayMessage::Committed(change)) => self.uncommitted.committed(out, change),
+            Some(RelayMessage::Committed(change @ Change::Decision { .. })) => self.uncommitted.committed(out, change),
+            Some(RelayMessage::Committed(change)) => self.cluster.iter_mut().for_each(|it| it.committed(change)),
             Some(RelayMessage::Abandoned(abandoned)) => {
                 let office = office!(self, out);
                 if let Some(catalog) = &mut self.catalog {
@@ -281,6 +291,9 @@ impl JetStream {
                     catalog.channel_changed(office, *news);
                 }
             }
+            Some(RelayMessage::PurgeRequest(passed)) if self.server.membership.mode != Mode::Standalone => {
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.purge_account(desk, passed));
+            }
             Some(RelayMessage::PurgeRequest(passed)) => {
                 let office = office!(self, out);
                 if let Some(catalog) = &mut self.catalog {
@@ -292,7 +305,19 @@ impl JetStream {
                 let by_log = homes.map(|(home, log)| home.purge_account(context!(self, now, log, out), account));
                 self.purges.await_flush(number, by_log.collect());
             }
-            Some(RelayMessage::Unled(_) | RelayMessage::Home(_)) => {}
+            Some(RelayMessage::Unled(passed)) => {
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, passed));
+            }
+            Some(RelayMessage::Home(report)) => {
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.reported(desk, report));
+            }
+            Some(RelayMessage::Frame { from, frame }) => self.frame(now, logs, from, frame, out),
+            Some(
+                RelayMessage::Answered { number, answer }
+                | RelayMessage::Described { gather: number, info: answer, .. },
+            ) if cluster::is_question(number) => {
+                self.cluster.iter_mut().for_each(|cluster| cluster.answered(number, answer, out));
+            }
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
@@ -473,17 +498,15 @@ impl JetStream {
         }
         let asker = Asker::of(account, reply, &call);
         let Some(log) = logs.get_mut(place) else { return };
-        let level = header_value(headers, "Nats-Required-Api-Level");
-        let is_too_new = level.is_some_and(|level| number(level).is_none_or(|level| level > API_LEVEL.into()));
-        if let Some(known) = self.server.accounts.get(account).filter(|_| !is_for_messages) {
-            known.usage.requests.fetch_add(1, Ordering::Relaxed);
+        if !is_for_messages {
+            self.server.accounts.count_request(account);
         }
         let context = context!(self, now, log, out);
         if is_for_messages {
-            if is_too_new {
+            if is_too_new(headers) {
                 return status(context.out, account, reply, "412 Required Api Level", "");
             }
-        } else if let Some(error) = is_too_new.then_some(errors::API_LEVEL).or_else(|| closed(&self.server, &asker)) {
+        } else if let Some(error) = barred(&self.server, &asker, headers) {
             return refuse(context, &asker, &error);
         }
         let home = &mut self.homes[place];
@@ -582,18 +605,20 @@ impl JetStream {
         self.audits.look(around.interest);
         self.purges.report_flushed(logs, out);
         self.report_commits(logs, out);
-        let mut deadline = None;
+        let mut deadline = self.with_cluster(now, logs, out, Cluster::turn).flatten();
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);
             deadline = [deadline, next].into_iter().flatten().min();
         }
+        cluster::report_usage(&self.server, out);
         deadline
     }
 
     /// Whether there is something to do at once, after what the stores have given out.
     pub(crate) fn goes_on(&self, logs: &mut [SharedLog], due: Due) -> Due {
+        let again = due.again || self.cluster.as_ref().is_some_and(|cluster| cluster.goes_on(&logs[0]));
         let mut homes = self.homes.iter().zip(logs);
-        Due { again: due.again || homes.any(|(home, log)| home.goes_on(&mut log.store)), ..due }
+        Due { again: again || homes.any(|(home, log)| home.goes_on(&mut log.store)), ..due }
     }
 
     /// Takes what the store of the log at that place gives out.
@@ -603,9 +628,11 @@ impl JetStream {
 
     /// Tells what monitoring asks for.
     pub(crate) fn snapshot(&mut self, now: &Clock, logs: &mut [SharedLog], want: &JetStreamWant) -> JetStreamSnapshot {
+        let cluster = self.cluster.as_ref().filter(|_| self.server.membership.mode != Mode::Standalone);
         let mut snapshot = JetStreamSnapshot {
             accounts: self.server.accounts.all().clone(),
-            reserved: self.catalog.as_ref().map(Catalog::reserved),
+            reserved: cluster.map(Cluster::reserved).or_else(|| self.catalog.as_ref().map(Catalog::reserved)),
+            cluster: cluster.map(|cluster| cluster.snapshot(now, &logs[0])),
             ..JetStreamSnapshot::default()
         };
         // Nothing is answered here.

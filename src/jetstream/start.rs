@@ -9,7 +9,8 @@ use indexmap::map::Entry;
 use super::accounts::{Accounts, Ledger};
 use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::StreamConfig;
-use super::catalog::{Catalog, place_key};
+use super::catalog::{CATALOG, Catalog, place_key};
+use super::cluster::{Cluster, Membership};
 use super::home::channel_config;
 use super::records::KnownStream;
 use super::{JetStream, Server};
@@ -27,7 +28,7 @@ pub(crate) struct Known {
     pub(crate) key: String,
     pub(crate) log: LogId,
     of: Incarnation,
-    stream: KnownStream,
+    pub(super) stream: KnownStream,
 }
 
 /// The streams that logs hold. A channel has its subject only if no other stream takes that.
@@ -41,7 +42,10 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
         let stream = KnownStream::decode(log.store.stream_meta(of)?).filter(|stream| !stream.is_restoring)?;
         Some(known(log.id, of, stream))
     });
-    let mut own = newest_of_each_name(own);
+    // Those of a cluster are told apart by their numbers.
+    let (numbered, own): (Vec<_>, Vec<_>) = own.partition(|known| known.stream.number.is_some());
+    let mut own = newest_of_each_name(own.into_iter());
+    own.extend(numbered);
     if !options.serves_channels {
         return own;
     }
@@ -147,6 +151,8 @@ pub(crate) struct Instances<'a> {
     named: Named,
     channels: Vec<KnownChannel>,
     serves_streaming: bool,
+    /// As the catalog's shard has found it, which is the first.
+    membership: Membership,
 }
 
 impl<'a> Instances<'a> {
@@ -165,11 +171,19 @@ impl<'a> Instances<'a> {
             known,
             channels,
             serves_streaming,
+            membership: Membership::default(),
         }
     }
 
     /// The instance of a shard, with its logs.
     pub(crate) fn next(&mut self, shard: u16, logs: &[SharedLog]) -> JetStream {
+        let central = (shard == CATALOG).then(|| {
+            let cluster =
+                Cluster::open(&logs[0], self.known.iter().map(|known| &known.stream), self.options.has_routes);
+            self.membership = cluster.membership().clone();
+            let own = self.known.drain(..).map(|known| known.stream).filter(|stream| stream.number.is_none());
+            (Catalog::new(own.map(|stream| (stream.account, stream.config))), cluster)
+        });
         let server = Server {
             options: self.options.clone(),
             name: String::new(),
@@ -178,13 +192,11 @@ impl<'a> Instances<'a> {
             budget: Arc::default(),
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,
-            membership: Default::default(),
+            membership: self.membership.clone(),
         };
-        let is_catalog = shard == super::catalog::CATALOG;
-        let catalog = is_catalog.then(|| Catalog::new(self.known.drain(..).map(|known| known.stream)));
         let is_here = |channel: &mut KnownChannel| logs.iter().any(|log| log.id == channel.log);
         let channels = self.channels.extract_if(.., is_here).collect::<Vec<_>>();
-        JetStream::new(server, self.places.clone(), shard, logs, catalog, &self.named, &channels)
+        JetStream::new(server, self.places.clone(), shard, logs, central, &self.named, &channels)
     }
 }
 

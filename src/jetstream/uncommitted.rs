@@ -17,11 +17,15 @@ use crate::shard::service::Outbox;
 /// Bytes of one account's answers that may wait. Further requests are refused.
 const HELD_BYTES_MAX: usize = 64 << 20;
 
-/// The creation, update or deletion of streams.
+/// What a home reports the commit of.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Change {
-    account: AccountNo,
-    number: u64,
+pub(super) enum Change {
+    /// A standalone catalog's creation, update or deletion of streams.
+    Decision { account: AccountNo, number: u64 },
+    /// In a cluster: the creation of this server's replica of the stream with this number.
+    Assignment(u64),
+    /// In a cluster: its deletion.
+    Withdrawal(u64),
 }
 
 /// See the module.
@@ -51,11 +55,12 @@ impl Uncommitted {
     pub(super) fn begin(&mut self, account: AccountNo) -> Change {
         self.last_number += 1;
         self.accounts.entry(account).or_default().changes.insert(self.last_number);
-        Change { account, number: self.last_number }
+        Change::Decision { account, number: self.last_number }
     }
 
     /// Sends the answers that have waited for nothing but this change.
-    pub(super) fn committed(&mut self, out: &mut Outbox, Change { account, number }: Change) {
+    pub(super) fn committed(&mut self, out: &mut Outbox, change: Change) {
+        let Change::Decision { account, number } = change else { unreachable!("{change:?} is the cluster's") };
         let of_account = self.accounts.get_mut(&account).expect("each change is reported once");
         assert!(of_account.changes.remove(&number), "change {number} is reported once");
         let oldest = of_account.changes.first().copied();

@@ -154,6 +154,8 @@ pub struct Config {
     pub gateway: Option<Arc<str>>,
     /// Clients of other servers may use the services of this one.
     pub has_other_servers: bool,
+    /// By which streams are placed on this server.
+    pub server_tags: Vec<String>,
     /// How many shards there are.
     pub shards: u16,
     /// The memory of the process: the same one for all shards, and after each reload.
@@ -183,6 +185,7 @@ impl Config {
             auth_timeout: nanos(options.auth_timeout()),
             proxy_protocol: options.proxy_protocol,
             no_fast_producer_stall: options.no_fast_producer_stall,
+            server_tags: options.server_tags.clone(),
             access,
             info,
             websocket_info: None,

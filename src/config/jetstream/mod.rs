@@ -5,7 +5,7 @@ mod options;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use options::{Options, StorageLimits, TIER, Tiers};
+pub(crate) use options::{Options, REPLICAS_MAX, StorageLimits, TIER, Tiers};
 
 use super::Secret;
 use super::grammar::{Node, Value};
@@ -111,7 +111,10 @@ const KEYS: &[Key<Options>] = &[
     )
     .without_effect_because(ALWAYS_FLUSHED),
     word(&["extension_hint"], "How other servers extend this one"),
-    word(&["unique_tag"], "Replicas go to servers that differ in this tag"),
+    Key::<Options>::text(&["unique_tag"], "\"\"", "Replicas go to servers that differ in this tag", |options, text| {
+        options.unique_tag = Some(text.trim().to_lowercase()).filter(|tag| !tag.is_empty());
+        Ok(())
+    }),
     number(&["max_outstanding_catchup"], "Bytes on their way to replicas that catch up", NO_REPLICATION),
     number(&["request_queue_limit"], "Requests that may wait", OWN_QUEUES),
     number(&["info_queue_limit"], "Requests for information that may wait", OWN_QUEUES),
@@ -216,8 +219,10 @@ const LIMITS: &[Key<Options>] = &[
         options.max_ack_pending = limit(number);
         Ok(())
     }),
-    Key::<Options>::integer(&["max_ha_assets"], "-1", "Replicated streams and consumers here", |_, _| Ok(()))
-        .without_effect_because(NO_REPLICATION),
+    Key::<Options>::integer(&["max_ha_assets"], "-1", "Replicated streams on this server", |options, number| {
+        options.max_ha_assets = limit(number);
+        Ok(())
+    }),
     Key::<Options>::integer(&["max_request_batch"], "-1", "Messages asked for at once", |options, number| {
         options.max_request_batch = limit(number);
         Ok(())

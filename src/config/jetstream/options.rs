@@ -37,6 +37,12 @@ pub struct Options {
     pub(crate) default_max_consumers: Option<i64>,
     /// Limits of atomic batches.
     pub(crate) batch: BatchLimits,
+    /// The replicas of a stream go to servers that differ in the tag which begins like this; in lower case.
+    pub(crate) unique_tag: Option<String>,
+    /// Most replicated streams that are placed on this server.
+    pub(crate) max_ha_assets: Option<i64>,
+    /// The server is configured to dial others, which may have JetStream too.
+    pub(crate) has_routes: bool,
     /// The block says that there is nothing to be served.
     pub(crate) is_disabled: bool,
     /// The server only takes imported streams: it stores no publish, copies nothing, fires no schedule, deletes no idle
@@ -93,7 +99,10 @@ impl Options {
 /// depend on it.
 pub(crate) type Tiers = BTreeMap<String, StorageLimits>;
 
-/// The tier of all streams here.
+/// The most replicas that a stream can have.
+pub(crate) const REPLICAS_MAX: usize = 5;
+
+/// The tier of streams with one replica.
 pub(crate) const TIER: &str = "R1";
 
 /// What an account may store; -1 is no limit.

@@ -62,6 +62,11 @@ impl ApiError {
         Self::with(10052, 500, what)
     }
 
+    /// No server is as a request wants it.
+    pub(crate) fn placement(why: impl Into<Cow<'static, str>>) -> Self {
+        Self::with(10005, 400, why)
+    }
+
     /// A stream cannot be sent.
     pub(crate) fn snapshot(what: &str) -> Self {
         Self::with(10064, 500, format!("snapshot failed: {what}"))
@@ -136,6 +141,11 @@ impl ApiError {
     }
 }
 
+/// A stream would reserve more than there is.
+pub(crate) fn no_room(is_memory: bool) -> ApiError {
+    if is_memory { NO_MEMORY } else { NO_STORAGE }
+}
+
 macro_rules! errors {
     ($($name:ident = $err_code:literal, $code:literal, $text:literal;)*) => {
         $(pub(crate) const $name: ApiError = fixed($err_code, $code, $text);)*
@@ -145,6 +155,7 @@ macro_rules! errors {
 errors! {
     RESOURCES_EXCEEDED = 10002, 400, "resource limits exceeded for account";
     BAD_REQUEST = 10003, 400, "bad request";
+    UNAVAILABLE = 10008, 503, "JetStream system temporarily unavailable";
     CLUSTER_REQUIRED = 10010, 503, "JetStream clustering support required";
     CONSUMER_NAME_IN_USE = 10013, 400, "consumer name already in use";
     CONSUMER_NOT_FOUND = 10014, 404, "consumer not found";
@@ -159,6 +170,7 @@ errors! {
     NO_MESSAGE = 10037, 404, "no message found";
     NOT_EMPTY = 10038, 400, "expected an empty request payload";
     NOT_ENABLED_FOR_ACCOUNT = 10039, 503, "JetStream not enabled for account";
+    FIXED_PEERS = 10041, 500, "peers can not be removed or moved in this version";
     NO_STORAGE = 10047, 500, "insufficient storage resources available";
     MESSAGE_TOO_LARGE = 10054, 400, "message size exceeds maximum allowed";
     STREAM_MISMATCH = 10056, 400, "stream name in subject does not match request";
@@ -191,6 +203,7 @@ errors! {
     MAX_BYTES_REQUIRED = 10113, 400, "account requires a stream config to have max bytes set";
     SMALL_MAX_EXPIRES = 10115, 400, "consumer max request expires needs to be >= 1ms";
     BACKOFF_TOO_LONG = 10116, 400, "max deliver is required to be > length of backoff values";
+    STREAM_OFFLINE = 10118, 500, "stream is offline";
     NO_TIER = 10120, 400, "no JetStream default or applicable tiered limit present";
     MAX_STREAM_BYTES = 10122, 400, "stream max bytes exceeds account limit max stream bytes";
     CONSUMER_PATH = 10127, 400, "Consumer name can not contain path separators";

@@ -1,21 +1,94 @@
-//! JetStream among several servers.
+//! JetStream among several servers: which streams there are, and where.
+//!
+//! ```text
+//!   request ──> every server ──> meta leader: catalog ──> meta group (Raft) ──> every server: directory
+//!                                     │                                              │ Assign, Withdraw
+//!                                     └── asks ──> the stream's leader: answers <── homes
+//! ```
+//!
+//! Each server has one [`Cluster`], on the catalog's shard, beside its replica of the *meta group* in log 0. The state
+//! of that group is the *directory*: the servers, and an [`Assignment`] or a tombstone for each stream. Every server
+//! follows what is committed, and tells its homes, again after each start. Streams need the meta group only to be
+//! created, updated and deleted.
+//!
+//! Who is online, who leads a stream and what accounts use is not in the directory. Servers tell each other directly,
+//! when it changes.
+//!
+//! | File | Has |
+//! |---|---|
+//! | `founding.rs`, `membership.rs` | how a server comes into a cluster; what all shards know of that |
+//! | `directory.rs`, `assignment.rs` | the state of the meta group |
+//! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
+//! | `replicas.rs` | this server's share of the directory |
+//! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
+//! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 
 mod assignment;
+mod directory;
+mod errands;
+mod founding;
+mod leader;
 mod membership;
+mod messages;
+mod mirrors;
+mod peers;
+mod placement;
+mod replicas;
+mod requests;
+mod snapshot;
+mod system;
+mod usage;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::assignment::{Assignment, Origin};
+use self::directory::{Directory, Key, Limit, ServerRecord, StreamName};
+use self::errands::{Errands, Part};
+use self::founding::{Entry, Founding, Standing};
+use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode};
-use super::catalog::CATALOG;
-use super::relay::RelayMessage;
-use crate::shard::service::{Outbox, Source};
+pub(super) use self::messages::pass_on;
+use self::messages::{Hello, Message, Offer};
+use self::mirrors::Mirrors;
+use self::peers::Peers;
+use self::replicas::Replicas;
+pub(super) use self::replicas::is_question;
+use self::requests::Delayed;
+pub(crate) use self::snapshot::ClusterSnapshot;
+use self::usage::Reporter;
+use super::api::answers;
+use super::api::errors::ApiError;
+use super::api::subjects::API;
+use super::catalog::{CATALOG, Command};
+use super::home::{Asker, post};
+use super::records::KnownStream;
+use super::relay::{Passed, RelayMessage};
+use super::uncommitted::Change;
+use super::{Server, TAGS};
+use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
+use crate::shard::service::{Outbox, Roster, Source};
+use crate::storage::log::Incarnation;
+use crate::storage::replication::{Birth, Event, GroupId};
+use crate::storage::shared::{Places, SharedLog};
+use crate::storage::stream;
 
-/// What a home tells the catalog's shard of the stream with this number.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+/// Of the cluster's subscriptions.
+pub(super) const TAG: u64 = TAGS + (1 << 59);
+
+/// The meta of the meta group's replica, by which no protocol takes it for a stream of its own.
+const META: &[u8] = b"jetstream meta group";
+
+/// What a shard tells the catalog's shard. Numbers are those of streams.
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HomeReport {
     Leads { number: u64, is_leading: bool },
     Abandoned { number: u64 },
+    Offer(Box<Offer>),
+    UsageChanged,
 }
 
 /// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
@@ -28,6 +101,510 @@ pub(super) fn abandon(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Abandoned { number });
 }
 
+/// Offers the cluster a stream, if it is one from before.
+pub(super) fn offer(out: &mut Outbox, stream: &KnownStream) {
+    if let Some(offer) = offer_of(stream) {
+        report(out, HomeReport::Offer(Box::new(offer)));
+    }
+}
+
+fn offer_of(stream: &KnownStream) -> Option<Offer> {
+    let is_own = stream.number.is_none() && !stream.is_channel;
+    is_own.then(|| Offer { account: stream.account.clone(), config: stream.config.clone(), created: stream.created })
+}
+
+/// Has the other servers told what accounts use here, if that has changed.
+pub(super) fn report_usage(server: &Server, out: &mut Outbox) {
+    if server.membership.mode == Mode::Clustered && server.accounts.take_news() {
+        report(out, HomeReport::UsageChanged);
+    }
+}
+
 fn report(out: &mut Outbox, report: HomeReport) {
     out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| RelayMessage::Home(report).encode(bytes));
+}
+
+/// What the cluster needs to do its work.
+pub(super) struct Desk<'a> {
+    pub(super) now: &'a Clock,
+    pub(super) server: &'a Server,
+    pub(super) places: &'a Places,
+    /// Log 0.
+    pub(super) log: &'a mut SharedLog,
+    pub(super) out: &'a mut Outbox,
+}
+
+impl Desk<'_> {
+    fn command(&mut self, change: Option<Change>, command: Command) {
+        command.send(self.server, self.places, change, self.out);
+    }
+
+    fn count(&self, asker: &Asker) {
+        self.server.accounts.count_request(asker.account);
+    }
+
+    /// Answers at once.
+    fn refuse(&mut self, asker: &Asker, error: &ApiError) {
+        self.server.accounts.count_refusal(asker.account);
+        post(self.out, asker.account, &asker.reply, 0, &answers::failure(&asker.answer_type, error));
+    }
+
+    /// The subjects of requests, with the server's domain and without.
+    fn api_subjects(&self, calls: &[impl AsRef<str>]) -> Vec<Vec<u8>> {
+        let of_domain = self.server.options.domain.as_ref().map(|domain| format!("$JS.{domain}.API.").into_bytes());
+        let prefixes = [API].into_iter().chain(of_domain.as_deref());
+        prefixes.flat_map(|prefix| calls.iter().map(move |call| [prefix, call.as_ref().as_bytes()].concat())).collect()
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    /// Random, and new at each start.
+    boot: u64,
+    /// Whether the server has a cluster block, or a replica of the meta group. Otherwise nothing happens here.
+    is_active: bool,
+    tags: Vec<String>,
+    /// As the shards were last told.
+    membership: Membership,
+    founding: Founding,
+    peers: Peers,
+    /// The last one that was sent.
+    hello: Option<Hello>,
+    /// Something has happened that [`Cluster::review`] depends on.
+    is_stirred: bool,
+    /// Servers that are to be told all about this one.
+    owed: Vec<ServerId>,
+    /// Meta leaders that know what this server wants of them.
+    briefed: Vec<ServerId>,
+    /// Of the meta group.
+    replica: Option<Incarnation>,
+    /// What is committed, and the index up to which that is; `None` until it is read.
+    directory: Directory,
+    applied: Option<u64>,
+    /// The streams with a number that the store had at the start, until they were compared with the directory.
+    found: Vec<(u64, StreamName)>,
+    listens_to_system: bool,
+    leader: Option<Leader>,
+    errands: Errands,
+    replicas: Replicas,
+    mirrors: Mirrors,
+    delayed: Delayed,
+    reporter: Reporter,
+}
+
+impl Cluster {
+    /// From log 0, and the streams of all logs.
+    pub(super) fn open<'a>(
+        log: &SharedLog,
+        streams: impl Iterator<Item = &'a KnownStream> + Clone,
+        has_routes: bool,
+    ) -> Self {
+        let meta = log.store.streams().find_map(|of| Some((of, log.groups.group_of(of)?.cluster_of_meta()?)));
+        let (replica, cluster) = meta.unzip();
+        let offers: Vec<_> = streams.clone().filter_map(offer_of).collect();
+        let founding = Founding::open(&log.store, cluster, !has_routes || !offers.is_empty());
+        let name = |stream: &KnownStream| (stream.account.clone(), stream.config.name.clone());
+        Self {
+            boot: fastrand::u64(..),
+            is_active: has_routes || replica.is_some(),
+            tags: Vec::new(),
+            membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
+            founding,
+            peers: Peers::new(ServerId::of(""), cluster),
+            hello: None,
+            is_stirred: true,
+            owed: Vec::new(),
+            briefed: Vec::new(),
+            replica,
+            directory: Directory::default(),
+            applied: None,
+            found: streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect(),
+            listens_to_system: false,
+            leader: None,
+            errands: Errands::new(),
+            // A server that is outside offers what it has when it enters.
+            replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }),
+            mirrors: Mirrors::default(),
+            delayed: Delayed::default(),
+            reporter: Reporter::default(),
+        }
+    }
+
+    pub(super) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    /// At the start, and after each reload.
+    pub(super) fn configured(&mut self, server: &Server, tags: &[String]) {
+        if self.membership.names.is_empty() {
+            self.peers = Peers::new(ServerId::of(&server.name), self.peers.cluster);
+            self.membership.names.push((self.peers.me, server.name.clone()));
+            if self.membership.mode != Mode::Standalone {
+                tracing::info!("Starting JetStream cluster");
+            }
+            if self.membership.mode == Mode::Undecided {
+                tracing::info!("JetStream cluster bootstrapping: nothing is served until all routes have answered");
+            }
+        }
+        self.tags = tags.to_vec();
+        self.is_stirred = true;
+    }
+
+    pub(super) fn roster_changed(&mut self, desk: &mut Desk<'_>, roster: &Roster) {
+        (self.is_active, self.is_stirred) = (true, true);
+        self.founding.roster_changed(desk.now, roster);
+        let names = roster.peers.iter().map(|peer| (peer.id, peer.name.clone()));
+        self.tell_shards(desk, self.membership.mode, &roster.cluster_name, names.collect());
+    }
+
+    pub(super) fn link_changed(&mut self, desk: &mut Desk<'_>, id: ServerId, is_up: bool) {
+        self.is_stirred = true;
+        self.briefed.retain(|leader| *leader != id);
+        if is_up {
+            self.peers.entry(id).is_linked = true;
+            self.owed.push(id);
+            self.peers.send(id, &Message::Linked, desk.out);
+        } else if let Some(peer) = self.peers.remove(id) {
+            usage::forget(&desk.server.accounts, &peer);
+            self.leaders_changed(peer.leads);
+        }
+    }
+
+    /// Takes what has happened to a replica of log 0. Returns whether it is that of the meta group.
+    pub(super) fn group_event(&mut self, desk: &mut Desk<'_>, event: Event) -> bool {
+        let Some((of, cluster)) = self.replica.zip(self.peers.cluster).filter(|(of, _)| *of == event.of()) else {
+            return false;
+        };
+        self.is_stirred = true;
+        match event {
+            Event::Leads(_) => {
+                tracing::info!("Self is new JetStream cluster metadata leader");
+                self.follow_directory(desk);
+                let leader = self.leader.insert(Leader::new(of, cluster, &self.directory));
+                leader.split(desk, &self.peers).1.enrol();
+                let status = desk.log.groups.status(desk.now, &desk.log.store, of);
+                if let Some((account, status)) = desk.server.accounts.system().zip(status) {
+                    system::announce(desk, account, self.peers.me, &status);
+                }
+            }
+            Event::Follows(_) => {
+                self.errands.drop_lists();
+                self.leader.take().into_iter().for_each(|leader| leader.end(desk));
+            }
+            Event::LeaderChanged(_) => match desk.log.groups.leader(of) {
+                None => tracing::info!("JetStream cluster no metadata leader"),
+                Some(leader) if leader == self.peers.me => {}
+                Some(leader) => {
+                    let name = self.membership.name_of(leader).map_or_else(|| leader.to_string(), str::to_owned);
+                    tracing::info!("JetStream cluster new metadata leader: {name}/{}", self.membership.cluster_name);
+                }
+            },
+            Event::QuorumLost(_) => tracing::warn!("JetStream cluster metadata has NO quorum, stalled"),
+            Event::Yields(_) => {}
+        }
+        true
+    }
+
+    /// Takes a frame of a server, which may be this one.
+    pub(super) fn frame(&mut self, desk: &mut Desk<'_>, from: ServerId, frame: &[u8]) {
+        let Some(message) = self.peers.entry(from).pieces.add(frame) else { return };
+        match message {
+            Message::Linked => {
+                self.briefed.retain(|leader| *leader != from);
+                self.owed.retain(|owed| *owed != from);
+                self.owed.push(from);
+                self.is_stirred = true;
+            }
+            Message::Hello(hello) => self.greeted(from, hello),
+            Message::Leads { is_complete, gained, mut lost } => {
+                let leads = &mut self.peers.entry(from).leads;
+                lost.retain(|number| leads.remove(number));
+                if is_complete {
+                    lost.extend(leads.drain());
+                }
+                leads.extend(&gained);
+                if self.peers.is_online(from) {
+                    gained.iter().for_each(|number| self.errands.led(desk, &self.peers, from, *number));
+                }
+                self.leaders_changed(gained.into_iter().chain(lost));
+            }
+            Message::Usage { held, accounts } => {
+                if !self.peers.is_foreign(from) {
+                    usage::reported(&desk.server.accounts, &mut self.peers, from, held, accounts);
+                }
+            }
+            _ if !self.peers.is_online(from) => {}
+            Message::Ask { ticket, assignment, question } => {
+                let known = self.directory.find(&assignment.account, &assignment.config.name);
+                if known.is_some_and(|known| known.number == assignment.number && known.servers == assignment.servers) {
+                    self.replicas.asked(desk, (from, ticket), assignment, question);
+                }
+            }
+            Message::Answered { ticket, answer } => self.errands.answered(desk, &self.peers, from, ticket, answer),
+            Message::Withdrawn(numbers) => {
+                for number in numbers {
+                    self.errands.withdrawn(desk, from, number);
+                    if let Some(leader) = &mut self.leader {
+                        leader.split(desk, &self.peers).1.confirm(from, number);
+                    }
+                }
+            }
+            Message::Abandoned(number) => self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, number)),
+            Message::Offer(offer) => {
+                let (account, name) = (offer.account.clone(), offer.config.name.clone());
+                if let Some(Err(error)) = self.leader.as_mut().map(|it| it.adopt(desk, &self.peers, from, *offer)) {
+                    let reason = error.description.into_owned();
+                    self.peers.send(from, &Message::Declined { account, name, reason }, desk.out);
+                }
+            }
+            Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
+        }
+    }
+
+    fn greeted(&mut self, from: ServerId, hello: Hello) {
+        self.is_stirred = true;
+        if !hello.is_meta_leader {
+            self.briefed.retain(|leader| *leader != from);
+        }
+        let (was_foreign, was_online) = (self.peers.is_foreign(from), self.peers.is_online(from));
+        let name = hello.record.name.clone();
+        self.peers.entry(from).hello = Some(hello);
+        if self.peers.is_foreign(from) && !was_foreign {
+            tracing::error!(
+                "JetStream of server {name:?} belongs to another cluster, and clusters never merge: both answer \
+                 clients. Remove the route, or start that server with an empty store"
+            );
+        }
+        if self.peers.is_online(from) && !was_online {
+            let leads = self.peers.entry(from).leads.clone();
+            self.leaders_changed(leads);
+        }
+    }
+
+    fn leaders_changed(&mut self, numbers: impl IntoIterator<Item = u64>) {
+        let records = numbers.into_iter().filter_map(|number| self.directory.record(number));
+        records.for_each(|record| self.mirrors.touch(&self.directory, record));
+    }
+
+    /// Takes what a shard of this server tells.
+    pub(super) fn reported(&mut self, desk: &mut Desk<'_>, report: HomeReport) {
+        match report {
+            HomeReport::Leads { number, is_leading } => self.replicas.set_leading(number, is_leading),
+            HomeReport::Abandoned { number } => self.replicas.abandon(&self.peers, &self.directory, number, desk.out),
+            HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
+            HomeReport::UsageChanged => self.reporter.changed(desk.now),
+        }
+    }
+
+    /// A home has flushed what it was told.
+    pub(super) fn committed(&mut self, change: Change) {
+        match change {
+            Change::Assignment(number) => drop(self.replicas.missing.remove(&number)),
+            Change::Withdrawal(number) => self.replicas.withdrawn(&self.directory, number),
+            Change::Decision { .. } => unreachable!("only a standalone catalog waits for homes"),
+        }
+    }
+
+    /// A home has answered what the meta leader has asked under a number that [`is_question`].
+    pub(super) fn answered(&mut self, number: u64, answer: &[u8], out: &mut Outbox) {
+        self.replicas.answered(&self.peers, number, answer, out);
+    }
+
+    /// Takes a message to one of the cluster's subscriptions. Its subject names no domain.
+    pub(super) fn message(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
+        if desk.server.accounts.system() == Some(passed.account) {
+            self.system_request(desk, passed);
+        } else {
+            self.mirrors.asked(desk, source, passed);
+        }
+    }
+
+    /// Does what is due, and returns when there is more.
+    pub(super) fn turn(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+        if !self.is_active {
+            return None;
+        }
+        self.follow_directory(desk);
+        let is_outdated = self.hello.as_ref().is_some_and(|hello| hello.is_full != is_full(desk));
+        let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
+        if self.is_stirred || is_outdated || has_settled {
+            self.review(desk);
+        }
+        if let Some(leader) = &mut self.leader {
+            leader.draft.release(&desk.log.store, desk.out);
+            for errand in std::mem::take(&mut leader.draft.errands) {
+                let unconfirmed = leader.draft.unconfirmed(errand.number).collect();
+                self.errands.begin(desk, &self.peers, errand, unconfirmed);
+            }
+        }
+        let errands = self.errands.expire(desk);
+        if let Some(leader) = &mut self.leader {
+            let (catalog, mut session) = leader.split(desk, &self.peers);
+            for Part { gather, index, info } in self.errands.parts.drain(..) {
+                match info {
+                    Ok(info) => catalog.described(&mut session, gather, index, info.as_bytes()),
+                    Err(name) => catalog.missed(&mut session, gather, index, name),
+                }
+            }
+        }
+        self.replicas.tell(&self.peers, desk.out);
+        self.mirrors.review(desk, &self.directory, &self.peers);
+        self.report_unknown_streams(desk);
+        let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
+        deadlines.into_iter().chain([self.founding.deadline()]).flatten().min()
+    }
+
+    /// Whether there is something to do at once, after what log 0 has done in this turn.
+    pub(super) fn goes_on(&self, log: &SharedLog) -> bool {
+        let is_stirred = self.is_stirred && self.founding.standing(&log.store).is_some();
+        let is_released = self.leader.as_ref().is_some_and(|leader| leader.draft.goes_on(&log.store));
+        self.is_active && (is_stirred || is_released || self.applied != self.readable(log))
+    }
+
+    /// The index of the meta group's state, unless a transfer is replacing that.
+    fn readable(&self, log: &SharedLog) -> Option<u64> {
+        let replica = log.store.replica(self.replica?)?;
+        if replica.is_incomplete() { self.applied } else { Some(replica.applied().index) }
+    }
+
+    /// Reads what the meta group has committed, and tells the homes.
+    fn follow_directory(&mut self, desk: &mut Desk<'_>) {
+        let readable = self.readable(desk.log);
+        let Some(of) = self.replica.filter(|_| readable != self.applied) else { return };
+        let store = &mut desk.log.store;
+        let keys: Vec<_> = match std::mem::replace(&mut self.applied, readable) {
+            Some(_) => store.take_changed_values(of).iter().filter_map(|key| Key::decode(key)).collect(),
+            None => {
+                store.watch_values(of);
+                store.committed_values(of).filter_map(|(key, _)| Key::decode(key)).collect()
+            }
+        };
+        for key in keys {
+            if let Err(error) = self.follow_value(desk, of, key) {
+                tracing::error!("JetStream cluster metadata: {key:?} makes no sense, and is passed over: {error}");
+            }
+        }
+    }
+
+    fn follow_value(&mut self, desk: &mut Desk<'_>, of: Incarnation, key: Key) -> serde_json::Result<()> {
+        let value = desk.log.store.committed_value(of, &key.encode()).unwrap_or(b"null");
+        match key {
+            Key::LastNumber => self.directory.last_number = serde_json::from_slice(value)?,
+            Key::Server(id) => {
+                self.directory.servers.insert(id, serde_json::from_slice(value)?);
+                self.is_stirred = true;
+            }
+            Key::Stream(number) => {
+                let new = serde_json::from_slice::<Option<_>>(value)?.map(Arc::new);
+                let old = self.directory.set_stream(number, new.clone());
+                self.replicas.follow(desk, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
+                [old, new].iter().flatten().for_each(|record| self.mirrors.touch(&self.directory, record));
+            }
+        }
+        Ok(())
+    }
+
+    /// Only a tombstone deletes a stream. One that the cluster has never heard of stays in the store.
+    fn report_unknown_streams(&mut self, desk: &Desk<'_>) {
+        if self.found.is_empty() {
+            return;
+        }
+        self.found.retain(|(number, _)| self.directory.record(*number).is_none());
+        if self.membership.mode == Mode::Standalone || self.is_current(desk.now, desk.log) {
+            for (_, (account, stream)) in std::mem::take(&mut self.found) {
+                tracing::warn!(
+                    "JetStream stream '{account} > {stream}' is kept: it is of a cluster that does not list it"
+                );
+            }
+        }
+    }
+
+    /// Draws the conclusions from what this server and the others are now, and tells them.
+    fn review(&mut self, desk: &mut Desk<'_>) {
+        let (now, SharedLog { store, groups, .. }) = (desk.now, &mut *desk.log);
+        let mut entered = None;
+        self.founding.review(now, store, (&self.peers, self.boot), |store, Entry { cluster, servers, is_founding }| {
+            let birth = if is_founding { Birth::Fresh } else { Birth::Joining };
+            let of =
+                groups.create(now, store, GroupId::meta(cluster), &servers, birth, stream::Config::default(), META);
+            entered = Some((of, cluster));
+        });
+        if entered.is_some() {
+            (self.replica, self.peers.cluster) = entered.unzip();
+            if self.membership.mode == Mode::Standalone {
+                tracing::info!("Starting JetStream cluster");
+            }
+        }
+        let me = self.peers.me;
+        let mode = self.founding.mode(self.peers.hellos().filter(|(id, _)| *id != me).map(|(_, it)| &it.standing));
+        let names = self.directory.servers.iter().map(|(id, record)| (*id, record.name.clone())).collect();
+        self.tell_shards(desk, mode, &self.membership.cluster_name.clone(), names);
+        if let Some(account) = desk.server.accounts.system().filter(|_| mode == Mode::Clustered)
+            && !std::mem::replace(&mut self.listens_to_system, true)
+        {
+            system::subscribe(desk, account);
+        }
+        if let Some(leader) = &mut self.leader {
+            leader.split(desk, &self.peers).1.enrol();
+        }
+        let standing = self.founding.standing(&desk.log.store).cloned();
+        self.is_stirred = standing.is_none();
+        standing.into_iter().for_each(|standing| self.tell_peers(desk, standing));
+    }
+
+    /// Tells the shards of the mode and of further names, if anything is new.
+    fn tell_shards(&mut self, desk: &mut Desk<'_>, mode: Mode, cluster_name: &str, names: Vec<(ServerId, String)>) {
+        let names: BTreeMap<_, _> = self.membership.names.iter().cloned().chain(names).collect();
+        let membership = Membership { mode, cluster_name: cluster_name.to_owned(), names: names.into_iter().collect() };
+        match (self.membership.mode, mode) {
+            (Mode::Undecided, Mode::Standalone) => tracing::info!("JetStream serves alone: no other server has it"),
+            (Mode::Standalone, Mode::Undecided) => {
+                tracing::warn!(
+                    "JetStream cluster bootstrapping: nothing is served while two servers would do so alone"
+                );
+            }
+            _ => {}
+        }
+        if membership != self.membership {
+            self.membership = membership.clone();
+            let news = RelayMessage::Membership(Box::new(membership));
+            desk.out.relay(None, Source::of_service(CATALOG), |bytes| news.encode(bytes));
+        }
+    }
+
+    fn tell_peers(&mut self, desk: &mut Desk<'_>, standing: Standing) {
+        let options = &desk.server.options;
+        let limits = [
+            Limit { total: options.max_storage, single: options.default_max_storage },
+            Limit { total: options.max_memory, single: options.default_max_memory },
+        ];
+        let (name, tags) = (desk.server.name.clone(), self.tags.clone());
+        let record = ServerRecord { name, tags, limits, max_ha_assets: options.max_ha_assets };
+        let is_meta_leader = self.leader.is_some();
+        let hello = Hello { boot: self.boot, standing, record, is_meta_leader, is_full: is_full(desk) };
+        let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
+        let hello = Message::Hello(hello);
+        if is_new {
+            self.peers.broadcast(&hello, desk.out);
+        }
+        for to in std::mem::take(&mut self.owed) {
+            self.peers.send(to, &hello, desk.out);
+            if self.replica.is_some() {
+                self.peers.send(to, &self.replicas.all_leads(), desk.out);
+                self.peers.send(to, &usage::complete(&desk.server.accounts), desk.out);
+            }
+        }
+        for leader in self.peers.meta_leaders() {
+            if !self.briefed.contains(&leader) {
+                self.briefed.push(leader);
+                self.replicas.brief(&self.peers, leader, desk.out);
+            }
+        }
+    }
+}
+
+/// Whether the disk or the memory has no room for another stream.
+fn is_full(desk: &Desk<'_>) -> bool {
+    !desk.log.store.has_room_to_grow() || !desk.server.budget.has_room_to_grow()
 }

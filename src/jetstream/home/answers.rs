@@ -287,8 +287,6 @@ pub(in crate::jetstream) fn refuse(context: &mut Context<'_>, asker: &Asker, err
 
 /// Counts a refusal, and makes its answer.
 fn refusal(context: &Context<'_>, asker: &Asker, error: &ApiError) -> Vec<u8> {
-    if let Some(account) = context.server.accounts.get(asker.account) {
-        account.usage.refusals.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-    }
+    context.server.accounts.count_refusal(asker.account);
     answers::failure(&asker.answer_type, error)
 }

@@ -153,6 +153,11 @@ impl Asker {
         let stream = call.stream().unwrap_or_default().into();
         Self { account, reply: reply.into(), answer_type: Cow::Borrowed(call.answer_type()), stream }
     }
+
+    /// Of a request that names no stream.
+    pub(super) fn of_type(account: AccountNo, reply: &[u8], answer_type: &'static str) -> Self {
+        Self { account, reply: reply.into(), answer_type: Cow::Borrowed(answer_type), stream: Box::default() }
+    }
 }
 
 /// A stream.

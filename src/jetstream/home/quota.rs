@@ -17,6 +17,7 @@ pub(super) struct Charge {
     /// `None` until the stream is served or restored. It stays when the account loses its right to streams.
     account: Option<AccountNo>,
     is_memory: bool,
+    replicas: usize,
     bytes: i64,
     /// The stream may have another size by now.
     is_stale: bool,
@@ -27,12 +28,22 @@ pub(super) struct Quota<'a> {
     usage: &'a Usage,
     is_memory: bool,
     server_bytes_max: Option<i64>,
+    /// For all replicas together.
     account_bytes_max: Option<i64>,
+    replicas: usize,
+    /// The account's limit is for the streams with as many replicas only.
+    is_of_tier: bool,
 }
 
 impl Charge {
     pub(super) fn new(account: Option<AccountNo>, config: &StreamConfig) -> Self {
-        Self { account, is_memory: config.storage == StorageType::Memory, bytes: 0, is_stale: false }
+        Self {
+            account,
+            is_memory: config.storage == StorageType::Memory,
+            replicas: config.replicas(),
+            bytes: 0,
+            is_stale: false,
+        }
     }
 
     pub(super) fn is_memory(&self) -> bool {
@@ -53,7 +64,7 @@ impl Charge {
     pub(super) fn set(&mut self, server: &Server, bytes: u64) {
         self.is_stale = false;
         if let Some(account) = self.account.and_then(|account| server.accounts.get(account)) {
-            account.usage.add_stored(self.is_memory, self.missing(bytes));
+            account.usage.add_stored(self.replicas, self.is_memory, self.missing(bytes));
             self.bytes += self.missing(bytes);
         }
     }
@@ -66,10 +77,15 @@ impl Charge {
     pub(super) fn quota<'a>(&self, server: &'a Server) -> Option<Quota<'a>> {
         let (account, is_memory) = (server.accounts.get(self.account?)?, self.is_memory);
         let server_bytes_max = if is_memory { server.options.max_memory } else { server.options.max_storage };
-        let of_account = account.limits.map(|limits| if is_memory { limits.max_memory } else { limits.max_storage });
+        let of_account = account
+            .limits_for(self.replicas)
+            .map(|limits| if is_memory { limits.max_memory } else { limits.max_storage });
         let account_bytes_max = of_account.filter(|max| *max >= 0);
         server_bytes_max.or(account_bytes_max)?;
-        Some(Quota { usage: &account.usage, is_memory, server_bytes_max, account_bytes_max })
+        let (replicas, is_of_tier) = (self.replicas, !account.tiers.is_empty());
+        let account_bytes_max =
+            account_bytes_max.map(|max| if is_of_tier { max.saturating_mul(replicas as i64) } else { max });
+        Some(Quota { usage: &account.usage, is_memory, server_bytes_max, account_bytes_max, replicas, is_of_tier })
     }
 }
 
@@ -115,11 +131,12 @@ impl Home {
             |message: &Inbound<'_>| (message.subject.len() + message.headers.len() + message.payload.len()) as i64;
         let all = self.streams[&of].charge.missing(context.draft(of).bytes()) + messages.iter().map(bytes).sum::<i64>();
         let before_last = all - messages.last().map_or(0, bytes);
-        let Quota { usage, is_memory, server_bytes_max, account_bytes_max } = *quota;
+        let Quota { usage, is_memory, server_bytes_max, account_bytes_max, replicas, is_of_tier } = *quota;
         if server_bytes_max.is_some_and(|max| usage.stored_by_all(is_memory) + before_last > max) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        if account_bytes_max.is_some_and(|max| usage.stored(is_memory) + all > max) {
+        let stored = || usage.stored_in_cluster(is_of_tier.then_some(replicas), is_memory);
+        if account_bytes_max.is_some_and(|max| stored().saturating_add(all * replicas as i64) > max) {
             return Err(errors::RESOURCES_EXCEEDED);
         }
         Ok(())

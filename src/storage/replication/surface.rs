@@ -14,8 +14,16 @@ pub(crate) struct GroupId {
 }
 
 impl GroupId {
-    /// The meta group. Its place is that of log 0.
-    pub(crate) const META: Self = Self { place: 0, number: 0 };
+    /// The meta group of the cluster with this id. Its place is that of log 0. The other groups are numbered from it on,
+    /// so that no frame of one cluster is taken by a group of another.
+    pub(crate) fn meta(cluster: u32) -> Self {
+        Self { place: 0, number: u64::from(cluster) << 32 }
+    }
+
+    /// The inverse of [`GroupId::meta`].
+    pub(crate) fn cluster_of_meta(self) -> Option<u32> {
+        Some((self.number >> 32) as u32).filter(|cluster| Self::meta(*cluster) == self)
+    }
 }
 
 /// Why a replica is created, which decides whether its being empty can be trusted.

@@ -4,6 +4,7 @@ use super::stream::{
     DiscardPolicy, OWN_METADATA, PersistMode, REQUIRED_LEVEL, RetentionPolicy, StorageType, StreamConfig,
 };
 use crate::base::subject::{OverlapSet, is_subset, is_valid_subscription, overlaps};
+use crate::config::jetstream::REPLICAS_MAX;
 use crate::config::values::duration;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
@@ -14,7 +15,6 @@ pub(crate) const NAME_BYTES_MAX: usize = 255;
 pub(crate) const DESCRIPTION_BYTES_MAX: usize = 4096;
 /// Most bytes of all keys and values of metadata.
 pub(crate) const METADATA_BYTES_MAX: usize = 128 << 10;
-const REPLICAS_MAX: i64 = 5;
 const LEAST_TIME: i64 = 100_000_000;
 const DUPLICATE_WINDOW: i64 = 120_000_000_000;
 
@@ -44,7 +44,7 @@ impl StreamConfig {
         if self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX {
             return wrong("stream metadata exceeds maximum size of 131072 bytes");
         }
-        if self.num_replicas > REPLICAS_MAX {
+        if self.num_replicas > REPLICAS_MAX as i64 {
             return wrong("maximum replicas is 5");
         }
         if self.num_replicas < 0 {
@@ -264,6 +264,19 @@ impl StreamConfig {
     /// Bytes that it may take and that are kept free for it, and whether in memory.
     pub(crate) fn reservation(&self) -> (i64, bool) {
         (self.max_bytes.max(0), self.storage == StorageType::Memory)
+    }
+
+    /// How many servers hold the stream.
+    pub(crate) fn replicas(&self) -> usize {
+        usize::try_from(self.num_replicas).unwrap_or(1).clamp(1, REPLICAS_MAX)
+    }
+
+    /// The stream for which this one, a mirror, may answer direct gets.
+    pub(crate) fn direct_origin(&self) -> Option<&str> {
+        self.mirror
+            .as_ref()
+            .filter(|mirror| self.mirror_direct && mirror.external.is_none())
+            .map(|mirror| &*mirror.name)
     }
 }
 

@@ -112,7 +112,7 @@ impl Home {
             num_replicas: config.num_replicas.min(entry.config.num_replicas),
             ..config
         };
-        let checked = config.checked(&entry.config, None, &ceilings(context.server, account), false);
+        let checked = config.checked(&entry.config, None, &ceilings(context.server, account, &entry.config), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let created = archived.created.0.unwrap_or(context.now.time());
         let (record, engine) = (ConsumerRecord { name, created, config: &config }.encode(), config.engine());

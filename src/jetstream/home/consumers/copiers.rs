@@ -135,7 +135,7 @@ impl Home {
             ..ConsumerConfig::clone(&entry.config)
         };
         make_durable(&mut config);
-        let ceilings = ceilings(context.server, entry.account);
+        let ceilings = ceilings(context.server, entry.account, &self.streams[&key.stream].config);
         let config = config.checked(&self.streams[&key.stream].config, None, &ceilings, false).ok()?;
         let (successor, _) = self.create_consumer(context, key.stream, &name, config, Origin::at(next)).ok()?;
         self.let_deliver(successor);

@@ -51,6 +51,8 @@ const NAME_CHARS: usize = 8;
 pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) account: AccountNo,
     pub(super) stream: Arc<str>,
+    /// Those of its stream, which decide the tier that it counts in.
+    replicas: usize,
     pub(super) name: Arc<str>,
     pub(super) config: Arc<ConsumerConfig>,
     pub(super) created: Time,
@@ -97,6 +99,7 @@ impl ConsumerEntry {
         Box::new(Self {
             account,
             stream: stream.name.as_str().into(),
+            replicas: stream.replicas(),
             name: name.into(),
             config: Arc::new(config),
             created,
@@ -135,9 +138,8 @@ impl ConsumerEntry {
     }
 }
 
-fn ceilings(server: &Server, account: AccountNo) -> ConsumerCeilings {
-    let of_account =
-        server.accounts.get(account).and_then(|account| account.limits).map(|limits| limits.max_ack_pending);
+fn ceilings(server: &Server, account: AccountNo, stream: &StreamConfig) -> ConsumerCeilings {
+    let of_account = server.accounts.limits_for(account, stream.replicas()).map(|limits| limits.max_ack_pending);
     let limits = [server.options.max_ack_pending, of_account.filter(|max| *max > 0)];
     ConsumerCeilings {
         max_ack_pending: limits.into_iter().flatten().min(),
@@ -148,7 +150,7 @@ fn ceilings(server: &Server, account: AccountNo) -> ConsumerCeilings {
 /// Most consumers of a stream: what it or its account says, and what the server says where neither does; -1 is no
 /// limit. That of the account is one for each of its streams.
 fn max_consumers(server: &Server, account: AccountNo, stream: &StreamConfig) -> i64 {
-    let of_account = server.accounts.get(account).and_then(|account| account.limits).map(|limits| limits.max_consumers);
+    let of_account = server.accounts.limits_for(account, stream.replicas()).map(|limits| limits.max_consumers);
     let said = [Some(stream.max_consumers), of_account].into_iter().flatten().filter(|max| *max > 0).min();
     said.unwrap_or_else(|| server.options.default_max_consumers())
 }
@@ -240,7 +242,7 @@ impl Home {
         if config.copies() {
             copiers::adapt(&mut config, entry, headers, context.random)?;
         }
-        let ceilings = ceilings(context.server, asker.account);
+        let ceilings = ceilings(context.server, asker.account, &self.streams[&of].config);
         let known = self.find_consumer(of, config.name.as_bytes());
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
@@ -365,7 +367,7 @@ impl Home {
         of.copiers += usize::from(config.copies());
         of.listed += usize::from(config.is_listed());
         if let Some(account) = context.server.accounts.get(account).filter(|_| config.is_listed()) {
-            account.usage.add_consumer();
+            account.usage.add_consumers(of.config.replicas(), 1);
         }
         let entry = ConsumerEntry::new(account, &of.config, name, config, created, flow);
         self.leader.flows.insert(flow, key);
@@ -519,7 +521,7 @@ impl Home {
             stream.listed -= usize::from(entry.config.is_listed());
         }
         if let Some(account) = context.server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
-            account.usage.remove_consumer();
+            account.usage.add_consumers(entry.replicas, -1);
         }
         Some(entry)
     }

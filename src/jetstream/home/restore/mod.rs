@@ -138,7 +138,7 @@ impl Home {
 
     /// Adds the rest of the archive to a stream that has all its messages, and serves it.
     fn finish_restore(&mut self, context: &mut Context<'_>, of: Incarnation, contents: Contents) {
-        let Contents { account, created, last, consumers } = contents;
+        let Contents { account, created, last, consumers, .. } = contents;
         // Numbers of messages that are gone are not given again.
         self.skip_to(context, of, last);
         let mut pending = Pending::NONE;

@@ -73,6 +73,8 @@ pub(super) struct Unpacker {
 pub(super) struct Contents {
     /// The account that it is restored to.
     pub(super) account: AccountNo,
+    /// Of the stream, which decide the account's tier.
+    replicas: usize,
     /// When the stream was created.
     pub(super) created: Time,
     /// The last number that the stream had given, and when.
@@ -128,7 +130,8 @@ impl From<Rejection> for Halt {
 impl Unpacker {
     pub(super) fn new(account: AccountNo, config: &StreamConfig, begun: Time) -> Self {
         let last = Stamp { seq: 0, time: begun };
-        let contents = Contents { account, created: begun, last, consumers: IndexMap::new() };
+        let contents =
+            Contents { account, replicas: config.replicas(), created: begun, last, consumers: IndexMap::new() };
         let keys = keys_of(config);
         Self {
             source_keys: config.sources.iter().map(StreamSource::index_name).zip(keys.iter().copied()).rev().collect(),
@@ -207,7 +210,7 @@ impl Contents {
     }
 
     fn take_consumer(&mut self, context: &Context<'_>, name: &[u8], json: &[u8]) -> Result<(), Halt> {
-        let limits = context.server.accounts.get(self.account).and_then(|account| account.limits);
+        let limits = context.server.accounts.limits_for(self.account, self.replicas);
         if limits.is_some_and(|limits| (1..=self.consumers.len() as i64).contains(&limits.max_consumers)) {
             return Err(errors::MAX_CONSUMERS.into());
         }

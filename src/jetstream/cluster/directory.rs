@@ -1,0 +1,200 @@
+//! The state of the meta group: which servers there are, and which streams they hold.
+//!
+//! It is stored as the values of the group's replica, one for each server and each stream, so a change costs the same
+//! however many streams there are.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::Assignment;
+use crate::base::server_id::ServerId;
+
+/// What a value is about. Keys sort as their bytes do, so an older stream comes before its successor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    /// The number of the newest stream, which may be gone.
+    LastNumber,
+    Server(ServerId),
+    Stream(u64),
+}
+
+impl Key {
+    pub(super) fn encode(self) -> [u8; 9] {
+        let (kind, number) = match self {
+            Self::LastNumber => (0, 0),
+            Self::Server(id) => (1, id.get()),
+            Self::Stream(number) => (2, number),
+        };
+        let mut key = [kind; 9];
+        key[1..].copy_from_slice(&number.to_be_bytes());
+        key
+    }
+
+    pub(super) fn decode(key: &[u8]) -> Option<Self> {
+        let (kind, number) = key.split_first()?;
+        let number = u64::from_be_bytes(number.try_into().ok()?);
+        match kind {
+            0 => Some(Self::LastNumber),
+            1 => ServerId::new(number).map(Self::Server),
+            2 => Some(Self::Stream(number)),
+            _ => None,
+        }
+    }
+}
+
+/// What placement needs to know of a server, also while it is offline.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ServerRecord {
+    pub(super) name: String,
+    /// In lower case.
+    pub(super) tags: Vec<String>,
+    /// On disk, and in memory.
+    pub(super) limits: [Limit; 2],
+    pub(super) max_ha_assets: Option<i64>,
+}
+
+/// The bytes that streams may reserve on a server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Limit {
+    /// All of them together, if that is configured.
+    pub(super) total: Option<i64>,
+    /// Otherwise each one alone.
+    pub(super) single: Option<i64>,
+}
+
+/// What is known under the number of a stream.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum StreamRecord {
+    Assigned {
+        assignment: Box<Assignment>,
+        /// The boot ids of the servers that were online when it was placed.
+        boots: Vec<u64>,
+    },
+    /// Kept until all its servers have confirmed the deletion.
+    Tombstone { account: String, name: String, servers: Vec<ServerId> },
+}
+
+impl StreamRecord {
+    pub(super) fn assignment(&self) -> Option<&Assignment> {
+        match self {
+            Self::Assigned { assignment, .. } => Some(assignment),
+            Self::Tombstone { .. } => None,
+        }
+    }
+
+    pub(super) fn servers(&self) -> &[ServerId] {
+        match self {
+            Self::Assigned { assignment, .. } => &assignment.servers,
+            Self::Tombstone { servers, .. } => servers,
+        }
+    }
+
+    pub(super) fn name(&self) -> StreamName {
+        match self {
+            Self::Assigned { assignment, .. } => (assignment.account.clone(), assignment.config.name.clone()),
+            Self::Tombstone { account, name, .. } => (account.clone(), name.clone()),
+        }
+    }
+}
+
+/// The names of an account and of a stream.
+pub(super) type StreamName = (String, String);
+
+/// What is assigned to a server.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Load {
+    pub(super) streams: i64,
+    pub(super) replicated: i64,
+    /// Streams of which it was the first leader.
+    pub(super) first: i64,
+    /// Bytes on disk, and in memory.
+    pub(super) reserved: [i128; 2],
+}
+
+/// The values, decoded and indexed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Directory {
+    pub(super) last_number: u64,
+    pub(super) servers: BTreeMap<ServerId, ServerRecord>,
+    streams: BTreeMap<u64, Arc<StreamRecord>>,
+    numbers: HashMap<StreamName, u64>,
+    loads: HashMap<ServerId, Load>,
+    /// Mirrors that may answer direct gets for their origin, by origin.
+    mirrors: HashMap<StreamName, BTreeSet<u64>>,
+}
+
+impl Directory {
+    /// Replaces or removes the record of a stream, and returns the old one.
+    pub(super) fn set_stream(&mut self, number: u64, record: Option<Arc<StreamRecord>>) -> Option<Arc<StreamRecord>> {
+        let old = self.streams.remove(&number);
+        if let Some(assignment) = old.as_deref().and_then(StreamRecord::assignment) {
+            self.count(assignment, -1);
+            let name = (assignment.account.clone(), assignment.config.name.clone());
+            if self.numbers.get(&name) == Some(&number) {
+                self.numbers.remove(&name);
+            }
+            if let Some(origin) = direct_origin(assignment)
+                && let Some(mirrors) = self.mirrors.get_mut(&origin)
+                && mirrors.remove(&number)
+                && mirrors.is_empty()
+            {
+                self.mirrors.remove(&origin);
+            }
+        }
+        if let Some(record) = record {
+            if let Some(assignment) = record.assignment() {
+                self.count(assignment, 1);
+                self.numbers.insert(record.name(), number);
+                if let Some(origin) = direct_origin(assignment) {
+                    self.mirrors.entry(origin).or_default().insert(number);
+                }
+            }
+            self.streams.insert(number, record);
+        }
+        old
+    }
+
+    fn count(&mut self, assignment: &Assignment, sign: i64) {
+        let (bytes, is_memory) = assignment.config.reservation();
+        for (place, server) in assignment.servers.iter().enumerate() {
+            let load = self.loads.entry(*server).or_default();
+            load.streams += sign;
+            load.replicated += sign * i64::from(assignment.servers.len() > 1);
+            load.first += sign * i64::from(place == 0);
+            load.reserved[usize::from(is_memory)] += i128::from(sign) * i128::from(bytes);
+        }
+    }
+
+    pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {
+        self.streams.get(&number)
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = (u64, &StreamRecord)> {
+        self.streams.iter().map(|(number, record)| (*number, &**record))
+    }
+
+    pub(super) fn assignment(&self, number: u64) -> Option<&Assignment> {
+        self.streams.get(&number)?.assignment()
+    }
+
+    pub(super) fn find(&self, account: &str, name: &str) -> Option<&Assignment> {
+        self.assignment(*self.numbers.get(&(account.to_owned(), name.to_owned()))?)
+    }
+
+    pub(super) fn load(&self, server: ServerId) -> Load {
+        self.loads.get(&server).copied().unwrap_or_default()
+    }
+
+    /// The mirrors that may answer direct gets for a stream, oldest first.
+    pub(super) fn direct_mirrors(&self, origin: &StreamName) -> impl Iterator<Item = &Assignment> {
+        self.mirrors.get(origin).into_iter().flatten().filter_map(|number| self.assignment(*number))
+    }
+}
+
+/// The stream for which a mirror may answer direct gets.
+pub(super) fn direct_origin(assignment: &Assignment) -> Option<StreamName> {
+    Some((assignment.account.clone(), assignment.config.direct_origin()?.to_owned()))
+}

@@ -1,0 +1,226 @@
+//! Requests that the meta leader has decided, and that wait for the servers of their stream.
+//!
+//! A stream's leader answers the client itself, so that the answer follows its subscriptions on the route: a publish
+//! right after the creation finds the stream. The meta leader gets a copy. Until then it asks each new leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::Desk;
+use super::directory::StreamRecord;
+use super::messages::{Message, Question};
+use super::peers::Peers;
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::jetstream::api::answers::{self, Done};
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::audit;
+use crate::jetstream::home::{Asker, post};
+
+/// How long a stream may be without a leader before its creation or update is answered with an error.
+const CHANGE_NS: i64 = 10_000_000_000;
+/// How long a list waits for a stream: clients give up after five seconds.
+const DESCRIBE_NS: i64 = 3_000_000_000;
+/// How long a deletion waits for a server that seems to be online.
+const DELETE_NS: i64 = 1_500_000_000;
+
+/// Errands under way. Further requests are refused.
+const ERRANDS_MAX: usize = 200_000;
+
+#[derive(Debug)]
+pub(super) struct Errand {
+    pub(super) number: u64,
+    pub(super) record: Arc<StreamRecord>,
+    pub(super) purpose: Purpose,
+}
+
+#[derive(Debug)]
+pub(super) enum Purpose {
+    /// Also of a stream that exists.
+    Create(Asker),
+    Update(Asker),
+    Restore(Asker),
+    Delete(Asker),
+    /// A part of one of the catalog's lists.
+    Describe {
+        gather: u64,
+        index: u32,
+    },
+}
+
+impl Purpose {
+    pub(super) fn into_asker(self) -> Option<Asker> {
+        match self {
+            Self::Create(asker) | Self::Update(asker) | Self::Restore(asker) | Self::Delete(asker) => Some(asker),
+            Self::Describe { .. } => None,
+        }
+    }
+
+    fn question(&self) -> Option<Question> {
+        let reply = |asker: &Asker| audit::client(&asker.reply).to_vec();
+        match self {
+            Self::Create(asker) => Some(Question::Create(reply(asker))),
+            Self::Update(asker) => Some(Question::Update(reply(asker))),
+            Self::Restore(asker) => Some(Question::Restore(reply(asker))),
+            Self::Describe { .. } => Some(Question::Describe),
+            Self::Delete(_) => None,
+        }
+    }
+}
+
+/// A part of a list.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) gather: u64,
+    pub(super) index: u32,
+    /// The description, which is empty if the stream is not to be listed; or the name of a stream that is missing.
+    pub(super) info: Result<String, String>,
+}
+
+#[derive(Debug)]
+struct Running {
+    errand: Errand,
+    deadline: Tick,
+    /// For a deletion, the servers that it waits for.
+    awaited: Vec<ServerId>,
+}
+
+/// The errands under way. Those of clients go on when this server has ceased to lead.
+#[derive(Debug, Default)]
+pub(super) struct Errands {
+    running: BTreeMap<u64, Running>,
+    /// Numbers of streams and deadlines, each with a ticket.
+    by_stream: BTreeSet<(u64, u64)>,
+    deadlines: BTreeSet<(Tick, u64)>,
+    last_ticket: u64,
+    /// For the catalog.
+    pub(super) parts: Vec<Part>,
+}
+
+/// Why a stream on these servers cannot have a leader.
+pub(super) fn unreachable(peers: &Peers, servers: &[ServerId]) -> Option<ApiError> {
+    match peers.online(servers) {
+        0 => Some(errors::STREAM_OFFLINE),
+        online => (online <= servers.len() / 2).then_some(errors::UNAVAILABLE),
+    }
+}
+
+impl Errands {
+    /// Tickets begin at a random number: an answer may be to what this server has asked before a restart.
+    pub(super) fn new() -> Self {
+        Self { last_ticket: fastrand::u64(..1 << 62), ..Self::default() }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.running.len() < ERRANDS_MAX
+    }
+
+    /// `unconfirmed` are the servers that may still have the stream, if it is deleted.
+    pub(super) fn begin(&mut self, desk: &mut Desk<'_>, peers: &Peers, errand: Errand, unconfirmed: Vec<ServerId>) {
+        let patience = match errand.purpose {
+            Purpose::Delete(_) => DELETE_NS,
+            Purpose::Describe { .. } => DESCRIBE_NS,
+            _ => CHANGE_NS,
+        };
+        self.last_ticket += 1;
+        let (ticket, deadline, record) = (self.last_ticket, desk.now.tick() + patience, errand.record.clone());
+        self.by_stream.insert((errand.number, ticket));
+        self.deadlines.insert((deadline, ticket));
+        let awaited: Vec<_> = unconfirmed.into_iter().filter(|server| peers.is_online(*server)).collect();
+        let is_awaiting = !awaited.is_empty();
+        self.running.insert(ticket, Running { errand, deadline, awaited });
+        match record.assignment() {
+            None if is_awaiting => {}
+            None => self.give_up(desk, ticket, &errors::UNAVAILABLE),
+            Some(assignment) => match unreachable(peers, &assignment.servers) {
+                Some(error) => self.give_up(desk, ticket, &error),
+                None => peers.leaders(assignment).for_each(|leader| self.ask(desk, peers, leader, ticket)),
+            },
+        }
+    }
+
+    fn ask(&self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
+        let Errand { record, purpose, .. } = &self.running[&ticket].errand;
+        if let Some((assignment, question)) = record.assignment().zip(purpose.question()) {
+            peers.send(leader, &Message::Ask { ticket, assignment: Box::new(assignment.clone()), question }, desk.out);
+        }
+    }
+
+    fn tickets(&self, number: u64) -> Vec<u64> {
+        self.by_stream.range((number, 0)..=(number, u64::MAX)).map(|(_, ticket)| *ticket).collect()
+    }
+
+    /// A server has begun to answer for a stream.
+    pub(super) fn led(&self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, number: u64) {
+        self.tickets(number).into_iter().for_each(|ticket| self.ask(desk, peers, leader, ticket));
+    }
+
+    fn end(&mut self, ticket: u64) -> Option<Errand> {
+        let Running { errand, deadline, .. } = self.running.remove(&ticket)?;
+        self.by_stream.remove(&(errand.number, ticket));
+        self.deadlines.remove(&(deadline, ticket));
+        Some(errand)
+    }
+
+    pub(super) fn answered(&mut self, desk: &mut Desk<'_>, peers: &Peers, from: ServerId, ticket: u64, answer: String) {
+        let Some(Running { errand, .. }) = self.running.get(&ticket) else { return };
+        // A home that has ceased to lead describes nothing, and the next leader is asked.
+        if answer.is_empty() && peers.member(from).is_none_or(|peer| !peer.leads.contains(&errand.number)) {
+            return;
+        }
+        match self.end(ticket).map(|errand| errand.purpose) {
+            Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
+            purpose => {
+                if let Some(asker) = purpose.and_then(Purpose::into_asker) {
+                    audit::destination(desk.out, &asker.reply, answer.as_bytes());
+                }
+            }
+        }
+    }
+
+    /// A server has flushed the deletion of a stream.
+    pub(super) fn withdrawn(&mut self, desk: &mut Desk<'_>, from: ServerId, number: u64) {
+        for ticket in self.tickets(number) {
+            let Some(Running { errand, awaited, .. }) = self.running.get_mut(&ticket) else { continue };
+            awaited.retain(|server| *server != from);
+            if awaited.is_empty() && matches!(errand.purpose, Purpose::Delete(_)) {
+                self.give_up(desk, ticket, &errors::UNAVAILABLE);
+            }
+        }
+    }
+
+    /// Ends an errand without a word from the stream's leader. A deletion is committed, and so succeeds; it ends the
+    /// other errands of its stream.
+    fn give_up(&mut self, desk: &mut Desk<'_>, ticket: u64, error: &ApiError) {
+        let Some(Errand { number, record, purpose }) = self.end(ticket) else { return };
+        match purpose {
+            Purpose::Delete(asker) => {
+                self.tickets(number).into_iter().for_each(|other| self.give_up(desk, other, &errors::STREAM_NOT_FOUND));
+                let answer = answers::success(&asker.answer_type, &Done { success: true });
+                post(desk.out, asker.account, &asker.reply, 0, &answer);
+            }
+            Purpose::Describe { gather, index } => {
+                let info = if *error == errors::STREAM_NOT_FOUND { Ok(String::new()) } else { Err(record.name().1) };
+                self.parts.push(Part { gather, index, info });
+            }
+            Purpose::Create(asker) | Purpose::Update(asker) | Purpose::Restore(asker) => desk.refuse(&asker, error),
+        }
+    }
+
+    /// The catalog has gone, and its lists with it.
+    pub(super) fn drop_lists(&mut self) {
+        let lists = self.running.iter().filter(|(_, it)| matches!(it.errand.purpose, Purpose::Describe { .. }));
+        for ticket in lists.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
+            self.end(ticket);
+        }
+        self.parts.clear();
+    }
+
+    /// Ends those that have taken too long. Returns when the next one has.
+    pub(super) fn expire(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+        while let Some((_, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= desk.now.tick()) {
+            self.give_up(desk, *ticket, &errors::UNAVAILABLE);
+        }
+        self.deadlines.first().map(|(due, _)| *due)
+    }
+}

@@ -1,0 +1,231 @@
+//! How a server comes into a cluster, or finds that it is the only one with JetStream.
+//!
+//! Servers tell each other their [`Standing`] whenever it changes, and each acts on the latest that it has heard.
+//!
+//! - A server that meets a member of a cluster joins that cluster.
+//! - Otherwise the server with the lowest id proposes one, once all its configured routes have answered. Each of the
+//!   others promises to it, if its own routes have answered too and it sees the same servers. With all promises the
+//!   founder creates the meta group.
+//! - A promise is flushed before it is told, and holds until the founder has given up. So no server helps to found two
+//!   clusters.
+//! - A server serves alone if its routes lead to no other JetStream, or if its store is from such a time. It goes on
+//!   until the cluster is founded, unless it meets another one that does.
+
+use serde::{Deserialize, Serialize};
+
+use super::Mode;
+use super::peers::Peers;
+use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
+use crate::shard::service::Roster;
+use crate::storage::log::{Incarnation, Pending, Urgency};
+use crate::storage::store::Store;
+
+/// The key of the [`Record`], in a set of log 0.
+const KEY: &[u8] = b"jetstream founding";
+
+/// How long the roster must be unchanged before anything is concluded from it: a route that has answered tells of
+/// further servers, and those take a moment to connect.
+const SETTLE_NS: i64 = 100_000_000;
+
+/// Where a server stands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Standing {
+    Outside {
+        /// It serves unless it meets a member, or another one like it.
+        may_serve_alone: bool,
+        promise: Option<Promise>,
+    },
+    Member {
+        cluster: u32,
+        /// The first members with their boot ids, the founder first. Empty unless the sender was one of them, and has
+        /// run since.
+        founders: Vec<(ServerId, u64)>,
+    },
+}
+
+/// A cluster that is being founded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Promise {
+    cluster: u32,
+    /// In the order of their ids, so the founder is the first.
+    servers: Vec<ServerId>,
+}
+
+/// What outlasts a restart. The id of the cluster is in that of the meta group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    has_served_alone: bool,
+    promise: Option<Promise>,
+}
+
+/// The replica of the meta group that is to be created.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) cluster: u32,
+    /// The first members if `is_founding`, else servers to ask.
+    pub(super) servers: Vec<ServerId>,
+    pub(super) is_founding: bool,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Founding {
+    set: Option<Incarnation>,
+    record: Record,
+    /// Of the record: the standing is not told before.
+    unflushed: Pending,
+    standing: Standing,
+    /// The other servers of the roster.
+    others: Vec<ServerId>,
+    all_routes_answered: bool,
+    has_met_others: bool,
+    /// When the roster will have been unchanged for long enough.
+    settles: Option<Tick>,
+}
+
+impl Founding {
+    /// `cluster` is that of the store's meta group. `is_alone` if the store has streams from outside of a cluster, or
+    /// the server has no routes to wait for.
+    pub(super) fn open(store: &Store, cluster: Option<u32>, is_alone: bool) -> Self {
+        let set = store.sets().find(|set| store.value(*set, KEY).is_some());
+        let record = set.and_then(|set| serde_json::from_slice(store.value(set, KEY)?).ok());
+        let record: Record = record.unwrap_or_default();
+        let standing = match cluster {
+            Some(cluster) => Standing::Member { cluster, founders: Vec::new() },
+            None => Standing::Outside {
+                may_serve_alone: is_alone || record.has_served_alone,
+                promise: record.promise.clone(),
+            },
+        };
+        Self {
+            set,
+            record,
+            unflushed: Pending::NONE,
+            standing,
+            others: Vec::new(),
+            all_routes_answered: false,
+            has_met_others: false,
+            settles: None,
+        }
+    }
+
+    pub(super) fn roster_changed(&mut self, now: &Clock, roster: &Roster) {
+        self.others = roster.peers.iter().map(|peer| peer.id).collect();
+        self.all_routes_answered = roster.all_routes_answered;
+        self.has_met_others |= !self.others.is_empty();
+        self.settles = Some(now.tick() + SETTLE_NS);
+    }
+
+    /// When [`Founding::review`] is due although nothing happens.
+    pub(super) fn deadline(&self) -> Option<Tick> {
+        self.settles
+    }
+
+    /// What may be told to others; `None` while it is being flushed.
+    pub(super) fn standing(&self, store: &Store) -> Option<&Standing> {
+        store.is_flushed(self.unflushed).then_some(&self.standing)
+    }
+
+    pub(super) fn mode<'a>(&self, mut others: impl Iterator<Item = &'a Standing>) -> Mode {
+        let is_waiting = |standing: &Standing| matches!(standing, Standing::Outside { may_serve_alone: false, .. });
+        match self.standing {
+            Standing::Member { .. } => Mode::Clustered,
+            Standing::Outside { may_serve_alone: true, .. } if others.all(is_waiting) => Mode::Standalone,
+            Standing::Outside { .. } => Mode::Undecided,
+        }
+    }
+
+    /// Takes the next step. If that is into a cluster, `enter` creates the replica.
+    pub(super) fn review(
+        &mut self,
+        now: &Clock,
+        store: &mut Store,
+        (peers, boot): (&Peers, u64),
+        enter: impl FnOnce(&mut Store, Entry),
+    ) {
+        self.settles.take_if(|settles| *settles <= now.tick());
+        let Standing::Outside { may_serve_alone, .. } = self.standing else { return };
+        let is_ready = self.all_routes_answered && self.settles.is_none();
+        let entry = self.join(peers, boot).or_else(|| self.found(peers, boot));
+        if let Some((entry, founders)) = entry {
+            self.standing = Standing::Member { cluster: entry.cluster, founders };
+            enter(store, entry);
+            // Behind the replica in the log, so the membership is not told before that is flushed.
+            return self.save(now, store, Record::default());
+        }
+        let is_lone = is_ready && !self.has_met_others && self.record.promise.is_none();
+        let promise = self.next_promise(peers, is_ready);
+        let record = Record { has_served_alone: self.record.has_served_alone || is_lone, promise };
+        self.standing =
+            Standing::Outside { may_serve_alone: may_serve_alone || is_lone, promise: record.promise.clone() };
+        if record != self.record {
+            self.save(now, store, record);
+        }
+    }
+
+    /// The cluster that another server is a member of, and its founders if this process is one.
+    fn join(&self, peers: &Peers, boot: u64) -> Option<(Entry, Vec<(ServerId, u64)>)> {
+        let members = || {
+            peers.hellos().filter_map(|(id, hello)| match &hello.standing {
+                Standing::Member { cluster, founders } => Some((id, *cluster, founders)),
+                Standing::Outside { .. } => None,
+            })
+        };
+        let promised = self.record.promise.as_ref().map(|promise| promise.cluster);
+        let (_, cluster, _) = members().min_by_key(|(_, cluster, _)| Some(*cluster) != promised)?;
+        let members = || members().filter(|(_, of, _)| *of == cluster);
+        Some(match members().find(|(.., founders)| founders.contains(&(peers.me, boot))) {
+            Some((.., founders)) => {
+                let servers = founders.iter().map(|(id, _)| *id).collect();
+                (Entry { cluster, servers, is_founding: true }, founders.clone())
+            }
+            None => {
+                (Entry { cluster, servers: members().map(|(id, ..)| id).collect(), is_founding: false }, Vec::new())
+            }
+        })
+    }
+
+    /// The cluster that this server has proposed, if all have promised.
+    fn found(&self, peers: &Peers, boot: u64) -> Option<(Entry, Vec<(ServerId, u64)>)> {
+        let own = self.record.promise.as_ref().filter(|promise| promise.servers.first() == Some(&peers.me))?;
+        let promised = |id: &ServerId| {
+            let hello = peers.hello(*id)?;
+            let has_promised = matches!(&hello.standing, Standing::Outside { promise: Some(it), .. } if it == own);
+            has_promised.then_some((*id, if *id == peers.me { boot } else { hello.boot }))
+        };
+        let founders = own.servers.iter().map(promised).collect::<Option<_>>()?;
+        Some((Entry { cluster: own.cluster, servers: own.servers.clone(), is_founding: true }, founders))
+    }
+
+    fn next_promise(&self, peers: &Peers, is_ready: bool) -> Option<Promise> {
+        // `None` for a server that is not heard, or is a member.
+        let promise_of = |id: ServerId| match &peers.hello(id)?.standing {
+            Standing::Outside { promise, .. } => Some(promise.as_ref()),
+            Standing::Member { .. } => None,
+        };
+        let given = self.record.promise.as_ref();
+        if let Some(founder) = given.and_then(|given| given.servers.first()).filter(|id| **id != peers.me)
+            && promise_of(*founder).is_none_or(|proposed| proposed == given)
+        {
+            return given.cloned();
+        }
+        if !is_ready || self.others.is_empty() || self.others.iter().any(|id| promise_of(*id).is_none()) {
+            return None;
+        }
+        let mut servers = [&self.others[..], &[peers.me]].concat();
+        servers.sort();
+        let is_founder = servers[0] == peers.me;
+        let proposed = if is_founder { given } else { promise_of(servers[0]).flatten() };
+        let proposed = proposed.filter(|proposed| proposed.servers == servers).cloned();
+        proposed.or_else(|| is_founder.then(|| Promise { cluster: fastrand::u32(1..), servers }))
+    }
+
+    fn save(&mut self, now: &Clock, store: &mut Store, record: Record) {
+        let set = *self.set.get_or_insert_with(|| store.create_set());
+        let value = serde_json::to_vec(&record).expect("plain strings and numbers always serialise");
+        self.unflushed = store.put(now, set, KEY, &value, Urgency::Now).expect("sets are never deleted");
+        self.record = record;
+    }
+}

@@ -1,0 +1,368 @@
+//! The meta leader: it has a catalog, and records what that decides in the meta group.
+//!
+//! The catalog and the leader's directory are ahead of what is committed. So whatever follows from them waits for the
+//! commit of all that was recorded before, or for a read barrier, which shows that this server still leads.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use super::directory::{Directory, Key, ServerRecord, StreamRecord};
+use super::errands::{Errand, Purpose};
+use super::messages::Offer;
+use super::peers::Peers;
+use super::placement::{self, Candidate};
+use super::{Assignment, Desk, Origin};
+use crate::base::server_id::ServerId;
+use crate::jetstream::Server;
+use crate::jetstream::api::answers;
+use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::catalog::{Catalog, Command, Executive};
+use crate::jetstream::home::{Asker, post};
+use crate::shard::service::Outbox;
+use crate::storage::log::{Incarnation, Pending, Urgency};
+use crate::storage::replication::GroupId;
+use crate::storage::store::Store;
+
+/// Bytes that may wait for commits. Further requests are refused.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+/// What each thing that waits counts as, beside its answer.
+const WAITING_BYTES: usize = 512;
+
+/// What a server has while it leads the meta group.
+#[derive(Debug)]
+pub(super) struct Leader {
+    pub(super) catalog: Catalog,
+    pub(super) draft: Draft,
+}
+
+/// The directory as it will be when all is committed, and what waits for that.
+#[derive(Debug)]
+pub(super) struct Draft {
+    of: Incarnation,
+    pub(super) directory: Directory,
+    /// Of the last change.
+    last: Pending,
+    waiting: VecDeque<(Pending, Waiting)>,
+    waiting_bytes: usize,
+    /// The servers that have confirmed a tombstone, by its number.
+    confirmed: HashMap<u64, Vec<ServerId>>,
+    /// What may begin now.
+    pub(super) errands: Vec<Errand>,
+}
+
+#[derive(Debug)]
+enum Waiting {
+    Answer(Asker, Vec<u8>),
+    Errand(Errand),
+}
+
+impl Waiting {
+    fn bytes(&self) -> usize {
+        WAITING_BYTES + if let Self::Answer(asker, answer) = self { asker.reply.len() + answer.len() } else { 0 }
+    }
+}
+
+impl Leader {
+    /// After an election, from all that is committed.
+    pub(super) fn new(of: Incarnation, cluster: u32, committed: &Directory) -> Self {
+        let assignments = committed.records().filter_map(|(_, record)| record.assignment());
+        let catalog = Catalog::new(assignments.map(|it| (it.account.clone(), it.config.clone())));
+        let mut directory = committed.clone();
+        directory.last_number = directory.last_number.max(GroupId::meta(cluster).number);
+        let (waiting, confirmed, errands) = Default::default();
+        Self {
+            catalog,
+            draft: Draft { of, directory, last: Pending::NONE, waiting, waiting_bytes: 0, confirmed, errands },
+        }
+    }
+
+    /// The catalog, and what carries out its decisions.
+    pub(super) fn split<'a, 'b>(
+        &'a mut self,
+        desk: &'a mut Desk<'b>,
+        peers: &'a Peers,
+    ) -> (&'a mut Catalog, Session<'a, 'b>) {
+        (&mut self.catalog, Session { draft: &mut self.draft, desk, peers })
+    }
+
+    /// Leadership is lost. What has waited may still be committed, so its clients are told to ask again.
+    pub(super) fn end(self, desk: &mut Desk<'_>) {
+        let askers = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
+            Waiting::Answer(asker, _) => Some(asker),
+            Waiting::Errand(errand) => errand.purpose.into_asker(),
+        });
+        askers.chain(self.catalog.into_askers()).for_each(|asker| desk.refuse(&asker, &errors::UNAVAILABLE));
+    }
+
+    /// Takes a stream into the cluster that a server has from before.
+    pub(super) fn adopt(
+        &mut self,
+        desk: &mut Desk<'_>,
+        peers: &Peers,
+        from: ServerId,
+        offer: Offer,
+    ) -> Result<(), ApiError> {
+        let (catalog, mut session) = self.split(desk, peers);
+        let known = session.draft.directory.find(&offer.account, &offer.config.name);
+        if known.is_some_and(|known| offer.is_adopted_as(known, from)) {
+            return Ok(());
+        }
+        let Offer { account, config, created } = offer;
+        catalog.adopt(&account, config.clone())?;
+        let assignment = Assignment {
+            account,
+            config,
+            created,
+            number: 0,
+            revision: 0,
+            servers: vec![from],
+            origin: Origin::Adopted,
+        };
+        session.assign(assignment);
+        Ok(())
+    }
+
+    /// Deletes a stream whose restore has failed, unless a client has done that first.
+    pub(super) fn abandon(&mut self, desk: &mut Desk<'_>, peers: &Peers, number: u64) {
+        let (catalog, mut session) = self.split(desk, peers);
+        let assignment = session.draft.directory.assignment(number);
+        if let Some(assignment) = assignment.filter(|assignment| assignment.origin == Origin::Restored) {
+            catalog.forget(&assignment.account, &assignment.config.name);
+            session.delete(number);
+        }
+    }
+}
+
+impl Offer {
+    pub(super) fn is_adopted_as(&self, assignment: &Assignment, server: ServerId) -> bool {
+        assignment.origin == Origin::Adopted && assignment.servers == [server] && assignment.created == self.created
+    }
+}
+
+impl Draft {
+    /// Whether another request may be taken.
+    pub(super) fn has_room(&self) -> bool {
+        self.waiting_bytes < WAITING_BYTES_MAX
+    }
+
+    /// Whether [`Draft::release`] has something to do.
+    pub(super) fn goes_on(&self, store: &Store) -> bool {
+        self.waiting.front().is_some_and(|(pending, _)| store.is_committed(self.of, *pending))
+    }
+
+    /// Sends the answers, and lets the errands begin, that need wait no longer.
+    pub(super) fn release(&mut self, store: &Store, out: &mut Outbox) {
+        while let Some((_, waiting)) = self.waiting.pop_front_if(|(pending, _)| store.is_committed(self.of, *pending)) {
+            self.waiting_bytes -= waiting.bytes();
+            match waiting {
+                Waiting::Answer(asker, answer) => post(out, asker.account, &asker.reply, 0, &answer),
+                Waiting::Errand(errand) => self.errands.push(errand),
+            }
+        }
+    }
+
+    /// The servers that have yet to confirm the deletion of a stream.
+    pub(super) fn unconfirmed(&self, number: u64) -> impl Iterator<Item = ServerId> {
+        let confirmed = self.confirmed.get(&number).map(Vec::as_slice).unwrap_or_default();
+        let servers = self.directory.record(number).map(|record| record.servers()).unwrap_or_default();
+        servers.iter().copied().filter(|server| !confirmed.contains(server))
+    }
+}
+
+/// The meta leader at work.
+pub(super) struct Session<'a, 'b> {
+    draft: &'a mut Draft,
+    desk: &'a mut Desk<'b>,
+    peers: &'a Peers,
+}
+
+impl Session<'_, '_> {
+    fn put(&mut self, key: Key, value: Option<&impl serde::Serialize>) {
+        let (now, store, of) = (self.desk.now, &mut self.desk.log.store, self.draft.of);
+        let pending = match value {
+            Some(value) => {
+                let value = serde_json::to_vec(value).expect("plain strings and numbers always serialise");
+                store.put(now, of, &key.encode(), &value, Urgency::Now)
+            }
+            None => store.unset(now, of, &key.encode(), Urgency::Now),
+        };
+        self.draft.last = pending.expect("a replica that leads has its values");
+    }
+
+    fn record(&mut self, number: u64, record: Option<StreamRecord>) {
+        self.put(Key::Stream(number), record.as_ref());
+        self.draft.directory.set_stream(number, record.map(Arc::new));
+    }
+
+    fn wait(&mut self, waiting: Waiting) {
+        let pending = self.desk.log.store.confirmation(self.desk.now, self.draft.of, self.draft.last);
+        self.draft.waiting_bytes += waiting.bytes();
+        self.draft.waiting.push_back((pending, waiting));
+    }
+
+    fn errand(&self, number: u64, purpose: Purpose) -> Errand {
+        let record = self.draft.directory.record(number).expect("the caller has found or made the record");
+        Errand { number, record: record.clone(), purpose }
+    }
+
+    /// Records a new stream, and returns the number that it gets.
+    fn assign(&mut self, mut assignment: Assignment) -> u64 {
+        self.draft.directory.last_number += 1;
+        let number = self.draft.directory.last_number;
+        self.put(Key::LastNumber, Some(&number));
+        assignment.number = number;
+        let boots = assignment.servers.iter().filter_map(|id| Some(self.peers.hello(*id)?.boot)).collect();
+        self.record(number, Some(StreamRecord::Assigned { assignment: Box::new(assignment), boots }));
+        number
+    }
+
+    fn delete(&mut self, number: u64) {
+        let record = self.draft.directory.record(number).expect("the caller has found the stream");
+        let ((account, name), servers) = (record.name(), record.servers().to_vec());
+        self.record(number, Some(StreamRecord::Tombstone { account, name, servers }));
+    }
+
+    /// Deletes streams of an account that the catalog has forgotten.
+    pub(super) fn purge(&mut self, account: &str, names: &[String]) {
+        for name in names {
+            if let Some(assignment) = self.draft.directory.find(account, name) {
+                self.delete(assignment.number);
+            }
+        }
+    }
+
+    /// A server has flushed the deletion of a stream. The tombstone goes with the last of them.
+    pub(super) fn confirm(&mut self, from: ServerId, number: u64) {
+        let is_awaited = self.draft.unconfirmed(number).any(|server| server == from);
+        if !is_awaited || self.draft.directory.assignment(number).is_some() {
+            return;
+        }
+        self.draft.confirmed.entry(number).or_default().push(from);
+        if self.draft.unconfirmed(number).next().is_none() {
+            self.draft.confirmed.remove(&number);
+            self.record(number, None);
+        }
+    }
+
+    /// Makes the servers that are online members of the meta group, and records what they say of themselves.
+    pub(super) fn enrol(&mut self) {
+        let peers = self.peers;
+        for (id, hello) in peers.hellos().filter(|(id, _)| peers.is_online(*id)) {
+            self.desk.log.groups.add_member(self.draft.of, id);
+            if self.draft.directory.servers.get(&id) != Some(&hello.record) {
+                self.put(Key::Server(id), Some(&hello.record));
+                self.draft.directory.servers.insert(id, hello.record.clone());
+            }
+        }
+    }
+
+    fn candidates(&self) -> Vec<Candidate<'_>> {
+        let candidate = |(id, record): (&ServerId, _)| {
+            let (id, peer) = (*id, self.peers.member(*id));
+            let record: &ServerRecord = record;
+            let is_full = self.peers.hello(id).is_some_and(|hello| hello.is_full);
+            let held = peer.map(|peer| peer.held).unwrap_or_default();
+            Candidate { id, record, load: self.draft.directory.load(id), held, is_online: peer.is_some(), is_full }
+        };
+        self.draft.directory.servers.iter().map(candidate).collect()
+    }
+
+    fn account_name(&self, asker: &Asker) -> String {
+        self.desk.server.accounts.get(asker.account).map(|account| account.name.to_string()).unwrap_or_default()
+    }
+
+    fn number_of(&self, account: &str, name: &str) -> u64 {
+        self.draft.directory.find(account, name).expect("the directory has the streams of the catalog").number
+    }
+
+    fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin) -> Result<(), ApiError> {
+        let Server { membership, options, .. } = self.desk.server;
+        let cluster = config.placement.as_ref().map(|placement| &*placement.cluster).unwrap_or_default();
+        let mut candidates = self.candidates();
+        candidates.retain(|_| cluster.is_empty() || cluster == membership.cluster_name);
+        fastrand::shuffle(&mut candidates);
+        let servers = placement::place(&config, candidates, options.unique_tag.as_deref())?;
+        let (account, created) = (self.account_name(&asker), self.desk.now.time());
+        let number = self.assign(Assignment { account, config, created, number: 0, revision: 0, servers, origin });
+        let purpose = if origin == Origin::Restored { Purpose::Restore(asker) } else { Purpose::Create(asker) };
+        self.wait(Waiting::Errand(self.errand(number, purpose)));
+        Ok(())
+    }
+
+    fn update(&mut self, asker: Asker, config: StreamConfig) -> Result<(), ApiError> {
+        let number = self.number_of(&self.account_name(&asker), &config.name);
+        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("it has a number"));
+        let StreamRecord::Assigned { assignment, .. } = &mut record else { unreachable!("tombstones have no name") };
+        if config.replicas() != assignment.config.replicas() {
+            return Err(ApiError::stream_config("stream configuration update can not change replicas in this version"));
+        }
+        if config.placement != assignment.config.placement {
+            return Err(ApiError::stream_config(
+                "stream configuration update can not change placement in this version",
+            ));
+        }
+        if let Some(error) = super::errands::unreachable(self.peers, &assignment.servers) {
+            return Err(error);
+        }
+        let (wanted, replaced) = (config.reservation(), assignment.config.reservation().0);
+        if self.candidates().iter().any(|it| assignment.servers.contains(&it.id) && !it.has_room(wanted, replaced)) {
+            return Err(errors::no_room(wanted.1));
+        }
+        assignment.config = config;
+        assignment.revision += 1;
+        self.record(number, Some(record));
+        self.wait(Waiting::Errand(self.errand(number, Purpose::Update(asker))));
+        Ok(())
+    }
+}
+
+impl<'b> Executive<'b> for Session<'_, 'b> {
+    fn server(&self) -> &'b Server {
+        self.desk.server
+    }
+
+    fn out(&mut self) -> &mut Outbox {
+        self.desk.out
+    }
+
+    fn admit(&mut self, command: Command) -> Result<(), ApiError> {
+        match command {
+            Command::Create { asker, config, .. } => self.create(asker, config, Origin::Created),
+            Command::Restore { asker, config, .. } => self.create(asker, config, Origin::Restored),
+            Command::Update { asker, config } => self.update(asker, config),
+            other => unreachable!("{other:?} cannot be refused"),
+        }
+    }
+
+    fn command(&mut self, command: Command) {
+        match command {
+            Command::Delete { asker, name } => {
+                let number = self.number_of(&self.account_name(&asker), &name);
+                self.delete(number);
+                self.wait(Waiting::Errand(self.errand(number, Purpose::Delete(asker))));
+            }
+            Command::Show { asker, name } => {
+                let number = self.number_of(&self.account_name(&asker), &name);
+                self.wait(Waiting::Errand(self.errand(number, Purpose::Create(asker))));
+            }
+            Command::Describe { account, gather, index, name } => {
+                let account = self.desk.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
+                let errand = self.errand(self.number_of(account, &name), Purpose::Describe { gather, index });
+                self.draft.errands.push(errand);
+            }
+            // Only imported streams share deliver subjects. They copy again after the next start of their server.
+            Command::Unshare { .. } => {}
+            other => unreachable!("the catalog of a cluster does not decide {other:?}"),
+        }
+    }
+
+    fn post(&mut self, asker: &Asker, payload: &[u8]) {
+        if self.draft.has_room() {
+            self.wait(Waiting::Answer(asker.clone(), payload.to_vec()));
+        } else {
+            let refusal = answers::failure(&asker.answer_type, &errors::TOO_MANY_REQUESTS);
+            post(self.desk.out, asker.account, &asker.reply, 0, &refusal);
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! What the catalog's shards of two servers tell each other: JSON, in as many frames as it takes.
+
+use serde::{Deserialize, Serialize};
+
+use super::Assignment;
+use super::directory::ServerRecord;
+use super::founding::Standing;
+use crate::base::clock::Time;
+use crate::base::server_id::ServerId;
+use crate::jetstream::accounts::Figures;
+use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::catalog::CATALOG;
+use crate::jetstream::relay::RelayMessage;
+use crate::shard::service::{FRAME_BYTES_MAX, Outbox, Source};
+
+/// The first byte of a frame: this, which is above those of replication, and the two flags.
+const KIND: u8 = 64;
+const FIRST: u8 = 1;
+const LAST: u8 = 2;
+
+/// The longest message. It holds the configuration of a stream, which was one message of a client, a few times over.
+const MESSAGE_BYTES_MAX: usize = 256 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    /// The sender's link has come up. It wants a `Hello`, and complete `Leads` and `Usage`.
+    Linked,
+    /// To all, when it has changed.
+    Hello(Hello),
+    /// To all: streams for which the sender has begun and ceased to answer.
+    Leads { is_complete: bool, gained: Vec<u64>, lost: Vec<u64> },
+    /// To all: the bytes that the sender holds on disk and in memory, and accounts whose figures have changed.
+    Usage { held: [i64; 2], accounts: Vec<(String, Figures)> },
+    /// To a stream's leader.
+    Ask { ticket: u64, assignment: Box<Assignment>, question: Question },
+    /// Back to who has asked: the description, or a copy of what the client was told.
+    Answered { ticket: u64, answer: String },
+    /// To the meta leader: the sender has flushed the deletion of these streams.
+    Withdrawn(Vec<u64>),
+    /// To the meta leader: the restore of this stream has failed.
+    Abandoned(u64),
+    /// To the meta leader.
+    Offer(Box<Offer>),
+    /// Back to who has offered a stream.
+    Declined { account: String, name: String, reason: String },
+}
+
+/// What a server says of itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Hello {
+    /// Random, and new at each start.
+    pub(super) boot: u64,
+    pub(super) standing: Standing,
+    pub(super) record: ServerRecord,
+    pub(super) is_meta_leader: bool,
+    /// Its disk or its memory has no room for another stream.
+    pub(super) is_full: bool,
+}
+
+/// What the meta leader wants of a stream's leader. All but the last name the reply subject of a client.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Question {
+    Create(Vec<u8>),
+    Update(Vec<u8>),
+    Restore(Vec<u8>),
+    Describe,
+}
+
+/// A stream that a server has from before it joined.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Offer {
+    pub(super) account: String,
+    pub(super) config: StreamConfig,
+    pub(super) created: Time,
+}
+
+impl Message {
+    /// Sends it to each of `servers`. `me` may be among them, and hears it later in this turn.
+    pub(super) fn send(&self, me: ServerId, servers: impl IntoIterator<Item = ServerId>, out: &mut Outbox) {
+        let bytes = serde_json::to_vec(self).expect("plain strings and numbers always serialise");
+        let count = bytes.len().div_ceil(FRAME_BYTES_MAX - 1);
+        for to in servers {
+            for (index, piece) in bytes.chunks(FRAME_BYTES_MAX - 1).enumerate() {
+                let head = KIND | if index == 0 { FIRST } else { 0 } | if index + 1 == count { LAST } else { 0 };
+                let frame = [&[head], piece].concat();
+                if to == me {
+                    pass_on(me, &frame, out);
+                } else {
+                    out.send_frame(to, |bytes| bytes.extend_from_slice(&frame));
+                }
+            }
+        }
+    }
+}
+
+/// Brings a frame to the catalog's shard.
+pub(in crate::jetstream) fn pass_on(from: ServerId, frame: &[u8], out: &mut Outbox) {
+    out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| RelayMessage::Frame { from, frame }.encode(bytes));
+}
+
+/// The frames of one server's message that is not complete.
+#[derive(Debug, Default)]
+pub(super) struct Pieces(Vec<u8>);
+
+impl Pieces {
+    /// Takes a frame, and returns the message that it completes. What makes no sense is dropped.
+    pub(super) fn add(&mut self, frame: &[u8]) -> Option<Message> {
+        let (head, piece) = frame.split_first().filter(|(head, _)| *head & !(FIRST | LAST) == KIND)?;
+        if head & FIRST != 0 || self.0.len() > MESSAGE_BYTES_MAX {
+            self.0.clear();
+        }
+        self.0.extend_from_slice(piece);
+        (head & LAST != 0).then(|| serde_json::from_slice(&std::mem::take(&mut self.0)).ok())?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::service::ServiceAction;
+
+    #[test]
+    fn a_long_message_is_heard_after_one_that_was_cut_off() {
+        let (answer, mut out) = ("x".repeat(2 * FRAME_BYTES_MAX), Outbox::default());
+        Message::Answered { ticket: 7, answer: answer.clone() }.send(ServerId::of("a"), [ServerId::of("b")], &mut out);
+        let frames = out.actions().map(|action| match action {
+            ServiceAction::Frame { frame, .. } => frame,
+            other => panic!("{other:?}"),
+        });
+        let (frames, mut pieces) = (frames.collect::<Vec<_>>(), Pieces::default());
+        assert!([frames[0], b"\x7fnonsense", frames[0], frames[1]].iter().all(|frame| pieces.add(frame).is_none()));
+        assert!(
+            matches!(pieces.add(frames[2]), Some(Message::Answered { ticket: 7, answer: heard }) if heard == answer)
+        );
+        assert!(pieces.add(frames[2]).is_none());
+    }
+}

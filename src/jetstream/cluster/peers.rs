@@ -1,0 +1,101 @@
+//! What the servers that can be reached have said of themselves. None of it is stored or agreed on.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use super::Assignment;
+use super::founding::Standing;
+use super::messages::{Hello, Message, Pieces};
+use crate::base::server_id::ServerId;
+use crate::jetstream::accounts::Figures;
+use crate::shard::service::Outbox;
+
+/// One server, since its link last went down.
+#[derive(Debug, Default)]
+pub(super) struct Peer {
+    pub(super) is_linked: bool,
+    pub(super) pieces: Pieces,
+    pub(super) hello: Option<Hello>,
+    /// The streams that it answers for.
+    pub(super) leads: HashSet<u64>,
+    /// Bytes on disk, and in memory.
+    pub(super) held: [i64; 2],
+    pub(super) accounts: HashMap<String, Figures>,
+}
+
+/// All of them. This server is one too, and hears what it tells the others.
+#[derive(Debug)]
+pub(super) struct Peers {
+    pub(super) me: ServerId,
+    /// The id of the cluster, once this server is in one.
+    pub(super) cluster: Option<u32>,
+    all: BTreeMap<ServerId, Peer>,
+}
+
+impl Peers {
+    pub(super) fn new(me: ServerId, cluster: Option<u32>) -> Self {
+        Self { me, cluster, all: [(me, Peer { is_linked: true, ..Peer::default() })].into() }
+    }
+
+    /// A frame may overtake the news of its link, which comes by another shard.
+    pub(super) fn entry(&mut self, id: ServerId) -> &mut Peer {
+        self.all.entry(id).or_default()
+    }
+
+    pub(super) fn remove(&mut self, id: ServerId) -> Option<Peer> {
+        self.all.remove(&id)
+    }
+
+    pub(super) fn hello(&self, id: ServerId) -> Option<&Hello> {
+        self.all.get(&id).filter(|peer| peer.is_linked)?.hello.as_ref()
+    }
+
+    /// Those that have said hello, in the order of their ids.
+    pub(super) fn hellos(&self) -> impl Iterator<Item = (ServerId, &Hello)> {
+        self.all.keys().filter_map(|id| Some((*id, self.hello(*id)?)))
+    }
+
+    /// A server that can be reached, and is of this server's cluster.
+    pub(super) fn member(&self, id: ServerId) -> Option<&Peer> {
+        let is_member =
+            matches!(self.hello(id)?.standing, Standing::Member { cluster, .. } if Some(cluster) == self.cluster);
+        self.all.get(&id).filter(|_| is_member)
+    }
+
+    /// Whether a server has said that it is of another cluster than this one.
+    pub(super) fn is_foreign(&self, id: ServerId) -> bool {
+        let standing = self.all.get(&id).and_then(|peer| peer.hello.as_ref()).map(|hello| &hello.standing);
+        matches!((standing, self.cluster), (Some(Standing::Member { cluster, .. }), Some(own)) if *cluster != own)
+    }
+
+    pub(super) fn is_online(&self, id: ServerId) -> bool {
+        self.member(id).is_some()
+    }
+
+    /// How many of `servers` are online.
+    pub(super) fn online(&self, servers: &[ServerId]) -> usize {
+        servers.iter().filter(|id| self.is_online(**id)).count()
+    }
+
+    /// Who says that it leads the meta group. For a moment after an election, that may be two.
+    pub(super) fn meta_leaders(&self) -> impl Iterator<Item = ServerId> {
+        self.hellos().filter(|(id, hello)| hello.is_meta_leader && self.is_online(*id)).map(|(id, _)| id)
+    }
+
+    /// The same of a stream.
+    pub(super) fn leaders<'a>(&'a self, assignment: &'a Assignment) -> impl Iterator<Item = ServerId> + 'a {
+        let leads = |id: &ServerId| self.member(*id).is_some_and(|peer| peer.leads.contains(&assignment.number));
+        assignment.servers.iter().copied().filter(leads)
+    }
+
+    pub(super) fn send(&self, to: ServerId, message: &Message, out: &mut Outbox) {
+        message.send(self.me, [to], out);
+    }
+
+    pub(super) fn broadcast(&self, message: &Message, out: &mut Outbox) {
+        message.send(self.me, self.all.iter().filter(|(_, peer)| peer.is_linked).map(|(id, _)| *id), out);
+    }
+
+    pub(super) fn tell_meta_leader(&self, message: &Message, out: &mut Outbox) {
+        message.send(self.me, self.meta_leaders(), out);
+    }
+}

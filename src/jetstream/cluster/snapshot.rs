@@ -1,0 +1,57 @@
+//! What monitoring gets to know of the cluster.
+
+use super::directory::StreamName;
+use super::{Cluster, Membership};
+use crate::base::clock::Clock;
+use crate::base::server_id::ServerId;
+use crate::storage::replication::Status;
+use crate::storage::shared::SharedLog;
+
+/// A server that is in a cluster, or waits for one.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterSnapshot {
+    pub(crate) me: ServerId,
+    pub(crate) membership: Membership,
+    /// This server's replica of the meta group, with the leader and the members; `None` before the cluster is founded.
+    pub(crate) meta: Option<Status>,
+    /// It is a member, has a leader, and has applied all that it knows to be committed.
+    pub(crate) is_current: bool,
+    /// Streams that are assigned to this server, and whose replicas are not there yet: account and name.
+    pub(crate) missing: Vec<StreamName>,
+    /// Replicas that are assigned to this server, of streams with several.
+    pub(crate) replicated: i64,
+}
+
+impl Cluster {
+    fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {
+        log.groups.status(now, &log.store, self.replica?)
+    }
+
+    pub(super) fn is_current(&self, now: &Clock, log: &SharedLog) -> bool {
+        let is_known =
+            self.directory.servers.contains_key(&self.peers.me) && self.peers.meta_leaders().next().is_some();
+        is_known
+            && self.status(now, log).is_some_and(|status| {
+                let is_whole = !status.is_in_doubt && !status.is_catching_up;
+                status.has_quorum && is_whole && self.applied >= Some(status.commit)
+            })
+    }
+
+    pub(in crate::jetstream) fn snapshot(&self, now: &Clock, log: &SharedLog) -> ClusterSnapshot {
+        let missing = self.replicas.missing.iter().filter_map(|number| Some(self.directory.record(*number)?.name()));
+        ClusterSnapshot {
+            me: self.peers.me,
+            membership: self.membership.clone(),
+            meta: self.status(now, log),
+            is_current: self.is_current(now, log),
+            missing: missing.collect(),
+            replicated: self.directory.load(self.peers.me).replicated,
+        }
+    }
+
+    /// Bytes that the replicas on this server have reserved in memory and on disk.
+    pub(in crate::jetstream) fn reserved(&self) -> (i64, i64) {
+        let [storage, memory] = self.directory.load(self.peers.me).reserved.map(|it| it.try_into().unwrap_or(i64::MAX));
+        (memory, storage)
+    }
+}

@@ -1,0 +1,157 @@
+//! What the system account may ask of the meta leader, and is told by it.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{Cluster, Desk, TAG};
+use crate::auth::AccountNo;
+use crate::base::server_id::ServerId;
+use crate::jetstream::account_purge;
+use crate::jetstream::advisories::new_id;
+use crate::jetstream::api::answers::{self, Done};
+use crate::jetstream::api::config::stream::Placement;
+use crate::jetstream::api::document;
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::subjects::API;
+use crate::jetstream::api::time::WireTime;
+use crate::jetstream::catalog::Executive as _;
+use crate::jetstream::home::{Asker, post};
+use crate::jetstream::relay::Passed;
+use crate::shard::service::{Letter, Subscription};
+use crate::storage::replication::{MemberStatus, Status};
+
+const STEP_DOWN: &str = "META.LEADER.STEPDOWN";
+/// Subjects behind the prefix of the API, and the types of their answers.
+const REQUESTS: [(&str, &str); 5] = [
+    (STEP_DOWN, "meta_leader_stepdown_response"),
+    ("SERVER.REMOVE", "meta_server_remove_response"),
+    ("SERVER.EVACUATE", "meta_server_evacuate_response"),
+    ("ACCOUNT.STREAM.MOVE.*.*", "stream_update_response"),
+    ("ACCOUNT.STREAM.CANCEL_MOVE.*.*", "stream_cancel_move_response"),
+];
+
+const ELECTED: &[u8] = b"$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StepDownRequest {
+    placement: Option<Placement>,
+}
+
+#[derive(Serialize)]
+struct Elected<'a> {
+    r#type: &'static str,
+    id: String,
+    timestamp: WireTime,
+    leader: String,
+    replicas: Vec<serde_json::Value>,
+    cluster: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    domain: Option<&'a str>,
+}
+
+/// Begins to listen, in the system account.
+pub(super) fn subscribe(desk: &mut Desk<'_>, account: AccountNo) {
+    for pattern in desk.api_subjects(&REQUESTS.map(|(subject, _)| subject)) {
+        desk.out.subscribe(&Subscription { account, pattern, tag: TAG, of_own_shard: false });
+    }
+}
+
+/// Publishes that this server leads the meta group now.
+pub(super) fn announce(desk: &mut Desk<'_>, account: AccountNo, me: ServerId, status: &Status) {
+    let membership = &desk.server.membership;
+    let replica = |member: &MemberStatus| {
+        let name = membership.name_of(member.id).unwrap_or_default();
+        let active = member.last_heard.map_or(0, |heard| desk.now.tick() - heard);
+        let current = member.is_current || member.id == me;
+        json!({ "name": name, "current": current, "active": active, "peer": member.id.to_string() })
+    };
+    let elected = Elected {
+        r#type: "io.nats.jetstream.advisory.v1.domain_leader_elected",
+        id: new_id(),
+        timestamp: WireTime(Some(desk.now.time())),
+        leader: me.to_string(),
+        replicas: status.members.iter().map(replica).collect(),
+        cluster: &membership.cluster_name,
+        domain: desk.server.options.domain.as_deref(),
+    };
+    let payload = serde_json::to_vec(&elected).expect("plain strings and numbers always serialise");
+    let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, ELECTED) };
+    desk.out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
+}
+
+impl Cluster {
+    /// Takes a request of the system account. Its subject names no domain.
+    pub(super) fn system_request(&mut self, desk: &mut Desk<'_>, passed: Passed<'_>) {
+        let call = passed.subject.strip_prefix(API).unwrap_or_default();
+        let known = REQUESTS
+            .iter()
+            .find(|(subject, _)| call.starts_with(subject.trim_end_matches('*').trim_end_matches("*.").as_bytes()));
+        let Some((subject, answer_type)) = known.filter(|_| !account_purge::is_of_other_account(passed)) else {
+            return;
+        };
+        let asker = Asker::of_type(passed.account, passed.reply, answer_type);
+        let outcome = match self.leader {
+            None if !self.answers_for_all(desk) => return,
+            None => Err(errors::UNAVAILABLE),
+            Some(_) if *subject == STEP_DOWN => self.step_down(desk, passed.payload),
+            Some(_) => Err(errors::FIXED_PEERS),
+        };
+        match outcome {
+            Ok(()) => {
+                post(desk.out, asker.account, &asker.reply, 0, &answers::success(answer_type, &Done { success: true }))
+            }
+            Err(error) => desk.refuse(&asker, &error),
+        }
+    }
+
+    fn step_down(&mut self, desk: &mut Desk<'_>, body: &[u8]) -> Result<(), ApiError> {
+        let request: StepDownRequest = match document::optional(body) {
+            body if document::is_empty(body) => StepDownRequest::default(),
+            body => serde_json::from_slice(body).map_err(ApiError::json)?,
+        };
+        let preferred = request.placement.map(|placement| self.successor(desk, &placement)).transpose()?;
+        let of = self.replica.expect("the leader has a replica");
+        desk.log
+            .groups
+            .step_down(desk.now, of, preferred)
+            .map_err(|_| ApiError::placement("no replacement peer connected"))
+    }
+
+    /// A server that is as a request to step down wants it.
+    fn successor(
+        &self,
+        desk: &Desk<'_>,
+        Placement { cluster, tags, preferred }: &Placement,
+    ) -> Result<ServerId, ApiError> {
+        let me = self.peers.me;
+        if !preferred.is_empty() && ServerId::of(preferred) == me {
+            return Err(ApiError::placement(format!("preferred server {preferred:?} is already leader")));
+        }
+        if !preferred.is_empty() && !self.peers.is_online(ServerId::of(preferred)) {
+            return Err(ApiError::placement(format!("preferred server {preferred:?} not known")));
+        }
+        let is_here = cluster.is_empty() || *cluster == desk.server.membership.cluster_name;
+        let mut fitting = self.peers.hellos().filter(|(id, hello)| {
+            let has_tags = tags.iter().all(|tag| hello.record.tags.contains(&tag.to_lowercase()));
+            let is_wanted = if preferred.is_empty() { is_here && has_tags } else { hello.record.name == *preferred };
+            *id != me && self.peers.is_online(*id) && is_wanted
+        });
+        fitting.next().map(|(id, _)| id).ok_or(ApiError::placement("no replacement peer connected"))
+    }
+
+    /// Takes a request to delete all streams of an account. They go after the answer.
+    pub(in crate::jetstream) fn purge_account(&mut self, desk: &mut Desk<'_>, passed: Passed<'_>) {
+        let Some(account) = account_purge::account(passed) else { return };
+        let (asker, server) = (Asker::of_type(passed.account, passed.reply, account_purge::ANSWER_TYPE), desk.server);
+        let Some(leader) = &mut self.leader else {
+            if self.answers_for_all(desk) {
+                desk.refuse(&asker, &errors::UNAVAILABLE);
+            }
+            return;
+        };
+        let (catalog, mut session) = leader.split(desk, &self.peers);
+        session.purge(&account, &account_purge::forget(server, catalog, &account));
+        session.post(&asker, &account_purge::answer());
+    }
+}
