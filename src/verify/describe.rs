@@ -58,6 +58,7 @@ impl fmt::Display for Request {
             Self::ReadCopy(kind) => write!(f, "read all of the {kind}"),
             Self::Restart(Restart::Stop) => write!(f, "stop and start"),
             Self::Restart(Restart::Kill) => write!(f, "kill and start"),
+            Self::Restart(Restart::Failover) => write!(f, "failover"),
         }
     }
 }

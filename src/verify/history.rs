@@ -170,6 +170,8 @@ pub enum Restart {
     Stop,
     /// It gets no warning.
     Kill,
+    /// Only a part of a cluster is ended or frozen, or gives up its leaderships. Requests live on in the other servers.
+    Failover,
 }
 
 /// What the server said.
@@ -258,7 +260,8 @@ impl History {
     }
 
     pub(super) fn has_kill(&self, from: Time, to: Time) -> bool {
-        self.restarts(from, to).any(|id| matches!(self.op(id).request, Request::Restart(Restart::Kill)))
+        self.restarts(from, to)
+            .any(|id| matches!(self.op(id).request, Request::Restart(Restart::Kill | Restart::Failover)))
     }
 
     /// The time after which a request has no new effect: that of its answer, or the end of the server that got it.
@@ -267,6 +270,7 @@ impl History {
             return op.end;
         }
         let later = self.restarts.iter().map(|id| self.op(*id)).filter(|restart| restart.begin > op.begin);
+        let later = later.filter(|restart| !matches!(restart.request, Request::Restart(Restart::Failover)));
         later.map(|restart| restart.end).min().unwrap_or(NEVER)
     }
 

@@ -71,6 +71,14 @@ fn nats_server_passes_while_it_is_killed() {
     assert_eq!(report["workloads"].as_object().map(serde_json::Map::len), Some(7), "{report:#}");
 }
 
+#[test]
+fn replicas_of_leat_pass_while_servers_fail() {
+    let leat = env!("CARGO_BIN_EXE_leat");
+    let report = passed(&["--binary", leat, "--strict", "--replicas", "3", "--seed", "1", "--duration", "5s"]);
+    let faults = ["kills", "stops", "wipes", "freezes", "step_downs"].map(|key| report[key].as_u64().expect("a count"));
+    assert!(faults.iter().sum::<u64>() > 0, "{report:#}");
+}
+
 /// Copies in rounds with faults, one for each seed.
 fn copies_pass(binary: &str, seeds: &[&str], more: &[&str]) {
     for seed in seeds {

@@ -89,7 +89,7 @@ impl Embedded {
 
 impl Drop for Embedded {
     fn drop(&mut self) {
-        sys::terminate(self.child.id());
+        sys::signal(self.child.id(), libc::SIGTERM);
         let until = sys::now_ns() + STOP_PATIENCE.as_nanos() as u64;
         while matches!(self.child.try_wait(), Ok(None)) {
             if sys::now_ns() > until {
@@ -160,7 +160,7 @@ fn end_with_this_program(pid: u32) {
     std::panic::set_hook(Box::new(move |panic| {
         match RUNNING.load(Relaxed) {
             0 => {}
-            pid => sys::terminate(pid),
+            pid => sys::signal(pid, libc::SIGTERM),
         }
         usual(panic);
     }));

@@ -161,8 +161,13 @@ impl Process {
 
     /// Sends SIGTERM.
     pub(crate) fn terminate(&mut self) {
+        self.signal(libc::SIGTERM);
+    }
+
+    /// Sends a signal, unless it has ended.
+    pub(crate) fn signal(&mut self, signal: i32) {
         if self.exit_status().is_none() {
-            sys::terminate(self.0.id());
+            sys::signal(self.0.id(), signal);
         }
     }
 }

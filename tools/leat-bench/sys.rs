@@ -222,11 +222,11 @@ pub(crate) fn raise_open_files() -> u64 {
     limit.rlim_cur
 }
 
-/// Asks a process to end (SIGTERM). Only given pids of our own children.
-pub(crate) fn terminate(pid: u32) {
+/// Sends a process a signal. Only given pids of our own children.
+pub(crate) fn signal(pid: u32, signal: i32) {
     // SAFETY: kill takes integers only.
     unsafe {
-        libc::kill(pid as libc::pid_t, libc::SIGTERM);
+        libc::kill(pid as libc::pid_t, signal);
     }
 }
 

@@ -21,6 +21,9 @@ pub(crate) struct Verify {
     /// Shards of a Leat binary [default: 2 at first, 1 or 2 after each restart]
     #[arg(long, value_name = "N", requires = "binary", value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) shards: Option<u8>,
+    /// Replicas of each stream; with more than one, --binary is started as a cluster of at least three servers
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
+    pub(crate) replicas: u8,
     /// Decides settings, requests and faults; each round takes the next number [default: random]
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u32>,

@@ -9,6 +9,7 @@
 
 pub(crate) mod args;
 mod client;
+mod cluster;
 mod report;
 mod round;
 mod setup;
@@ -60,6 +61,9 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
     if has_copies && verify.binary.is_none() {
         return Err(Failure::new("the workload `copies` starts two servers, and needs --binary"));
     }
+    if has_copies && verify.replicas > 1 {
+        return Err(Failure::new("the workload `copies` has streams with one replica"));
+    }
     let mut setup = verify.binary.as_ref().map(|binary| Setup::new(binary, verify)).transpose()?;
     let urls = match (&setup, &verify.urls[..]) {
         (Some(_), _) => Vec::new(),
@@ -67,8 +71,9 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
         (None, urls) => urls.to_vec(),
     };
     let leafnode = setup.as_mut().filter(|_| has_copies).map(Setup::add_leafnode).transpose()?;
-    let mut target = Target::new(urls, setup, level);
-    target.copier = leafnode.map(|leafnode| Box::new(Target::new(Vec::new(), Some(leafnode), level)));
+    let mut target = Target::new(urls, setup, level, verify.replicas)?;
+    target.copier =
+        leafnode.map(|leafnode| Target::new(Vec::new(), Some(leafnode), level, 1)).transpose()?.map(Box::new);
     let seed = verify.seed.unwrap_or_else(|| fastrand::u32(..1_000_000));
     let run = Run {
         options,
@@ -77,7 +82,7 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
         seed,
         duration: options.duration.unwrap_or(DURATION_DEFAULT),
         streams: RefCell::default(),
-        report: RefCell::new(Report::new(seed, level)),
+        report: RefCell::new(Report::new(seed, level, verify.replicas)),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = tokio::task::LocalSet::new().block_on(&runtime, run.execute());
@@ -100,6 +105,9 @@ impl Run<'_> {
         self.target.start(2, Segments::of_round(self.seed)).await?;
         if let Some(copier) = &self.target.copier {
             copier.start(2, Segments::of_round(self.seed)).await?;
+        }
+        if self.target.server_count() > 1 {
+            cluster::await_jetstream(&self.target).await?;
         }
         for url in self.target.urls() {
             ensure_jetstream(&url).await?;
@@ -131,7 +139,8 @@ impl Run<'_> {
         loop {
             let mut round = Round::plan(&self.target, &prefix, seed, &self.verify.workloads());
             self.streams.borrow_mut().extend(round.streams.iter().cloned());
-            let outcome = round.run(self.duration.saturating_sub(begin.elapsed()).min(ROUND_TIME)).await;
+            let (streams, time) = (self.streams.borrow().clone(), self.duration.saturating_sub(begin.elapsed()));
+            let outcome = round.run(&streams, time.min(ROUND_TIME)).await;
             self.end_round(&round, outcome).await?;
             if !self.options.quiet && !std::io::stderr().is_terminal() {
                 eprintln!("{:4} s: {}", begin.elapsed().as_secs(), self.report.borrow().progress());
@@ -163,7 +172,7 @@ impl Run<'_> {
                 outcome = round::audit(stream).await;
             }
             // A restart that has failed is not in the history, and some checks depend on it.
-            if !self.target.urls().is_empty() {
+            if !self.target.is_faulted() {
                 self.check(stream)?;
             }
         }

@@ -3,20 +3,24 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use leat::verify::{Answer, Level, Promise, Request, Restart, Violation};
+use leat::verify::{Answer, Level, Promise, Request, Violation};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::args::Workload;
 use super::stream::Stream;
-use super::target::Outage;
+use super::target::{Fault, Outage};
 
 pub(super) struct Report {
     seed: u32,
     level: Level,
+    replicas: u8,
     pub(super) rounds: u32,
     kills: u64,
     stops: u64,
+    wipes: u64,
+    freezes: u64,
+    step_downs: u64,
     counts: BTreeMap<Workload, Counts>,
     /// The first violation of each promise by each workload.
     findings: BTreeMap<(Workload, Promise), Finding>,
@@ -41,14 +45,30 @@ struct Finding {
 }
 
 impl Report {
-    pub(super) fn new(seed: u32, level: Level) -> Report {
-        Report { seed, level, rounds: 0, kills: 0, stops: 0, counts: BTreeMap::new(), findings: BTreeMap::new() }
+    pub(super) fn new(seed: u32, level: Level, replicas: u8) -> Report {
+        let (counts, findings) = (BTreeMap::new(), BTreeMap::new());
+        Report {
+            seed,
+            level,
+            replicas,
+            rounds: 0,
+            kills: 0,
+            stops: 0,
+            wipes: 0,
+            freezes: 0,
+            step_downs: 0,
+            counts,
+            findings,
+        }
     }
 
     pub(super) fn count_outage(&mut self, outage: Outage) {
-        match outage.kind {
-            Restart::Kill => self.kills += 1,
-            Restart::Stop => self.stops += 1,
+        match outage.fault {
+            Fault::Kill => self.kills += 1,
+            Fault::Stop => self.stops += 1,
+            Fault::Wipe => self.wipes += 1,
+            Fault::Freeze => self.freezes += 1,
+            Fault::StepDown => self.step_downs += 1,
         }
     }
 
@@ -91,11 +111,12 @@ impl Report {
     pub(super) fn progress(&self) -> String {
         let total = |count: fn(&Counts) -> u64| self.counts.values().map(count).sum::<u64>();
         let (stored, reads) = (total(|counts| counts.stored), total(|counts| counts.reads));
-        let Report { rounds, kills, stops, .. } = self;
-        let violations = self.findings.len();
-        format!(
-            "rounds {rounds}, stored {stored}, reads {reads}, kills {kills}, stops {stops}, violations {violations}"
-        )
+        let Report { rounds, kills, stops, wipes, freezes, step_downs, .. } = self;
+        let mut faults = format!("kills {kills}, stops {stops}");
+        if self.replicas > 1 {
+            faults += &format!(", wipes {wipes}, freezes {freezes}, step-downs {step_downs}");
+        }
+        format!("rounds {rounds}, stored {stored}, reads {reads}, {faults}, violations {}", self.findings.len())
     }
 
     pub(super) fn as_json(&self) -> Value {
@@ -110,7 +131,8 @@ impl Report {
             self.counts.iter().map(|(workload, counts)| (workload.name(), counts)).collect();
         json!({
             "seed": self.seed, "strict": self.level == Level::Strict, "rounds": self.rounds, "kills": self.kills,
-            "stops": self.stops, "workloads": workloads, "violations": violations.collect::<Vec<_>>(),
+            "stops": self.stops, "wipes": self.wipes, "freezes": self.freezes, "step_downs": self.step_downs,
+            "replicas": self.replicas, "workloads": workloads, "violations": violations.collect::<Vec<_>>(),
         })
     }
 }
@@ -123,7 +145,8 @@ impl fmt::Display for Report {
         }
         for ((workload, _), Finding { violation, stream, settings, seed }) in &self.findings {
             writeln!(f, "\n{violation}\n  stream {stream}: {settings}")?;
-            writeln!(f, "  to try it again: --seed {seed} --only {}", workload.name())?;
+            let replicas = if self.replicas > 1 { format!(" --replicas {}", self.replicas) } else { String::new() };
+            writeln!(f, "  to try it again: --seed {seed} --only {}{replicas}", workload.name())?;
         }
         writeln!(f, "\nseed {}, {}", self.seed, self.progress())
     }

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::args::Workload;
 use super::client::Client;
+use super::cluster;
 use super::setup::Segments;
 use super::stream::{Storage, Stream};
 use super::target::Target;
@@ -38,6 +39,8 @@ impl Round {
         let has_faults = target.folder().is_some() && !seed.is_multiple_of(CALM_EVERY);
         let storages: &[Storage] = match (has_faults, target.folder()) {
             (true, _) => &[Storage::File],
+            // No server replicates streams with `persist_mode: async`.
+            (false, _) if target.replicas > 1 => &[Storage::File, Storage::Memory],
             (false, Some(_)) => &[Storage::Async, Storage::Memory],
             (false, None) => &[Storage::File, Storage::File, Storage::Async, Storage::Memory],
         };
@@ -52,8 +55,9 @@ impl Round {
         Round { seed, target: Rc::clone(target), rng, has_faults, streams }
     }
 
-    /// Creates the streams, lets their clients race for about so long, and drains the consumers.
-    pub(super) async fn run(&mut self, time: Duration) -> Outcome<()> {
+    /// Creates the streams, lets their clients race for about so long, and drains the consumers. `all` has the
+    /// streams of earlier rounds too.
+    pub(super) async fn run(&mut self, all: &[Rc<Stream>], time: Duration) -> Outcome<()> {
         for stream in &self.streams {
             let answer = Client::new(stream, &mut self.rng).insist(Client::create_stream).await?;
             if answer != Answer::Done {
@@ -69,7 +73,7 @@ impl Round {
         for stream in &self.streams {
             workloads::start(stream, &mut self.rng, &mut tasks);
         }
-        self.supervise(Instant::now() + time).await?;
+        self.supervise(all, Instant::now() + time).await?;
         self.streams.iter().for_each(|stream| stream.is_busy.set(false));
         tasks.join_all().await;
 
@@ -87,7 +91,7 @@ impl Round {
         drains.join_all().await.into_iter().collect()
     }
 
-    async fn supervise(&mut self, until: Instant) -> Outcome<()> {
+    async fn supervise(&mut self, all: &[Rc<Stream>], until: Instant) -> Outcome<()> {
         let ambushes: Vec<_> = self.streams.iter().filter_map(|stream| stream.workload.ambush()).collect();
         loop {
             let uptime = Duration::from_millis(self.rng.u64(UPTIME_MS));
@@ -96,7 +100,9 @@ impl Round {
             if Instant::now() >= until || sys::stop_asked() {
                 return Ok(());
             }
-            if self.has_faults {
+            if self.has_faults && self.target.replicas > 1 {
+                cluster::deal_fault(&self.target, all, &mut self.rng, &ambushes, Segments::of_round(self.seed)).await?;
+            } else if self.has_faults {
                 let copier = self.target.copier.as_deref().filter(|_| self.rng.bool());
                 let (target, ambushes) = copier.map_or((&*self.target, &ambushes[..]), |copier| (copier, &[]));
                 target.deal_fault(&mut self.rng, ambushes, Segments::of_round(self.seed)).await?;
@@ -105,8 +111,21 @@ impl Round {
     }
 }
 
-/// Reads all of a stream or of its copies, so that the history shows whatever is missing, changed or back.
+/// Reads all of a stream or of its copies, so that the history shows whatever is missing, changed or back. Each
+/// replica is read, while it leads.
 pub(super) async fn audit(stream: &Rc<Stream>) -> Outcome<()> {
+    if stream.target.replicas == 1 {
+        return read(stream).await;
+    }
+    for server in cluster::await_current(stream).await? {
+        cluster::make_leader(stream, &server).await?;
+        stream.is_at_rest.set(true);
+        read(stream).await?;
+    }
+    Ok(())
+}
+
+async fn read(stream: &Rc<Stream>) -> Outcome<()> {
     let read_all = async |client: &mut Client| match stream.workload {
         Workload::Copies => client.read_copies().await,
         _ => client.scan(Filter::All).await,

@@ -1,4 +1,5 @@
-//! How a server of our own is set up so that faults show: small caches and segments, changing shards, a leafnode.
+//! How a server of our own is set up so that faults show: small caches and segments, changing shards, a leafnode,
+//! a cluster.
 
 use std::fs;
 use std::path::Path;
@@ -38,8 +39,8 @@ pub(super) struct Setup {
     /// Early versions of Leat lack `--cache_size`.
     has_cache_size: bool,
     shards: Option<u8>,
-    /// Bound to its port for leafnodes without listening, so that nobody takes the port while the server is down.
-    _leafnode_port: Option<TcpSocket>,
+    /// Its port for leafnodes or routes.
+    _reserved_port: Option<TcpSocket>,
 }
 
 impl Setup {
@@ -51,23 +52,41 @@ impl Setup {
         }
         let has_cache_size = is_leat && output_of(binary, "--help")?.contains("--cache_size");
         let installation = Installation::new(binary, options.binary_args.as_deref(), "verify")?;
-        Ok(Setup { installation, is_leat, has_cache_size, shards: options.shards, _leafnode_port: None })
+        Ok(Setup { installation, is_leat, has_cache_size, shards: options.shards, _reserved_port: None })
     }
 
     /// Makes this server a hub, and returns its leafnode: the same program, in a folder below. Each has its own domain.
     pub(super) fn add_leafnode(&mut self) -> Outcome<Setup> {
-        let socket = TcpSocket::new_v4()?;
-        socket.bind(([127, 0, 0, 1], 0).into())?;
-        socket.set_reuseaddr(true)?;
+        let socket = reserve_port()?;
         let address = socket.local_addr()?;
-        let mut installation = self.installation.clone();
-        installation.folder.push("copier");
-        fs::create_dir(&installation.folder)?;
-        let mut leaf = Setup { installation, _leafnode_port: None, ..*self };
+        let mut leaf = self.copy_below("copier")?;
         leaf.configure("copier", &format!("reconnect: \"100ms\", remotes: [{{ url: \"nats-leaf://{address}\" }}]"))?;
         self.configure("origin", &format!("listen: \"{address}\""))?;
-        self._leafnode_port = Some(socket);
+        self._reserved_port = Some(socket);
         Ok(leaf)
+    }
+
+    /// So many servers with routes to each other, each in a folder below that has its name.
+    pub(super) fn cluster(&self, count: usize) -> Outcome<Vec<Setup>> {
+        let sockets = (0..count).map(|_| reserve_port()).collect::<Outcome<Vec<_>>>()?;
+        let urls = sockets.iter().map(|socket| Ok(format!("nats://{}", socket.local_addr()?)));
+        let urls = urls.collect::<Outcome<Vec<_>>>()?;
+        let member = |(number, socket)| {
+            let (name, routes) = (server_name(number), urls.join(","));
+            let mut member = self.copy_below(&name)?;
+            let args = ["-n", &name, "--cluster_name", "verify", "--cluster", &urls[number], "--routes", &routes];
+            member.installation.args.extend(args.map(Into::into));
+            member._reserved_port = Some(socket);
+            Ok(member)
+        };
+        sockets.into_iter().enumerate().map(member).collect()
+    }
+
+    fn copy_below(&self, folder: &str) -> Outcome<Setup> {
+        let mut installation = self.installation.clone();
+        installation.folder.push(folder);
+        fs::create_dir(&installation.folder)?;
+        Ok(Setup { installation, _reserved_port: None, ..*self })
     }
 
     fn configure(&mut self, domain: &str, leafnodes: &str) -> Outcome<()> {
@@ -95,4 +114,17 @@ impl Setup {
         }
         self.installation.start(&args).await
     }
+}
+
+/// The name of a server of our own cluster.
+pub(super) fn server_name(number: usize) -> String {
+    format!("n{number}")
+}
+
+/// A socket that is bound without listening, so that nobody takes its port while the server is down.
+fn reserve_port() -> Outcome<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(([127, 0, 0, 1], 0).into())?;
+    socket.set_reuseaddr(true)?;
+    Ok(socket)
 }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use leat::verify::{Answer, Config, ConsumerId, Filter, History, Level, OpId, Request, Retention};
+use leat::verify::{Answer, Config, ConsumerId, Filter, History, Level, OpId, Query, Request, Retention};
 use serde_json::{Value, json};
 
 use super::args::Workload;
@@ -32,6 +32,8 @@ pub(super) struct Stream {
     pub(super) consumers: RefCell<Vec<ConsumerId>>,
     /// Its clients are to go on.
     pub(super) is_busy: Cell<bool>,
+    /// Nobody writes any more, and all replicas have been current since.
+    pub(super) is_at_rest: Cell<bool>,
 }
 
 impl Stream {
@@ -49,6 +51,9 @@ impl Stream {
             Storage::Async => settings["persist_mode"] = "async".into(),
             Storage::Memory => settings["storage"] = "memory".into(),
         }
+        if target.replicas > 1 {
+            settings["num_replicas"] = target.replicas.into();
+        }
         let retention = match settings["retention"].as_str() {
             Some("workqueue") => Retention::WorkQueue,
             Some("interest") => Retention::Interest,
@@ -57,7 +62,18 @@ impl Stream {
         let max_msgs_per_subject = settings["max_msgs_per_subject"].as_u64().map(|count| count as usize);
         let history = RefCell::new(History::new(&name, Config { retention, max_msgs_per_subject }));
         let (target, consumers, is_busy) = (Rc::clone(target), RefCell::default(), Cell::new(true));
-        Stream { name, workload, storage, seed, settings, target, history, consumers, is_busy }
+        Stream {
+            name,
+            workload,
+            storage,
+            seed,
+            settings,
+            target,
+            history,
+            consumers,
+            is_busy,
+            is_at_rest: Cell::new(false),
+        }
     }
 
     /// The whole configuration.
@@ -87,6 +103,12 @@ impl Stream {
         self.history.borrow_mut().begin(client, self.target.now(), request)
     }
 
+    /// Begins a direct get. A follower or a deposed leader may answer that, with any earlier state of the stream.
+    pub(super) fn begin_direct(&self, client: u32, query: Query) -> OpId {
+        let begin = if self.target.replicas > 1 && !self.is_at_rest.get() { 0 } else { self.target.now() };
+        self.history.borrow_mut().begin(client, begin, Request::Read(query))
+    }
+
     pub(super) fn finish(&self, op: OpId, answer: Answer) {
         // nats-server answers from stores that it has closed while it shuts down: with "not found", or with an error.
         // It ends the consumers first, so an interest stream acknowledges messages that it then keeps for nobody.
@@ -99,7 +121,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn record_outage(&self, Outage { kind, begin, end }: Outage) {
+    pub(super) fn record_outage(&self, Outage { kind, begin, end, .. }: Outage) {
         let mut history = self.history.borrow_mut();
         let op = history.begin(0, begin, Request::Restart(kind));
         history.finish(op, end, Answer::Done);

@@ -19,6 +19,8 @@ const CONSUMER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message from a consumer.
 pub(in crate::verify) struct Delivery {
     pub(super) seen: Seen,
+    /// The consumer's own number for this delivery.
+    pub(super) consumer_seq: u64,
     /// Messages that the consumer has not delivered yet.
     pub(super) pending: u64,
     reply: String,
@@ -132,14 +134,14 @@ impl Client {
     /// Reads the numbers in the reply subject of a delivery, which has one of two forms.
     pub(super) fn delivery(&self, message: Message) -> Outcome<Delivery> {
         let numbers = match message.reply.split('.').collect::<Vec<_>>()[..] {
-            ["$JS", "ACK", _, _, _, seq, _, _, pending] | ["$JS", "ACK", _, _, _, _, _, seq, _, _, pending, ..] => {
-                seq.parse().ok().zip(pending.parse().ok())
+            ["$JS", "ACK", _, _, _, seq, own, _, pending] | ["$JS", "ACK", _, _, _, _, _, seq, own, _, pending, ..] => {
+                seq.parse().ok().zip(own.parse().ok()).zip(pending.parse().ok())
             }
             _ => None,
         };
-        let (seq, pending) = numbers.ok_or_else(|| message.unexpected())?;
+        let ((seq, consumer_seq), pending) = numbers.ok_or_else(|| message.unexpected())?;
         let seen = self.stream.history.borrow().recognise(seq, &message.subject, &message.headers, &message.payload);
-        Ok(Delivery { seen, pending, reply: message.reply })
+        Ok(Delivery { seen, consumer_seq, pending, reply: message.reply })
     }
 
     fn call(&self, verb: &str, consumer: ConsumerId) -> String {

@@ -48,19 +48,21 @@ impl Client {
 
     /// Repeats a step until it succeeds, or has failed for as long as a server may take to answer.
     pub(super) async fn insist<T>(&mut self, mut step: impl AsyncFnMut(&mut Client) -> Outcome<T>) -> Outcome<T> {
-        let begin = Instant::now();
+        // A cluster can lose a request, which then takes all that time.
+        let (begin, patience) = (Instant::now(), if self.stream.target.replicas > 1 { 2 * TIMEOUT } else { TIMEOUT });
         loop {
             let outcome = self.attempt(&mut step).await;
-            if outcome.is_ok() || begin.elapsed() > TIMEOUT {
+            if outcome.is_ok() || begin.elapsed() > patience {
                 return outcome;
             }
         }
     }
 
     async fn attempt<T>(&mut self, step: &mut impl AsyncFnMut(&mut Client) -> Outcome<T>) -> Outcome<T> {
-        let outcome = match self.connect().await {
-            Ok(()) => step(self).await,
-            Err(failure) => Err(failure),
+        let (target, is_racing) = (Rc::clone(&self.stream.target), self.stream.is_busy.get());
+        let outcome = tokio::select! {
+            outcome = async { self.connect().await?; step(self).await } => outcome,
+            () = target.presume_lost(), if is_racing => Err(Failure::new("no answer during a failover")),
         };
         if outcome.is_err() {
             self.link = None;

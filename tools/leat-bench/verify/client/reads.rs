@@ -1,11 +1,13 @@
 //! Every way to read a stream without a durable consumer: gets, direct gets, stream info and watchers.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use leat::verify::{Answer, Filter, OpId, Query, Request, Seen, Subject, Time, header};
 use serde_json::{Value, json};
 
+use super::consumers::Delivery;
 use super::{Client, unexpected};
 use crate::connection::{Connection, Inbox, Message, TIMEOUT};
 use crate::failure::{Failure, Outcome};
@@ -24,6 +26,8 @@ struct Watcher {
     inbox: Inbox,
     /// The server has said that there is nothing to deliver at first.
     is_empty: bool,
+    /// How many messages have come.
+    received: Cell<u64>,
 }
 
 impl Client {
@@ -31,8 +35,10 @@ impl Client {
     pub(in crate::verify) async fn last(&mut self, subject: Subject) -> Outcome<Option<Seen>> {
         let filter = Filter::one(subject);
         let name = self.stream.pattern(&filter);
-        let op = self.begin(Request::Read(Query::Last(filter)));
-        let found = match self.rng.u8(..4) {
+        // Of a replicated stream, only the first kind has to show the latest value.
+        let kind = if self.stream.target.replicas > 1 && self.rng.bool() { 0 } else { self.rng.u8(..4) };
+        let op = self.begin_get(Query::Last(filter), kind > 0);
+        let found = match kind {
             0 => self.get(&json!({"last_by_subj": name})).await?,
             1 => self.direct_get("", &json!({"last_by_subj": name}).to_string()).await?,
             _ => self.direct_get(&format!(".{name}"), "").await?,
@@ -42,9 +48,9 @@ impl Client {
 
     /// Reads the message with a number.
     pub(in crate::verify) async fn at(&mut self, seq: u64) -> Outcome<()> {
-        let (op, body) = (self.begin(Request::Read(Query::At(seq))), json!({"seq": seq}));
-        let found =
-            if self.rng.bool() { self.get(&body).await? } else { self.direct_get("", &body.to_string()).await? };
+        let is_direct = !self.rng.bool();
+        let (op, body) = (self.begin_get(Query::At(seq), is_direct), json!({"seq": seq}));
+        let found = if is_direct { self.direct_get("", &body.to_string()).await? } else { self.get(&body).await? };
         self.record_found(op, found.into_iter().collect());
         Ok(())
     }
@@ -124,20 +130,25 @@ impl Client {
             let limit = if write.is_some() { Duration::from_millis(20) } else { TIMEOUT };
             match self.connection().receive(&watcher.inbox, limit).await? {
                 Some(message) => {
-                    let seen = self.delivery(message)?.seen;
+                    let seen = self.watched(&watcher, message)?.seen;
                     let query = Query::Next(Filter::All, std::mem::replace(&mut from, seen.seq.saturating_add(1)));
                     self.record_since(begin, query, vec![seen]);
                 }
                 None if write.is_some() => {}
                 None => {
                     // A server that answers, and has been silent for so long, has nothing more for this watcher.
-                    self.api(&self.about(&watcher, "INFO"), &Value::Null).await?;
+                    let info = self.api(&self.about(&watcher, "INFO"), &Value::Null).await?;
+                    self.ensure_received(&watcher, info["delivered"]["consumer_seq"].as_u64())?;
                     self.record_since(written, Query::Next(Filter::All, from), Vec::new());
                     break;
                 }
             }
         }
         self.unwatch(&watcher).await
+    }
+
+    fn begin_get(&self, query: Query, is_direct: bool) -> OpId {
+        if is_direct { self.stream.begin_direct(self.number(), query) } else { self.begin(Request::Read(query)) }
     }
 
     async fn get(&mut self, body: &Value) -> Outcome<Option<Seen>> {
@@ -162,7 +173,7 @@ impl Client {
     }
 
     async fn get_several(&mut self, query: Query, body: &Value) -> Outcome<Vec<Seen>> {
-        let (op, name) = (self.begin(Request::Read(query)), self.stream.name.clone());
+        let (op, name) = (self.begin_get(query, true), self.stream.name.clone());
         let batch = get_batch(self.connection(), &name, body).await?;
         let found = batch.iter().map(|message| self.direct(message)).collect::<Outcome<_>>()?;
         Ok(self.record_found(op, found))
@@ -184,7 +195,21 @@ impl Client {
         let body = json!({"stream_name": self.stream.name, "config": config});
         let answer = self.api(&format!("CONSUMER.CREATE.{}", self.stream.name), &body).await?;
         let name = answer["name"].as_str().ok_or_else(|| unexpected(&answer))?.to_owned();
-        Ok(Watcher { name, inbox, is_empty: answer["num_pending"] == 0 && answer["delivered"]["consumer_seq"] == 0 })
+        let is_empty = answer["num_pending"] == 0 && answer["delivered"]["consumer_seq"] == 0;
+        Ok(Watcher { name, inbox, is_empty, received: Cell::new(0) })
+    }
+
+    /// A message for a watcher. A cluster can lose those on their way, which clients notice by the consumer's numbers.
+    fn watched(&self, watcher: &Watcher, message: Message) -> Outcome<Delivery> {
+        let delivery = self.delivery(message)?;
+        watcher.received.set(watcher.received.get() + 1);
+        self.ensure_received(watcher, Some(delivery.consumer_seq))?;
+        Ok(delivery)
+    }
+
+    fn ensure_received(&self, watcher: &Watcher, delivered: Option<u64>) -> Outcome<()> {
+        let has_gap = self.stream.target.replicas > 1 && delivered != Some(watcher.received.get());
+        if has_gap { Err(Failure::new("a watcher has missed deliveries")) } else { Ok(()) }
     }
 
     /// The messages up to the first one that has no others behind it.
@@ -193,7 +218,7 @@ impl Client {
         while !is_complete {
             // What was announced may have been removed since, and then nothing comes.
             let message = self.connection().receive(&watcher.inbox, Duration::from_secs(1)).await?;
-            let delivery = self.delivery(message.ok_or_else(|| Failure::new("a watcher gets nothing"))?)?;
+            let delivery = self.watched(watcher, message.ok_or_else(|| Failure::new("a watcher gets nothing"))?)?;
             is_complete = delivery.pending == 0;
             found.push(delivery.seen);
         }

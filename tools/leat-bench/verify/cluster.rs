@@ -1,0 +1,124 @@
+//! What is done to replicated streams beside the work of their clients: faults of a cluster, waiting until it has
+//! recovered, and moving leaders, by which each replica comes to be read.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::setup::{Segments, server_name};
+use super::stream::Stream;
+use super::target::{Ambush, Fault, Target};
+use crate::connection::Connection;
+use crate::failure::{Failure, Outcome};
+
+/// How long one server stays away: sometimes too short for an election, and sometimes long enough to fall far behind.
+const DOWNTIME_MS: Range<u64> = 0..3000;
+
+/// Longest wait for a cluster in which all servers run.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Deals a fault that `rng` chooses, and waits until all replicas of these streams are current again. So no two faults
+/// overlap, and nothing that was acknowledged may be lost.
+pub(super) async fn deal_fault(
+    target: &Target,
+    streams: &[Rc<Stream>],
+    rng: &mut Rng,
+    ambushes: &[Ambush],
+    segments: Segments,
+) -> Outcome<()> {
+    let (choice, victim) = (rng.u8(..8), rng.usize(..target.server_count()));
+    let (hits_all, wipes, downtime) = (choice == 0, choice == 1, Duration::from_millis(rng.u64(DOWNTIME_MS)));
+    target.aim(if hits_all { 0..target.server_count() } else { victim..victim + 1 });
+    match choice {
+        0..=4 => {
+            target.end_victims(rng, ambushes).await?;
+            target.await_ends().await?;
+            if wipes {
+                target.wipe()?;
+            }
+            if !hits_all {
+                sleep(downtime).await;
+            }
+            target.start(rng.u8(1..=2), segments).await?;
+        }
+        5 | 6 => target.freeze(downtime).await,
+        _ => {
+            target.begin(Fault::StepDown);
+            for stream in streams {
+                ask(target, &format!("STREAM.LEADER.STEPDOWN.{}", stream.name), &json!({})).await;
+            }
+        }
+    }
+    await_jetstream(target).await?;
+    for stream in streams {
+        // The leader may take a replica for current by what it knew before the wipe.
+        if await_current(stream).await?.contains(&server_name(victim)) && wipes {
+            make_leader(stream, &server_name(victim)).await?;
+        }
+    }
+    target.finish();
+    Ok(())
+}
+
+/// Waits until the cluster has a meta leader.
+pub(super) async fn await_jetstream(target: &Target) -> Outcome<()> {
+    poll(target, "STREAM.NAMES", "the cluster has no meta leader", |names| names["total"].as_u64()).await.map(drop)
+}
+
+/// Waits until a stream has a leader and all its replicas are current. Returns their servers, the leader first.
+pub(super) async fn await_current(stream: &Stream) -> Outcome<Vec<String>> {
+    let servers = |info: &Value| {
+        let replicas = info["cluster"]["replicas"].as_array()?.iter().filter(|replica| replica["current"] == true);
+        let names = [&info["cluster"]["leader"]].into_iter().chain(replicas.map(|replica| &replica["name"]));
+        let names: Vec<_> = names.filter_map(Value::as_str).map(str::to_owned).collect();
+        (names.len() == usize::from(stream.target.replicas)).then_some(names)
+    };
+    let what = format!("the replicas of {} do not become current", stream.name);
+    poll(&stream.target, &format!("STREAM.INFO.{}", stream.name), &what, servers).await
+}
+
+/// Has leaders of a stream step down until this server leads.
+pub(super) async fn make_leader(stream: &Stream, server: &str) -> Outcome<()> {
+    let (call, begin) = (format!("STREAM.LEADER.STEPDOWN.{}", stream.name), Instant::now());
+    while await_current(stream).await?[0] != server {
+        if begin.elapsed() > RECOVERY_TIMEOUT {
+            return Err(Failure::new(format!("{server} does not become the leader of {}", stream.name)));
+        }
+        ask(&stream.target, &call, &json!({"placement": {"preferred": server}})).await;
+        sleep(POLL_INTERVAL).await;
+    }
+    stream.target.note_upset();
+    Ok(())
+}
+
+/// Repeats a request until `read` finds what it wants in the answer.
+async fn poll<T>(target: &Target, call: &str, what: &str, read: impl Fn(&Value) -> Option<T>) -> Outcome<T> {
+    let begin = Instant::now();
+    loop {
+        let answer = ask(target, call, &json!({})).await;
+        if let Some(found) = read(&answer) {
+            return Ok(found);
+        }
+        target.ensure_running()?;
+        if begin.elapsed() > RECOVERY_TIMEOUT {
+            return Err(Failure::new(format!("{what}; the last answer was {answer}")));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The answer of the API through any server that is up; `null` if none comes.
+async fn ask(target: &Target, call: &str, body: &Value) -> Value {
+    let exchange = async {
+        let mut connection = Connection::open(&target.next_client()?.1).await.ok()?;
+        connection.request(&format!("$JS.API.{call}"), body.to_string().as_bytes()).await.ok()?.json().ok()
+    };
+    timeout(REQUEST_TIMEOUT, exchange).await.ok().flatten().unwrap_or_default()
+}
