@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::aged::args::Aged;
 use crate::js;
-use crate::js::args::Storage;
+use crate::js::args::StreamOptions;
 use crate::stan::args::Work;
 use crate::units::{self, Batch, CpuList, ServerUrl};
 use crate::verify::args::Verify;
@@ -235,9 +235,8 @@ pub(crate) enum Mode {
     /// Work against JetStream; --subject and --subjects are those of a stream that is made for the run. A publish is
     /// answered when it is flushed; by nats-server only with `sync_interval: always`
     Js {
-        /// Where the stream keeps its messages
-        #[arg(long, global = true, value_enum, default_value = "file")]
-        storage: Storage,
+        #[command(flatten)]
+        stream: StreamOptions,
         #[command(subcommand)]
         work: js::args::Work,
     },
@@ -347,8 +346,9 @@ impl Mode {
                 "connections": connections, "pairs": pairs, "tls_url": tls_url.as_ref().map(ToString::to_string),
                 "handshake_cpus": handshake_cpus.as_ref().map(ToString::to_string),
             }),
-            Mode::Js { storage, work } => {
-                json!({ "storage": storage.name(), "work": work.name(), "work_options": work.as_json() })
+            Mode::Js { stream, work } => {
+                json!({ "storage": stream.storage.name(), "replicas": stream.replicas, "leader": stream.leader,
+                    "work": work.name(), "work_options": work.as_json() })
             }
             Mode::Stan { cluster, work } => {
                 json!({ "cluster": cluster, "work": work.name(), "work_options": work.as_json() })

@@ -1,6 +1,6 @@
 //! The command line of `js`.
 
-use clap::{Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
 use crate::units;
@@ -20,6 +20,20 @@ impl Storage {
             Storage::Memory => "memory",
         }
     }
+}
+
+/// The stream of a run.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct StreamOptions {
+    /// Where the stream keeps its messages
+    #[arg(long, global = true, value_enum, default_value = "file")]
+    pub(crate) storage: Storage,
+    /// Replicas of the stream
+    #[arg(long, global = true, default_value_t = 1, value_name = "N")]
+    pub(crate) replicas: u8,
+    /// Name of the server that is to lead a replicated stream [default: whichever is elected]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) leader: Option<String>,
 }
 
 /// What to do against JetStream.

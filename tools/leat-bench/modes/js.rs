@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::args::Options;
 use crate::failure::{Failure, Outcome};
 use crate::fleet::trial::{Moment, Trial, costs, rate};
-use crate::js::args::{Storage, Work};
+use crate::js::args::{Storage, StreamOptions, Work};
 use crate::js::session::{Extra, Session};
 use crate::load::block::subject_names;
 use crate::load::drive::Target;
@@ -26,7 +26,10 @@ const STORED: u64 = 1_000_000;
 /// The stream of a run; it is made anew, and deleted at the end.
 const STREAM: &str = "LEAT_BENCH";
 
-/// How long a mirror may get nothing.
+/// Time for a change of leader.
+const SETTLING: Duration = Duration::from_millis(200);
+
+/// How long a mirror may get nothing, or a stream be without its leader.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Its mirror.
@@ -36,14 +39,20 @@ const MIRROR: &str = "LEAT_BENCH_MIRROR";
 const BUCKET_STREAM: &str = "KV_LEAT_BENCH";
 
 /// Does the work once.
-pub(crate) fn run(job: &Job, target: &Target, progress: &Progress, storage: Storage, work: &Work) -> Outcome<Run> {
+pub(crate) fn run(
+    job: &Job,
+    target: &Target,
+    progress: &Progress,
+    stream: &StreamOptions,
+    work: &Work,
+) -> Outcome<Run> {
     if job.options.threads != 1 {
         return Err(Failure::new("js works with one thread"));
     }
     if job.options.headers != 0 {
         return Err(Failure::new("js sets the headers itself: try --ids"));
     }
-    let mut bench = Bench { trial: Trial::new(job, target, progress)?, storage };
+    let mut bench = Bench { trial: Trial::new(job, target, progress)?, stream };
     match work {
         Work::Pub { clients, sync, ids } => bench.publish(*clients, *sync, *ids),
         Work::Fetch { clients, messages } => bench.fetch(*clients, *messages),
@@ -57,7 +66,7 @@ pub(crate) fn run(job: &Job, target: &Target, progress: &Progress, storage: Stor
 }
 
 /// The work in a few words.
-pub(crate) fn describe(work: &Work, options: &Options, storage: Storage, size: &str) -> String {
+pub(crate) fn describe(work: &Work, options: &Options, stream: &StreamOptions, size: &str) -> String {
     let ids = |ids: bool| if ids { ", with ids" } else { "" };
     let text = match work {
         Work::Pub { sync: true, clients: 1, ids: has } => format!("publish {size}, one by one{}", ids(*has)),
@@ -77,6 +86,8 @@ pub(crate) fn describe(work: &Work, options: &Options, storage: Storage, size: &
         Work::KvPut { clients, .. } => format!("key-value put {size}, {clients} clients"),
         Work::KvGet { clients, .. } => format!("key-value get {size}, {clients} clients"),
     };
+    let StreamOptions { storage, replicas, .. } = *stream;
+    let text = if replicas > 1 { format!("{text}, {replicas} replicas") } else { text };
     if storage == Storage::Memory { format!("{text}, in memory") } else { text }
 }
 
@@ -88,7 +99,7 @@ fn pattern(options: &Options, subjects: &[String]) -> Vec<String> {
 /// One piece of work under way.
 struct Bench<'a> {
     trial: Trial<'a, Session>,
-    storage: Storage,
+    stream: &'a StreamOptions,
 }
 
 impl Bench<'_> {
@@ -274,13 +285,36 @@ impl Bench<'_> {
         // What an interrupted run has left.
         self.trial.fleet.request(0, &format!("$JS.API.STREAM.DELETE.{name}"), b"")?;
         let mut config = json!({
-            "name": name, "subjects": subjects, "storage": self.storage.name(), "retention": "limits",
-            "max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "max_age": 0, "num_replicas": 1,
+            "name": name, "subjects": subjects, "storage": self.stream.storage.name(), "retention": "limits",
+            "max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "max_age": 0, "num_replicas": self.stream.replicas,
         });
         for (key, value) in more.as_object().into_iter().flatten() {
             config[key] = value.clone();
         }
-        self.ask(&format!("$JS.API.STREAM.CREATE.{name}"), &config).map(drop)
+        self.ask(&format!("$JS.API.STREAM.CREATE.{name}"), &config)?;
+        if self.stream.replicas > 1 { self.settle(name) } else { Ok(()) }
+    }
+
+    /// Waits until a replicated stream has the leader that was asked for, and all servers know where that is.
+    fn settle(&mut self, name: &str) -> Outcome<()> {
+        let begin = Instant::now();
+        while begin.elapsed() < PATIENCE {
+            std::thread::sleep(SETTLING);
+            let info = self.ask(&format!("$JS.API.STREAM.INFO.{name}"), &json!({})).unwrap_or_default();
+            match (info["cluster"]["leader"].as_str(), &self.stream.leader) {
+                (None, _) => {}
+                (Some(leader), Some(wanted)) if leader != wanted => {
+                    let request = json!({ "placement": { "preferred": wanted } }).to_string();
+                    self.trial.fleet.request(
+                        0,
+                        &format!("$JS.API.STREAM.LEADER.STEPDOWN.{name}"),
+                        request.as_bytes(),
+                    )?;
+                }
+                (Some(_), _) => return Ok(()),
+            }
+        }
+        Err(Failure::new(format!("the stream {name} does not get its leader")))
     }
 
     fn make_consumer(&mut self, name: &str, config: &Value) -> Outcome<()> {

@@ -90,7 +90,7 @@ impl Job {
                     cpus,
                 );
             }
-            Mode::Js { storage, work } => return js::run(self, target, progress, *storage, work),
+            Mode::Js { stream, work } => return js::run(self, target, progress, stream, work),
             Mode::Stan { cluster, work } => return stan::run(self, target, progress, cluster, work),
             Mode::Suite { .. } | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => {
                 return Err(Failure::new(format!("`{}` is not a single piece of work", self.mode.name())));
@@ -183,7 +183,9 @@ pub(crate) fn describe(mode: &Mode, options: &Options) -> String {
         }
         Mode::Handshakes { connections, pairs: 1, .. } => format!("1:1 {size} beside {connections} handshakes"),
         Mode::Handshakes { connections, pairs, .. } => format!("{pairs} pairs {size} beside {connections} handshakes"),
-        Mode::Js { storage, work } => format!("JetStream {}", js::describe(work, options, *storage, &size)),
+        Mode::Js { stream, work } => {
+            format!("JetStream {}", js::describe(work, options, stream, &size))
+        }
         Mode::Stan { work, .. } => format!("streaming {}", stan::describe(work, options, &size)),
         Mode::Suite { .. } => "suite".to_owned(),
         Mode::Verify(_) => "verify".to_owned(),
