@@ -19,6 +19,7 @@ mod nodes;
 #[path = "../support/python_scripts.rs"]
 mod python_scripts;
 mod readiness;
+mod replication;
 mod rolling;
 mod routes;
 mod scripted;

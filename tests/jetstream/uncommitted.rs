@@ -5,19 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::js_api::error_of;
-use crate::support::{Server, shard_suite};
+use crate::support::shard_suite;
 use crate::worker::Worker;
 
 shard_suite!(one_shard = 1, two_shards = 2 => { streams_are_told_of_when_committed, consumers_are_told_of_when_committed, a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages });
-
-fn limit_files(server: &Server, bytes: u64) {
-    let limit = libc::rlimit { rlim_cur: bytes, rlim_max: libc::RLIM_INFINITY };
-    // SAFETY: the limit is a value that outlives the call, and the old one is not asked for.
-    let outcome = unsafe {
-        libc::prlimit(server.pid().cast_signed(), libc::RLIMIT_FSIZE, &raw const limit, std::ptr::null_mut())
-    };
-    assert_eq!(outcome, 0, "{}", std::io::Error::last_os_error());
-}
 
 /// Makes a change and then further requests while the disk takes no writes. Their answers, of which `errors` are the
 /// numbers, and one advisory come only when it does again.
@@ -29,13 +20,13 @@ fn assert_all_wait(worker: &mut Worker, change: (&str, Value), requests: &[(&str
     let mut client = worker.server.requester();
     client.subscribe("held", "answers");
     client.subscribe("$JS.EVENT.ADVISORY.*.*.>", "advisories");
-    limit_files(&worker.server, 0);
+    worker.server.limit_file_size(0);
     client.send(frame(&change));
     client.expect_silence(Duration::from_millis(200));
     client.send(requests.iter().map(frame).collect::<String>());
     client.expect_silence(Duration::from_millis(200));
     assert_eq!(worker.api.messages("M"), 0, "another stream is not held up");
-    limit_files(&worker.server, libc::RLIM_INFINITY);
+    worker.server.limit_file_size(libc::RLIM_INFINITY);
     let answers = client.next_msgs(requests.len() + 2).into_iter().map(|answer| answer.text().parse().expect("JSON"));
     let mut found: Vec<_> = answers.map(|answer| error_of(&answer)).filter(|error| *error > 0).collect();
     found.sort_unstable();
@@ -83,10 +74,10 @@ fn a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages(shards: usize)
     api.create_stream("A", &json!({"allow_batched": true}));
     api.ask_with("A", &["Nats-Msg-Id: 1"], "");
     api.0.subscribe("fast.b.10.fail.2.2.$FI", "end");
-    limit_files(server, 0);
+    server.limit_file_size(0);
     api.send_with("A", "fast.b.10.fail.1.0.$FI", &["Nats-Msg-Id: 2"], "");
     api.send_with("A", "fast.b.10.fail.2.2.$FI", &["Nats-Msg-Id: 1"], "");
     api.0.expect_silence(Duration::from_millis(200));
-    limit_files(server, libc::RLIM_INFINITY);
+    server.limit_file_size(libc::RLIM_INFINITY);
     assert!(api.0.next_msg().text().contains(r#""count":2"#));
 }

@@ -645,6 +645,36 @@ const alone = {
     assert.equal((await bob.jsm.getAccountInfo()).streams, 0);
     assert.equal((await guest.js.publish("orders", "of a guest")).seq, 2);
   },
+
+  /** The URL names all servers of a cluster, with commas between them. */
+  async failover() {
+    const { js, jsm } = await open({ servers: url.split(",") });
+    await jsm.streams.add({ name: "orders", num_replicas: 3 });
+    const kept = await consumer(js, jsm, "orders", { durable_name: "c", ack_policy: "explicit", ack_wait: nanos(1000) });
+    const wanted = numbers(40).map((at) => at + 1);
+    const faults = { 15: "kill the leader", 30: "step down" };
+    const work = async () => {
+      const missing = new Set(wanted);
+      for await (const message of await kept.consume({ max_messages: 5, expires: 1000 })) {
+        assert.equal(number(message), message.seq);
+        missing.delete(message.seq);
+        message.ack();
+        if (missing.size === 0) {
+          break;
+        }
+      }
+      assert.equal(missing.size, 0);
+    };
+    const worker = work();
+    for (const value of wanted) {
+      if (faults[value]) {
+        await ask(faults[value]);
+      }
+      const ack = await retried(() => js.publish("orders", `${value}`, { msgID: `${value}`, timeout: 1000 }));
+      assert.equal(ack.seq, value);
+    }
+    await worker;
+  },
 };
 
 async function open(login = {}) {

@@ -10,7 +10,7 @@ import datetime
 import io
 
 from common import PATIENCE, case, equal, happens, holds, main, raises, round_trip
-from nats.errors import TimeoutError
+from nats.errors import Error, TimeoutError
 from nats.js.api import (
     AckPolicy,
     ConsumerConfig,
@@ -765,6 +765,39 @@ async def accounts(context):
     await bob.delete_stream("orders")
     equal((await bob.account_info()).streams, 0)
     equal((await guest.publish("orders", b"of a guest")).seq, 2)
+
+
+@case
+async def failover(context):
+    """The URL names all servers of a cluster, with commas between them."""
+    js = (await context.connect(context.url.split(","))).jetstream(timeout=PATIENCE)
+    await js.add_stream(name="orders", num_replicas=3)
+    subscription = await js.pull_subscribe("orders", "c", config=ConsumerConfig(ack_wait=1))
+    wanted, faults = range(1, 41), {15: "kill the leader", 30: "step down"}
+
+    async def retried(call):
+        while True:
+            try:
+                return await call()
+            except (Error, asyncio.TimeoutError):
+                await asyncio.sleep(0.01)
+
+    async def work():
+        seen = set()
+        while seen != set(wanted):
+            for message in await retried(lambda: subscription.fetch(5, timeout=0.5)):
+                equal(int(message.data), message.metadata.sequence.stream)
+                seen.add(int(message.data))
+                await message.ack()
+
+    worker = asyncio.create_task(work())
+    for number in wanted:
+        if number in faults:
+            await context.ask(faults[number])
+        text = str(number)
+        ack = await retried(lambda text=text: js.publish("orders", text.encode(), 1, headers={"Nats-Msg-Id": text}))
+        equal(ack.seq, number)
+    await worker
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ pub(crate) fn python_script(file: &str, case: &str, url: &str) -> Command {
 }
 
 /// The interpreter of a virtual environment that holds the client in its pinned version.
-fn python_env() -> &'static Path {
+pub(crate) fn python_env() -> &'static Path {
     static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     PYTHON.get_or_init(install).as_deref().unwrap_or_else(|problem| panic!("{problem}"))
 }

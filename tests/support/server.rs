@@ -480,6 +480,16 @@ impl Server {
         }
     }
 
+    /// Lets writes to files fail beyond this size, as on a disk that has a fault.
+    pub(crate) fn limit_file_size(&self, bytes: u64) {
+        let limit = libc::rlimit { rlim_cur: bytes, rlim_max: libc::RLIM_INFINITY };
+        for pid in self.processes().map(|process| process.pid().cast_signed()) {
+            // SAFETY: the limit is a value that outlives the call, and the old one is not asked for.
+            let outcome = unsafe { libc::prlimit(pid, libc::RLIMIT_FSIZE, &raw const limit, std::ptr::null_mut()) };
+            assert_eq!(outcome, 0, "{}", std::io::Error::last_os_error());
+        }
+    }
+
     /// The resident memory of the process.
     pub(crate) fn resident_bytes(&self) -> u64 {
         let status = read_text(Path::new(&format!("/proc/{}/status", self.pid())));

@@ -1,0 +1,147 @@
+//! Servers become one JetStream in any order of starting, never several, and bring their streams along.
+
+use serde_json::{Value, json};
+
+use super::{MOMENT, assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, texts};
+use crate::nodes::reference;
+use crate::sites::tls;
+use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::js_api::error_of;
+use crate::support::tls::Authority;
+use crate::support::{free_port, skip_on_peer, wait_until};
+
+fn assert_serves_nothing(cluster: &Cluster, server: usize) {
+    let body = config("ALONE", &json!({"num_replicas": 1})).to_string();
+    let answer = cluster.caller(server).attempt("$JS.API.STREAM.CREATE.ALONE", &[], &body, MOMENT);
+    assert!(answer.as_ref().is_none_or(|answer| error_of(answer) == 10008), "{answer:?}");
+    let status = |query: &str| cluster[server].get(&format!("/healthz{query}")).status;
+    assert_eq!(["", "?js-enabled-only=true", "?js-server-only=true"].map(status), [503, 200, 200]);
+}
+
+/// With the settings of the Helm chart, whose pods start in any order.
+#[test]
+fn servers_that_start_apart_wait_for_each_other() {
+    let mut cluster = Cluster::stopped(&[1, 3, 2]);
+    for server in [2, 0, 1] {
+        cluster.up().into_iter().for_each(|waiting| assert_serves_nothing(&cluster, waiting));
+        let settings = cluster.settings(server);
+        settings.top = "lame_duck_grace_period: 10s, lame_duck_duration: 30s".to_owned();
+        settings.jetstream = Some("max_file_store: 10Gi, max_memory_store: 0".to_owned());
+        settings.cluster = Some("no_advertise: true".to_owned());
+        cluster.restart(server);
+    }
+    cluster.await_healthy();
+    create(&mut cluster.caller(0), "S", &json!({}));
+    let takes_lock = |&server: &usize| {
+        error_of(&cluster.caller(server).insist("S.lock", &["Nats-Expected-Last-Subject-Sequence: 0"], "mine")) == 0
+    };
+    assert_eq!((0..3).filter(takes_lock).count(), 1);
+    assert_each_replica_has(&cluster, "S", &["mine".to_owned()]);
+}
+
+#[test]
+fn five_servers_do_without_two() {
+    let mut cluster = Cluster::start(&[1, 2, 1, 1, 2]);
+    create(&mut cluster.caller(4), "S", &json!({"num_replicas": 5}));
+    for round in 0..2 {
+        let leader = cluster.await_current("S");
+        fill(&mut cluster.caller(leader), "S", 3 * round + 1..=3 * round + 3);
+        cluster.kill(leader);
+    }
+    let mut caller = cluster.caller(cluster.up()[0]);
+    fill(&mut caller, "S", 7..=9);
+    assert_eq!(contents(&mut caller, "S"), texts(1..=9));
+}
+
+#[test]
+fn links_take_the_tls_and_the_password_of_routes() {
+    let authority = Authority::new();
+    let cluster = Cluster::start_with(&[2, 2, 1], |_, settings| {
+        settings.cluster = Some(tls(&authority, "server", "") + "authorization { user: u, password: p, timeout: 10 }");
+        settings.routes.iter_mut().for_each(|url| *url = url.replace("//", "//u:p@"));
+    });
+    create(&mut cluster.caller(0), "S", &json!({}));
+    fill(&mut cluster.caller(1), "S", 1..=5);
+    assert_each_replica_has(&cluster, "S", &texts(1..=5));
+}
+
+#[test]
+fn a_server_brings_the_streams_of_its_store_along() {
+    if skip_on_peer("it deletes streams that its cluster does not know") {
+        return;
+    }
+    let mut cluster = Cluster::stopped(&[2, 1, 1]);
+    cluster.settings(0).cluster = None;
+    cluster.restart(0);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "OLD", &json!({"num_replicas": 1}));
+    create_consumer(&mut caller, "OLD", "c");
+    fill(&mut caller, "OLD", 1..=3);
+    assert_eq!(consume(&mut caller, "OLD", "c"), "1");
+
+    cluster.settings(0).cluster = Some(String::new());
+    for life in 0..2 {
+        (0..3).for_each(|server| cluster.restart(server));
+        cluster.await_healthy();
+        assert_eq!(cluster.await_leader("OLD"), 0);
+        let mut caller = cluster.caller(1 + life as usize);
+        fill(&mut caller, "OLD", 4 + life..=4 + life);
+        assert_eq!(contents(&mut caller, "OLD"), texts(1..=4 + life));
+        assert_eq!(caller.expect("CONSUMER.INFO.OLD.c", &Value::Null)["ack_floor"]["stream_seq"], 1);
+        assert_eq!(caller.expect("STREAM.NAMES", &Value::Null)["streams"], json!(["OLD"]));
+    }
+}
+
+#[test]
+fn a_further_server_joins_and_gets_new_streams() {
+    let mut cluster = Cluster::stopped(&[1, 1, 1, 2]);
+    for server in 0..3 {
+        cluster.settings(server).routes.truncate(3);
+        cluster.restart(server);
+    }
+    cluster.await_healthy();
+    create(&mut cluster.caller(0), "S", &json!({}));
+    cluster.restart(3);
+    cluster.await_healthy();
+    let mut caller = cluster.caller(3);
+    fill(&mut caller, "S", 1..=2);
+    wait_until("four replicas find room", ELECTION, || {
+        error_of(&caller.request("STREAM.CREATE.T", &config("T", &json!({"num_replicas": 4})))) == 0
+    });
+    fill(&mut caller, "T", 1..=2);
+    assert_each_replica_has(&cluster, "T", &texts(1..=2));
+}
+
+#[test]
+fn the_only_jetstream_of_a_cluster_serves_all_and_needs_no_other() {
+    if skip_on_peer("it waits for a second server with JetStream") {
+        return;
+    }
+    let mut cluster = Cluster::stopped(&[1, 1]);
+    cluster.settings(1).jetstream = None;
+    (0..2).for_each(|server| cluster.restart(server));
+    let mut caller = cluster.caller(1);
+    create(&mut caller, "S", &json!({"num_replicas": 1}));
+    fill(&mut caller, "S", 1..=2);
+    assert_eq!(error_of(&caller.request("STREAM.CREATE.T", &config("T", &json!({})))), 10074);
+    cluster.kill(1);
+    cluster.restart(0);
+    assert_eq!(info(&mut cluster.caller(0), "S")["state"]["messages"], 2);
+}
+
+#[test]
+fn a_nats_server_with_jetstream_is_refused_with_the_reason() {
+    if skip_on_peer("it accepts its own kind") {
+        return;
+    }
+    let cluster = &mut Cluster::start(&[1, 1]);
+    create(&mut cluster.caller(0), "S", &json!({"num_replicas": 2}));
+    let (routes, address) = (cluster.settings(0).routes[0].clone(), format!("nats://127.0.0.1:{}", free_port()));
+    let args =
+        ["-js", "-sd", "store", "-n", "other", "--cluster_name", "C", "--cluster", &address, "--routes", &routes];
+    let _other = crate::support::Server::builder().reference(&reference()).args(&args).start();
+    cluster[0].await_stderr("give each its own domain");
+    let routes = cluster[0].get_json("/routez")["routes"].take();
+    assert!(routes.as_array().expect("a list").iter().all(|route| route["remote_name"] == "n1"), "{routes}");
+    fill(&mut cluster.caller(0), "S", 1..=1);
+}

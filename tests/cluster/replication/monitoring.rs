@@ -1,0 +1,115 @@
+//! What operators and the `nats` command see of replicas and leaders, and how they move leaders.
+
+use serde_json::{Value, json};
+
+use super::{MOMENT, consume, create, create_consumer, fill, info, servers_of};
+use crate::support::cluster::{Cluster, ELECTION, number_of, preferring};
+use crate::support::{Client, wait_for, wait_until};
+
+fn start() -> (Cluster, usize) {
+    let cluster = Cluster::start(&[2, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    create_consumer(&mut caller, "S", "c");
+    fill(&mut caller, "S", 1..=3);
+    let leader = cluster.await_current("S");
+    (cluster, leader)
+}
+
+/// The next advisory of this type that names another leader than `former`.
+fn await_election(listener: &mut Client, kind: &str, former: usize) -> usize {
+    wait_for(&format!("the advisory {kind}"), ELECTION, || {
+        let advisory: Value = listener.next_msg_within(MOMENT)?.text().parse().expect("JSON");
+        let is_wanted = advisory["type"] == format!("io.nats.jetstream.advisory.v1.{kind}");
+        number_of(&advisory["leader"]).filter(|&leader| is_wanted && leader != former)
+    })
+}
+
+#[test]
+fn infos_show_replicas_and_alternates() {
+    let (mut cluster, leader) = start();
+    let [near, away] = cluster.others(leader)[..] else { panic!("there are two followers") };
+    let mut caller = cluster.caller(near);
+    let group = info(&mut caller, "S")["cluster"].take();
+    assert_eq!([&group["name"], &group["replicas"][0]["name"]], ["C", &format!("n{near}")], "{group}");
+    assert!(group["raft_group"].as_str().is_some_and(|name| name.starts_with("S-R3F-")), "{group}");
+    assert!(group["leader_since"].is_string() && group["replicas"][1]["peer"].is_string(), "{group}");
+    assert_eq!(servers_of(&caller.expect("CONSUMER.INFO.S.c", &Value::Null)), [0, 1, 2]);
+    assert_eq!(servers_of(&caller.expect("STREAM.LIST", &Value::Null)["streams"][0]), [0, 1, 2]);
+
+    let mirror = create(&mut caller, "M", &json!({"subjects": [], "num_replicas": 1, "mirror": {"name": "S"}}));
+    assert!(mirror["cluster"]["leader"].is_string() && mirror["cluster"]["replicas"].is_null(), "{mirror}");
+    wait_until("the mirror is an alternate", ELECTION, || {
+        let alternates = info(&mut caller, "S")["alternates"].as_array().cloned().unwrap_or_default();
+        alternates.len() == 2 && alternates.contains(&json!({"name": "M", "cluster": "C"}))
+    });
+
+    cluster.kill(away);
+    fill(&mut caller, "S", 4..=4);
+    wait_until("the replica is shown as offline and behind", ELECTION, || {
+        let replica = info(&mut caller, "S")["cluster"]["replicas"][1].take();
+        replica["offline"] == true && replica["current"] == false && replica["lag"].as_u64() > Some(0)
+    });
+}
+
+/// The requests are those of `nats stream cluster step-down` and its relatives.
+#[test]
+fn leaders_step_down_and_advisories_name_the_next() {
+    let (cluster, leader) = start();
+    let (mut caller, mut listener) = (cluster.caller(0), cluster[0].requester());
+    listener.subscribe("$JS.EVENT.ADVISORY.*.LEADER_ELECTED.>", "1");
+    assert_eq!(caller.expect("STREAM.LEADER.STEPDOWN.S", &json!({}))["success"], true);
+    assert_eq!(await_election(&mut listener, "stream_leader_elected", leader), cluster.await_current("S"));
+
+    let mut consumer_leader = || number_of(&caller.expect("CONSUMER.INFO.S.c", &Value::Null)["cluster"]["leader"]);
+    let former = wait_for("the consumer has a leader", ELECTION, &mut consumer_leader);
+    assert_eq!(cluster.caller(0).expect("CONSUMER.LEADER.STEPDOWN.S.c", &json!({}))["success"], true);
+    let next = await_election(&mut listener, "consumer_leader_elected", former);
+    wait_until("the consumer shows its new leader", ELECTION, || consumer_leader() == Some(next));
+    assert_eq!(consume(&mut caller, "S", "c"), "1");
+
+    let (former, mut listener) = (cluster.await_meta_leader(), cluster[0].user("SYS"));
+    let wanted = cluster.others(former)[1];
+    listener.subscribe("$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED", "1");
+    assert_eq!(cluster.system_caller(0).expect("META.LEADER.STEPDOWN", &preferring(wanted))["success"], true);
+    assert_eq!(await_election(&mut listener, "domain_leader_elected", former), wanted);
+    create(&mut caller, "T", &json!({}));
+    assert_eq!(cluster.await_meta_leader(), wanted);
+}
+
+#[test]
+fn each_server_reports_its_replicas() {
+    let (cluster, leader) = start();
+    let meta_leader = cluster.await_meta_leader();
+    let group = info(&mut cluster.caller(0), "S")["cluster"]["raft_group"].take();
+    let group = group.as_str().expect("a name");
+    for server in 0..3 {
+        let jsz = wait_for("the replica has all messages", ELECTION, || {
+            Some(cluster[server].get_json("/jsz?consumers=1&raft=1")).filter(|jsz| jsz["messages"] == 3)
+        });
+        let accounts = jsz["account_details"].as_array().expect("a list");
+        let stream = &accounts.iter().find(|account| account["name"] == "A").expect("the account")["stream_detail"][0];
+        assert_eq!([&jsz["streams"], &jsz["consumers"], &jsz["meta_cluster"]["cluster_size"]], [1, 1, 3], "{jsz}");
+        assert_eq!(number_of(&stream["cluster"]["leader"]), Some(leader), "{stream}");
+        assert_eq!([&stream["stream_raft_group"], &stream["consumer_detail"][0]["name"]], [group, "c"], "{stream}");
+        assert_eq!(number_of(&cluster[server].get_json("/varz")["jetstream"]["meta"]["leader"]), Some(meta_leader));
+
+        let state = |leader| if leader == server { "LEADER" } else { "FOLLOWER" };
+        let meta = cluster[server].get_json("/raftz")["SYS"]["_meta_"].take();
+        assert!(meta["state"] == state(meta_leader) && meta["size"] == 3 && meta["quorum_needed"] == 2, "{meta}");
+        let raft = cluster[server].get_json("/raftz?acc=A")["A"][group].take();
+        assert!(raft["state"] == state(leader) && raft["committed"].as_u64() > Some(0), "{raft}");
+        for query in ["", "?js-meta-only=true", "?js-enabled-only=true", "?js-server-only=true", "?account=A&stream=S"]
+        {
+            assert_eq!(cluster[server].get(&format!("/healthz{query}")).status, 200, "{query}");
+        }
+    }
+
+    // What `nats server report jetstream` asks, and relies on.
+    let mut system = cluster.system_caller(0);
+    system.send("$SYS.REQ.SERVER.PING.JSZ", &[], r#"{"raft":true,"exact_match":true}"#);
+    let reports = system.client.next_msgs(3).into_iter().map(|report| report.text().parse::<Value>().expect("JSON"));
+    let leading: Vec<_> = reports.filter(|it| it["server"]["name"] == it["data"]["meta_cluster"]["leader"]).collect();
+    let [report] = &leading[..] else { panic!("not one meta leader: {leading:?}") };
+    assert_eq!(servers_of(&json!({"cluster": report["data"]["meta_cluster"]})), [0, 1, 2], "{report}");
+}

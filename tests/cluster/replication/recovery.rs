@@ -1,0 +1,156 @@
+//! A replica that was away or has forgotten everything catches up, and a leader that cannot go on hands over.
+
+use serde_json::{Value, json};
+
+use super::{MOMENT, assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, texts};
+use crate::support::cluster::{Caller, Cluster, ELECTION, number_of};
+use crate::support::js_api::error_of;
+use crate::support::{skip_on_peer, wait_until};
+
+/// A cluster with the stream `S` and three messages, its leader, and a client of a follower.
+fn start(shards: &[usize]) -> (Cluster, usize, Caller) {
+    let cluster = Cluster::start(shards);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    fill(&mut cluster.caller(0), "S", 1..=3);
+    let leader = cluster.await_current("S");
+    let caller = cluster.caller(cluster.others(leader)[0]);
+    (cluster, leader, caller)
+}
+
+fn await_other_leader(caller: &mut Caller, former: usize) {
+    wait_until("another server leads", ELECTION, || {
+        let info = caller.attempt("$JS.API.STREAM.INFO.S", &[], "", MOMENT);
+        info.and_then(|info| number_of(&info["cluster"]["leader"])).is_some_and(|leader| leader != former)
+    });
+}
+
+#[test]
+fn a_replica_learns_all_that_it_has_missed() {
+    let (mut cluster, leader, mut caller) = start(&[2, 1, 2]);
+    let [stayed, away] = cluster.others(leader)[..] else { panic!("there are two followers") };
+    create(&mut caller, "GONE", &json!({}));
+    cluster.kill(away);
+    cluster.await_meta_leader();
+    fill(&mut caller, "S", 4..=30);
+    caller.expect("STREAM.PURGE.S", &json!({"seq": 3}));
+    caller.expect("STREAM.MSG.DELETE.S", &json!({"seq": 20}));
+    caller.expect("STREAM.UPDATE.S", &config("S", &json!({"description": "changed"})));
+    create_consumer(&mut caller, "S", "c");
+    assert_eq!(consume(&mut caller, "S", "c"), "3");
+    caller.request("STREAM.DELETE.GONE", &Value::Null);
+    create(&mut caller, "NEW", &json!({}));
+    fill(&mut caller, "NEW", 1..=2);
+    // After a restart they have no entries to send, so it takes a transfer.
+    for server in [leader, stayed, away] {
+        cluster.restart(server);
+    }
+    fill(&mut cluster.caller(stayed), "S", 31..=35);
+    cluster.await_healthy();
+    assert_each_replica_has(&cluster, "S", &texts((3..=35).filter(|&seq| seq != 20)));
+    assert_each_replica_has(&cluster, "NEW", &texts(1..=2));
+    cluster.make_leader("S", away);
+    let mut caller = cluster.caller(away);
+    assert_eq!(info(&mut caller, "S")["config"]["description"], "changed");
+    assert_eq!(consume(&mut caller, "S", "c"), "4");
+    wait_until("the deleted stream is gone there", ELECTION, || cluster[away].get_json("/jsz")["streams"] == 2);
+}
+
+#[test]
+fn each_server_in_turn_can_lose_its_store() {
+    let (mut cluster, _, _) = start(&[1, 2, 1]);
+    for (server, seq) in (0..3).zip(4..) {
+        cluster.wipe(server);
+        cluster.restart(server);
+        fill(&mut cluster.caller(server), "S", seq..=seq);
+        cluster.await_healthy();
+        cluster.make_leader("S", server);
+        assert_eq!(contents(&mut cluster.caller(server), "S"), texts(1..=seq));
+    }
+}
+
+/// The two servers that run would be a majority, but neither has the last message.
+#[test]
+fn a_wiped_server_does_not_help_a_stale_one_to_lead() {
+    if skip_on_peer("it may lose the message") {
+        return;
+    }
+    let (mut cluster, leader, mut caller) = start(&[1, 1, 1]);
+    let [wiped, stale] = cluster.others(leader)[..] else { panic!("there are two followers") };
+    cluster.kill(stale);
+    fill(&mut caller, "S", 4..=4);
+    cluster.kill(leader);
+    cluster.wipe(wiped);
+    [wiped, stale].into_iter().for_each(|server| cluster.restart(server));
+    // Longer than an election and than the time for which a server that has started holds back.
+    let (mut caller, begin) = (cluster.caller(stale), std::time::Instant::now());
+    wait_until("they have had time to elect", ELECTION, || {
+        let answer = caller.attempt("$JS.API.STREAM.INFO.S", &[], "", MOMENT);
+        assert!(answer.as_ref().is_none_or(|answer| answer["cluster"]["leader"].is_null()), "{answer:?}");
+        begin.elapsed().as_secs() >= 6
+    });
+    cluster.restart(leader);
+    fill(&mut caller, "S", 5..=5);
+    assert_each_replica_has(&cluster, "S", &texts(1..=5));
+}
+
+#[test]
+fn a_frozen_leader_is_replaced_and_answers_nothing_stale() {
+    let (mut cluster, leader, mut caller) = start(&[1, 1, 1]);
+    let mut late = cluster.caller(leader);
+    cluster.pause(leader);
+    await_other_leader(&mut caller, leader);
+    fill(&mut caller, "S", 4..=5);
+    late.send("S", &["Nats-Expected-Last-Sequence: 3"], "stale");
+    if cluster[leader].is_leat() {
+        late.send("$JS.API.STREAM.MSG.GET.S", &[], r#"{"last_by_subj":"S"}"#);
+    }
+    cluster.resume(leader);
+    while let Some(message) = late.client.next_msg_within(MOMENT) {
+        let Ok(answer) = serde_json::from_slice::<Value>(&message.payload) else { continue };
+        assert!(error_of(&answer) > 0 || answer["message"]["seq"] == 5, "{answer}");
+    }
+    assert_each_replica_has(&cluster, "S", &texts(1..=5));
+}
+
+#[test]
+fn a_leader_whose_disk_fails_hands_over() {
+    if skip_on_peer("it switches JetStream off") {
+        return;
+    }
+    let (cluster, leader, mut caller) = start(&[1, 1, 1]);
+    cluster[leader].limit_file_size(0);
+    fill(&mut caller, "S", 4..=6);
+    await_other_leader(&mut caller, leader);
+    fill(&mut caller, "S", 7..=8);
+    cluster[leader].limit_file_size(libc::RLIM_INFINITY);
+    assert_each_replica_has(&cluster, "S", &texts(1..=8));
+}
+
+#[test]
+fn a_leader_in_lame_duck_mode_hands_over_and_serves_its_clients() {
+    let (mut cluster, leader, mut caller) = start(&[2, 2, 2]);
+    let mut staying = cluster.caller(leader);
+    cluster[leader].signal(libc::SIGUSR2);
+    await_other_leader(&mut caller, leader);
+    fill(&mut staying, "S", 4..=5);
+    cluster.restart(leader);
+    assert_each_replica_has(&cluster, "S", &texts(1..=5));
+}
+
+#[test]
+fn all_servers_can_be_killed_at_once() {
+    if skip_on_peer("it acknowledges what it has not written") {
+        return;
+    }
+    let (mut cluster, _, mut caller) = start(&[2, 1, 1]);
+    create(&mut caller, "MEMORY", &json!({"storage": "memory"}));
+    fill(&mut caller, "MEMORY", 1..=2);
+    (0..3).for_each(|server| cluster.kill(server));
+    // A majority is enough to go on.
+    (0..2).for_each(|server| cluster.restart(server));
+    fill(&mut cluster.caller(0), "S", 4..=4);
+    cluster.restart(2);
+    assert_each_replica_has(&cluster, "S", &texts(1..=4));
+    cluster.caller(2).store("MEMORY", "new");
+    assert_each_replica_has(&cluster, "MEMORY", &["new".to_owned()]);
+}
