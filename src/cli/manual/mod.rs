@@ -13,7 +13,8 @@ macro_rules! pages {
             #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
-                     [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n"]
+                     [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
+                     [replication]: crate::cli::manual::replication\n[verify]: crate::cli::manual::verify\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
         )*
@@ -47,6 +48,8 @@ pages! {
     moving
     /// several servers that serve the same clients
     cluster
+    /// streams on several servers: the promise, setting up, failures
+    replication
     /// from a cluster of nats-servers to Leat and back, without a stop
     rolling
     /// several clusters, connected to a super-cluster
