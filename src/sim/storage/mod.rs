@@ -26,6 +26,7 @@ mod crash;
 mod crowds;
 mod damage;
 pub(super) mod disk;
+mod groups;
 mod indexes;
 mod log;
 mod losses;

@@ -46,6 +46,8 @@ mod message;
 mod raft;
 mod state;
 mod surface;
+#[cfg(test)]
+mod tests;
 mod timing;
 
 pub(crate) use frame::{FRAME_KINDS, split};
