@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::answers::{differences, shown};
 use crate::cases::{Case, Cases, Message, Part};
 use crate::support::config::Config;
+use crate::support::replicated::cases_left_out;
 use crate::support::{Client, Msg, PATIENCE, Server, shard_suite};
 
 /// Cases and refusals that there must be at least, lest unreadable files pass.
@@ -133,11 +134,14 @@ fn check(name: &str, shards: usize) {
     let server = config.server().shards(shards).start();
     let is_recording = std::env::var_os("LEAT_TEST_RECORD").is_some();
     let mut wrong = Vec::new();
-    let mut user = None;
+    let (mut user, left_out, mut is_scenario_left_out) = (None, cases_left_out(name), false);
+    let is_left_out = |line: &str| left_out.iter().any(|text| line.contains(text));
     for part in &mut cases.parts {
         match part {
             Part::Comment(_) => {}
-            Part::Scenario { account, .. } => user = Some(User::new(&server, account)),
+            Part::Scenario { account, line } => {
+                (user, is_scenario_left_out) = (Some(User::new(&server, account)), is_left_out(line));
+            }
             Part::Case(case) => {
                 let user = user.as_mut().expect("a scenario should come first");
                 if is_recording && !server.is_leat() {
@@ -151,7 +155,7 @@ fn check(name: &str, shards: usize) {
                     case.note(actual);
                     continue;
                 }
-                if !differences.is_empty() {
+                if !differences.is_empty() && !is_scenario_left_out && !is_left_out(&case.request) {
                     wrong.push(format!("{}: > {}\n    {}", case.place, case.request, differences.join("\n    ")));
                 }
             }

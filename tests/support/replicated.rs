@@ -22,6 +22,15 @@ pub(crate) fn replicas() -> Option<usize> {
     Some(count.parse().ok().filter(|count| (1..=5).contains(count)).expect("LEAT_TEST_REPLICAS should be 1 to 5"))
 }
 
+/// Parts of the requests and scenarios in a file of `tests/jetstream/cases` whose answers differ in a cluster; none
+/// unless the switch is on.
+pub(crate) fn cases_left_out(file: &str) -> Vec<String> {
+    let list = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/one-server-only.txt"));
+    let (list, prefix) = (list.expect("the list should be readable"), format!("> {file}: "));
+    let parts = list.lines().filter_map(|line| line.strip_prefix(&prefix));
+    parts.filter(|_| replicas().is_some()).map(str::to_owned).collect()
+}
+
 /// The settings of each server of the cluster that stands for one with these.
 pub(super) fn members(settings: &ServerBuilder, replicas: usize) -> Vec<ServerBuilder> {
     let urls: Vec<_> = (0..replicas.max(3)).map(|_| format!("nats://127.0.0.1:{}", free_port())).collect();

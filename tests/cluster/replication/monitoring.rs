@@ -21,7 +21,10 @@ fn await_election(listener: &mut Client, kind: &str, former: usize) -> usize {
     wait_for(&format!("the advisory {kind}"), ELECTION, || {
         let advisory: Value = listener.next_msg_within(MOMENT)?.text().parse().expect("JSON");
         let is_wanted = advisory["type"] == format!("io.nats.jetstream.advisory.v1.{kind}");
-        number_of(&advisory["leader"]).filter(|&leader| is_wanted && leader != former)
+        // The meta leader is named by its peer id.
+        let replicas = advisory["replicas"].as_array().into_iter().flatten();
+        let by_id = replicas.filter(|replica| replica["peer"] == advisory["leader"]).map(|replica| &replica["name"]);
+        by_id.chain([&advisory["leader"]]).find_map(number_of).filter(|&leader| is_wanted && leader != former)
     })
 }
 
@@ -44,7 +47,7 @@ fn infos_show_replicas_and_alternates() {
         alternates.len() == 2 && alternates.contains(&json!({"name": "M", "cluster": "C"}))
     });
 
-    cluster.kill(away);
+    cluster.stop(away, libc::SIGTERM);
     fill(&mut caller, "S", 4..=4);
     wait_until("the replica is shown as offline and behind", ELECTION, || {
         let replica = info(&mut caller, "S")["cluster"]["replicas"][1].take();

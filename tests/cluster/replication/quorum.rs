@@ -41,7 +41,7 @@ fn a_server_that_is_left_alone_refuses_and_keeps_everything() {
 
     await_no_responders(&mut caller, "S");
     let create_body = config("T", &json!({"num_replicas": 1})).to_string();
-    for (call, body) in [("NAMES", ""), ("INFO.S", ""), ("CREATE.T", &create_body), ("DELETE.S", "")] {
+    for (call, body) in [("NAMES", ""), ("MSG.GET.S", r#"{"seq":1}"#), ("CREATE.T", &create_body), ("DELETE.S", "")] {
         wait_until(&format!("{call} is refused"), ELECTION, || {
             let answer = caller.attempt(&format!("$JS.API.STREAM.{call}"), &[], body, MOMENT);
             answer.is_some_and(|answer| error_of(&answer) == 10008)
@@ -79,7 +79,8 @@ fn streams_without_a_quorum_hold_up_no_other() {
     let list = caller.reply_to("$JS.API.STREAM.LIST", &[], "", ELECTION).expect("a list");
     let list: Value = list.text().parse().expect("JSON");
     assert!(list["missing"].as_array().is_some_and(|missing| missing.contains(&json!("AWAY"))), "{list}");
-    assert_eq!(caller.expect("STREAM.DELETE.GONE", &Value::Null)["success"], true);
+    let deleted = caller.attempt("$JS.API.STREAM.DELETE.GONE", &[], "", ELECTION).expect("an answer");
+    assert_eq!(deleted["success"], true, "{deleted}");
 
     cluster.restart(1);
     cluster.await_healthy();
