@@ -27,6 +27,9 @@ fn streaming_peer_binary() -> Option<PathBuf> {
 }
 
 fn leat_binary() -> PathBuf {
+    if let Some(other) = std::env::var_os("LEAT_TEST_BINARY") {
+        return other.into();
+    }
     let leat = option_env!("CARGO_BIN_EXE_leat");
     PathBuf::from(leat.expect("there is no Leat binary in this package: set LEAT_TEST_PEER to a nats-server"))
 }
