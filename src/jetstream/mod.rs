@@ -103,4 +103,5 @@ struct Server {
     /// The clients of NATS Streaming are served too.
     serves_streaming: bool,
     membership: cluster::Membership,
+    alternates: cluster::Alternates,
 }

@@ -1,7 +1,7 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
 use super::catalog::{Abandoned, ChannelNews, Command};
-use super::cluster::{HomeReport, Membership};
+use super::cluster::{HomeReport, Membership, Mirror};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
@@ -26,6 +26,7 @@ const UNLED: u8 = KINDS + 13;
 const HOME: u8 = KINDS + 14;
 const MEMBERSHIP: u8 = KINDS + 15;
 const FRAME: u8 = KINDS + 16;
+const MIRROR: u8 = KINDS + 17;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +75,8 @@ pub(super) enum RelayMessage<'a> {
     Home(HomeReport),
     /// To all: the mode of the server or the names of the others have changed.
     Membership(Box<Membership>),
+    /// To all: what a stream of the cluster has mirrored, and what it mirrors now.
+    Mirror(Box<[Option<Mirror>; 2]>),
     /// To the catalog's shard: what a server has sent to its JetStream.
     Frame { from: ServerId, frame: &'a [u8] },
 }
@@ -120,6 +123,10 @@ impl<'a> RelayMessage<'a> {
             Self::Home(report) => {
                 out.push(HOME);
                 serde_json::to_writer(out, report).expect("plain strings and numbers always serialise");
+            }
+            Self::Mirror(change) => {
+                out.push(MIRROR);
+                serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
             }
             Self::Membership(membership) => {
                 out.push(MEMBERSHIP);
@@ -169,6 +176,7 @@ impl<'a> RelayMessage<'a> {
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
             HOME => Self::Home(serde_json::from_slice(rest).ok()?),
+            MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),
             PURGE => {

@@ -319,6 +319,7 @@ impl JetStream {
                 self.cluster.iter_mut().for_each(|cluster| cluster.answered(number, answer, out));
             }
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
+            Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
                 self.audits.answered(now, &self.server, number, answer, out);

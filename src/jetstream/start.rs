@@ -193,6 +193,7 @@ impl<'a> Instances<'a> {
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,
             membership: self.membership.clone(),
+            alternates: Default::default(),
         };
         let is_here = |channel: &mut KnownChannel| logs.iter().any(|log| log.id == channel.log);
         let channels = self.channels.extract_if(.., is_here).collect::<Vec<_>>();

@@ -173,9 +173,20 @@ pub(crate) struct StreamInfo<'a> {
     pub(crate) mirror: Option<StreamSourceInfo>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) sources: Vec<StreamSourceInfo>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) alternates: Vec<Alternate<'a>>,
     pub(crate) ts: WireTime,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) did_create: bool,
+}
+
+/// A stream that has the same messages as another.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Alternate<'a> {
+    pub(crate) name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) domain: Option<&'a str>,
+    pub(crate) cluster: &'a str,
 }
 
 /// A place in a consumer's deliveries, and in the stream.

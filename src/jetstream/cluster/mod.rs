@@ -16,13 +16,15 @@
 //!
 //! | File | Has |
 //! |---|---|
-//! | `founding.rs`, `membership.rs` | how a server comes into a cluster; what all shards know of that |
+//! | `founding.rs` | how a server comes into a cluster |
+//! | `membership.rs`, `alternates.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
 //! | `replicas.rs` | this server's share of the directory |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 
+mod alternates;
 mod assignment;
 mod directory;
 mod errands;
@@ -44,6 +46,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamName};
 use self::errands::{Errands, Part};
@@ -499,6 +502,7 @@ impl Cluster {
                 let new = serde_json::from_slice::<Option<_>>(value)?.map(Arc::new);
                 let old = self.directory.set_stream(number, new.clone());
                 self.replicas.follow(desk, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
+                alternates::follow(old.as_deref(), new.as_deref(), desk.out);
                 [old, new].iter().flatten().for_each(|record| self.mirrors.touch(&self.directory, record));
             }
         }

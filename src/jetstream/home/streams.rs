@@ -411,6 +411,11 @@ impl Home {
             mirror,
             sources,
             ts: WireTime(Some(context.now.time())),
+            alternates: if is_info {
+                server.alternates_of(&entry.account_name, &entry.config.name)
+            } else {
+                Vec::new()
+            },
             did_create: wish.did_create,
         };
         self.leader.answers.answer(context, of, wish.after, asker, &info);
@@ -444,6 +449,7 @@ impl Home {
             mirror,
             sources,
             ts: WireTime(Some(context.now.time())),
+            alternates: Vec::new(),
             did_create: false,
         };
         let info = serde_json::to_vec(&info).expect("plain strings and numbers always serialise");
