@@ -14,7 +14,7 @@ use super::keys::{Item, Key, KeyDescription, KeyReader, rows};
 
 /// Why a key changes nothing.
 const ALWAYS_FLUSHED: &str = "whatever is acknowledged has been flushed before";
-const NO_REPLICATION: &str = "streams are not replicated in this version";
+const META_CHECKPOINTS: &str = "the meta group is checkpointed and cleaned with the log that it is in";
 const OWN_QUEUES: &str = "requests wait in the order in which they come, and are bounded by what connections may send";
 
 const KEYS: &[Key<Options>] = &[
@@ -110,21 +110,25 @@ const KEYS: &[Key<Options>] = &[
         },
     )
     .without_effect_because(ALWAYS_FLUSHED),
-    word(&["extension_hint"], "How other servers extend this one"),
+    word(&["extension_hint"], "How other servers extend this one", "streams are not replicated over leafnodes"),
     Key::<Options>::text(&["unique_tag"], "\"\"", "Replicas go to servers that differ in this tag", |options, text| {
         options.unique_tag = Some(text.trim().to_lowercase()).filter(|tag| !tag.is_empty());
         Ok(())
     }),
-    number(&["max_outstanding_catchup"], "Bytes on their way to replicas that catch up", NO_REPLICATION),
+    number(
+        &["max_outstanding_catchup"],
+        "Bytes on their way to replicas that catch up",
+        "replicas catch up as fast as their links and disks allow",
+    ),
     number(&["request_queue_limit"], "Requests that may wait", OWN_QUEUES),
     number(&["info_queue_limit"], "Requests for information that may wait", OWN_QUEUES),
     number(&["max_buffered_size"], "Bytes that may wait for a stream", OWN_QUEUES),
     number(&["max_buffered_msgs"], "Messages that may wait for a stream", OWN_QUEUES),
     number(&["max_concurrent_io"], "Files that are read at the same time", OWN_QUEUES),
-    number(&["meta_compact"], "Entries of the meta log before it is compacted", NO_REPLICATION),
-    number(&["meta_compact_size"], "Bytes of the meta log before it is compacted", NO_REPLICATION),
+    number(&["meta_compact"], "Entries of the meta log before it is compacted", META_CHECKPOINTS),
+    number(&["meta_compact_size"], "Bytes of the meta log before it is compacted", META_CHECKPOINTS),
     Key::<Options>::boolean(&["meta_compact_sync"], "false", "Flush the meta log when it is compacted", |_, _| ())
-        .without_effect_because(NO_REPLICATION),
+        .without_effect_because(META_CHECKPOINTS),
     Key::<Options>::other(
         &["tpm"],
         "map",
@@ -140,8 +144,8 @@ const KEYS: &[Key<Options>] = &[
     ),
 ];
 
-const fn word(names: &'static [&'static str], help: &'static str) -> Key<Options> {
-    Key::<Options>::text(names, "\"\"", help, |_, _| Ok(())).without_effect_because(NO_REPLICATION)
+const fn word(names: &'static [&'static str], help: &'static str, reason: &'static str) -> Key<Options> {
+    Key::<Options>::text(names, "\"\"", help, |_, _| Ok(())).without_effect_because(reason)
 }
 
 const fn number(names: &'static [&'static str], help: &'static str, reason: &'static str) -> Key<Options> {
@@ -350,5 +354,5 @@ const ACCOUNT: &[Key<AccountBlock>] = &[
             _ => Err(format!("Expected 'system' or 'owner' for \"cluster_traffic\", got {}", text.escape_debug())),
         },
     )
-    .without_effect_because(NO_REPLICATION),
+    .without_effect_because("replicas have connections of their own, which no account uses"),
 ];

@@ -246,7 +246,7 @@ pub(super) const KEYS: &[Key<Remote>] = &[
             other => Err(format!("expected {} to be a boolean or a map, got {}", item.key, other.kind())),
         },
     )
-    .without_effect_because("streams are not replicated"),
+    .without_effect_because("streams are not replicated over leafnodes"),
     Key::<Remote>::boolean(
         &["isolate_leafnode_interest", "isolate"],
         "false",

@@ -11,7 +11,7 @@
 //! backlog passes [`BACKLOG_BYTES_MAX`] is closed. The two rules of order apply to them as to any socket. While the shard
 //! waits for room in a ring they are neither read nor written, which also bounds what frames cause to be relayed.
 //!
-//! Each connection carries something at least once a second, if only a keep-alive. A link on which one has been silent
+//! A connection that has had no frames for a second carries a keep-alive. A link on which one has been silent
 //! for [`SILENT_TICKS_MAX`] seconds is closed: the peer is frozen or cut off.
 
 mod link;
