@@ -19,6 +19,8 @@
 //! events if anybody listens; it makes the same documents as monitoring, and a shard publishes them.
 
 pub(crate) mod control;
+#[cfg(test)]
+mod links_tests;
 pub(crate) mod persistence;
 mod start;
 

@@ -39,6 +39,8 @@ pub(crate) struct Socket {
     /// Nothing comes behind the input.
     pub(crate) has_ended: bool,
     pub(super) is_closed: bool,
+    /// Bytes of output that it still takes; `None` for any number.
+    pub(super) room: Option<usize>,
 }
 
 impl World {
@@ -99,9 +101,14 @@ impl Io for World {
     }
 
     fn send(&mut self, conn: ConnSlot, bufs: &[IoSlice<'_>]) -> Sent {
-        let output = &mut self.socket(conn).output;
-        bufs.iter().for_each(|buf| output.extend_from_slice(buf));
-        Sent::Bytes(bufs.iter().map(|buf| buf.len()).sum())
+        let Socket { output, room, .. } = self.socket(conn);
+        let before = output.len();
+        for buf in bufs {
+            let taken = buf.len().min(room.unwrap_or(usize::MAX));
+            output.extend_from_slice(&buf[..taken]);
+            *room = room.map(|room| room - taken);
+        }
+        Sent::Bytes(output.len() - before)
     }
 
     fn close(&mut self, conn: ConnSlot) {

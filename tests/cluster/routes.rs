@@ -1,5 +1,6 @@
 //! What clients of different servers see of each other.
 
+mod links;
 mod mesh;
 mod reload;
 mod security;

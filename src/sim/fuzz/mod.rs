@@ -10,6 +10,7 @@
 
 pub(crate) mod archive;
 mod cluster;
+mod frames;
 #[cfg(fuzzing)]
 mod guided;
 mod jetstream;
