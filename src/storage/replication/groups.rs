@@ -213,8 +213,8 @@ impl Groups {
     }
 
     /// `None` also for a replica that takes no part, since it is of a server with another name.
-    pub(crate) fn status(&self, now: &Clock, _: &Store, of: Incarnation) -> Option<Status> {
-        Some(self.group(of)?.status(now.tick(), &self.common.links))
+    pub(crate) fn status(&self, now: &Clock, store: &Store, of: Incarnation) -> Option<Status> {
+        Some(self.group(of)?.status(now.tick(), store.replica(of)?, &self.common.links))
     }
 
     /// Hands the lead to `preferred`, or to another voter if that cannot have it. [`Event::Yields`] and

@@ -79,8 +79,9 @@ impl Doubt {
         if self.is_voter { answered == count } else { answered * 2 > count }
     }
 
+    /// Those of voters. What only a learner has was not committed, and nobody could be elected with it.
     fn reports(&self) -> impl Iterator<Item = Report> {
-        self.servers.iter().filter_map(|asked| asked.report)
+        self.servers.iter().filter(|asked| asked.is_voter).filter_map(|asked| asked.report)
     }
 
     fn is_met_by(&self, last: EntryId) -> bool {

@@ -130,8 +130,7 @@ impl Group {
         self.ask_again(cx.now);
         if self.following.campaign_at <= cx.now || self.node.campaign_under_way() == Some(Campaign::PreVote) {
             // A leader that has found this server too is heard first.
-            let is_first_try = self.node.term() == 1;
-            self.schedule_campaign(cx, None, if is_first_try { 0 } else { STAGGER_NS });
+            self.schedule_campaign(cx, None, STAGGER_NS / 2);
             self.following.attempts = 0;
         }
     }

@@ -289,7 +289,7 @@ impl Group {
         let (entries, links) = (self.node.entries(), &cx.common.links);
         let present = || leading.followers.iter().filter(|follower| self.is_present(cx.now, links, follower));
         let has_all = |follower: &Follower| match &follower.transfer {
-            Some(transfer) => transfer.awaits_its_turn(cx.now),
+            Some(transfer) => transfer.awaits_its_turn(),
             None => self.node.matched(follower.id) == entries.last().index,
         };
         let is_idle = entries.applied() == entries.last().index

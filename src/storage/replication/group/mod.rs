@@ -30,7 +30,7 @@ use super::{Birth, Event, GroupId, Limits, MemberStatus, Role, Status};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId, Pending};
-use crate::storage::store::{EntryId, RECORDS, RaftEntry, Store};
+use crate::storage::store::{EntryId, RECORDS, RaftEntry, Replica, Store};
 use doubt::Doubt;
 use election::Following;
 use leading::Leading;
@@ -104,6 +104,8 @@ pub(super) struct Group {
     leading: Option<Box<Leading>>,
     doubt: Option<Box<Doubt>>,
     receiving: Option<Box<Receiving>>,
+    /// The number of the last transfer that it has had no need of.
+    declined: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -181,6 +183,7 @@ impl Group {
             leading: None,
             doubt: None,
             receiving: None,
+            declined: 0,
         }
     }
 
@@ -278,7 +281,7 @@ impl Group {
         wants
     }
 
-    pub(super) fn status(&self, now: Tick, links: &Links) -> Status {
+    pub(super) fn status(&self, now: Tick, replica: &Replica, links: &Links) -> Status {
         let (node, me) = (&self.node, self.state.me);
         let is_reachable = |server| server == me || links.is_reachable(server, self.log_of(server));
         let member = |id| MemberStatus {
@@ -308,7 +311,7 @@ impl Group {
             vote: node.vote(),
             last: node.entries().last().index,
             commit: node.commit(),
-            applied: node.entries().applied(),
+            applied: replica.applied().index,
             has_quorum: self.leader.is_some() && (self.leading.is_none() || node.members().is_majority(is_reachable)),
             is_in_doubt: self.state.is_in_doubt,
             is_catching_up: self.is_incomplete || self.receiving.is_some(),
@@ -490,6 +493,8 @@ impl Group {
             Body::Heartbeat { shared, sleep, .. } => {
                 self.shared = *shared;
                 self.following.set_sleep(*sleep);
+                // No leader sleeps while it sends a transfer.
+                self.receiving.take_if(|_| *sleep != 0);
             }
             Body::Append { shared, entries, .. } => {
                 // Appends and chunks keep their order, so the leader has given the transfer up.

@@ -52,13 +52,15 @@ impl Group {
                 receiving.chunks.push_back(data);
             }
             (_, Some(_)) => self.abort_receiving(cx, from),
+            // The chunks were on their way; the leader stops when it hears what the log has.
+            (_, None) if number == self.declined => {}
             (_, None) => self.send(cx, from, Body::Transfer(number, Step::Abort)),
         }
     }
 
     fn begin_receiving(&mut self, cx: &mut Context<'_>, leader: ServerId, at: EntryId, members: Members) {
         if !self.is_incomplete && (self.node.commit_to(at) || at.index <= self.node.commit()) {
-            self.receiving = None;
+            self.declined = self.receiving.take().map_or(0, |receiving| receiving.number);
             return self.confirm(leader, at.index);
         }
         self.node.learn_members(members);

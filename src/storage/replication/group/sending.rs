@@ -41,8 +41,8 @@ pub(super) struct Sending {
 
 #[derive(Debug)]
 enum Phase {
-    /// For one of the log's places, from this time on.
-    Waiting(Tick),
+    /// For one of the log's places.
+    Waiting,
     Offered,
     /// Until the entry `commit` is applied here.
     Accepted {
@@ -52,11 +52,13 @@ enum Phase {
     Running(Box<Outgoing>),
     /// Until the follower has flushed the state as of this entry.
     Sent(EntryId),
+    /// The follower is looked at anew after a while.
+    Failed,
 }
 
 impl Sending {
-    fn waiting(from: Tick) -> Self {
-        Self { number: 0, phase: Phase::Waiting(from), since: from, taken: 0, untaken: VecDeque::new() }
+    fn new(now: Tick, phase: Phase) -> Self {
+        Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new() }
     }
 
     /// The entry that it ends at, once that is decided.
@@ -69,14 +71,14 @@ impl Sending {
     }
 
     /// Whether all that it waits for is the end of another transfer. Its group may sleep meanwhile.
-    pub(super) fn awaits_its_turn(&self, now: Tick) -> bool {
-        matches!(self.phase, Phase::Waiting(from) if from <= now)
+    pub(super) fn awaits_its_turn(&self) -> bool {
+        matches!(self.phase, Phase::Waiting)
     }
 
     /// Whether it takes one of the log's places.
     fn is_under_way(&self) -> bool {
         match self.phase {
-            Phase::Waiting(_) => false,
+            Phase::Waiting | Phase::Failed => false,
             Phase::Sent(_) => !self.untaken.is_empty(),
             _ => true,
         }
@@ -92,7 +94,9 @@ impl Group {
     pub(super) fn need_transfer(&mut self, now: Tick, id: ServerId) {
         let follower = self.leading.as_mut().and_then(|leading| leading.follower_mut(id));
         if let Some(follower) = follower.filter(|follower| follower.transfer.is_none()) {
-            follower.transfer = Some(Box::new(Sending::waiting(now)));
+            follower.transfer = Some(Box::new(Sending::new(now, Phase::Waiting)));
+            // What it has confirmed before must not pass for the end of the transfer.
+            self.node.forget_progress(id);
             self.node.suspend(id);
         }
     }
@@ -112,7 +116,7 @@ impl Group {
                     (sending.taken, sending.since) = (sending.taken + 1, cx.now);
                 }
             }
-            (Step::Abort, _) => *sending = Sending::waiting(cx.now + RETRY_NS),
+            (Step::Abort, _) => *sending = Sending::new(cx.now, Phase::Failed),
             _ => {}
         }
     }
@@ -128,7 +132,7 @@ impl Group {
             else {
                 continue;
             };
-            if sending.end().is_some_and(|end| self.node.matched(id) >= end.index) && sending.untaken.is_empty() {
+            if sending.end().is_some_and(|end| self.node.matched(id) >= end.index) {
                 self.node.replicate(id);
                 wants.again |= self.node.is_behind_base(id);
             } else if is_present && self.send_transfer(cx, wants, id, &mut sending) {
@@ -144,18 +148,15 @@ impl Group {
 
     /// Returns `false` if the follower has to be looked at anew.
     fn send_transfer(&mut self, cx: &mut Context<'_>, wants: &mut Wants, to: ServerId, sending: &mut Sending) -> bool {
-        if cx.common.links.is_busy(to) {
-            sending.since = cx.now;
-        }
         match sending.phase {
-            Phase::Waiting(from) if cx.now < from => {}
-            Phase::Waiting(_) if cx.common.free_transfers == 0 => wants.transfer = true,
-            Phase::Waiting(_) => {
+            Phase::Failed => return cx.now - sending.since < RETRY_NS,
+            Phase::Waiting if cx.common.free_transfers == 0 => wants.transfer = true,
+            Phase::Waiting => {
                 cx.common.free_transfers -= 1;
                 (sending.number, sending.phase, sending.since) = (cx.common.random.u64(1..), Phase::Offered, cx.now);
                 self.send(cx, to, Body::Transfer(sending.number, Step::Offer));
             }
-            _ if cx.now - sending.since >= TRANSFER_NS => return false,
+            _ if cx.now - sending.since >= TRANSFER_NS && !cx.common.links.is_busy(to) => return false,
             Phase::Accepted { start, commit } if self.node.entries().applied() >= commit => {
                 let outgoing = cx.store.begin_transfer(self.of, start);
                 let members = Box::new(self.node.committed_members().clone());
@@ -180,7 +181,7 @@ impl Group {
                 }
                 Chunk::End => sending.phase = Phase::Sent(outgoing.at()),
                 Chunk::Failed => {
-                    *sending = Sending::waiting(cx.now + RETRY_NS);
+                    *sending = Sending::new(cx.now, Phase::Failed);
                     // Another replica may do better. Only once, or damaged replicas would pass the lead around.
                     if !self.is_damaged {
                         self.is_damaged = self.step_down(cx.now, &cx.common.links, None).is_ok();
