@@ -217,6 +217,11 @@ impl Groups {
         Some(self.group(of)?.status(now.tick(), store.replica(of)?, &self.common.links))
     }
 
+    /// Whether a replica has a leader, votes, and has caught up, so that another server of its group may be stopped.
+    pub(crate) fn is_current(&self, of: Incarnation) -> bool {
+        self.group(of).is_some_and(|group| group.is_current(&self.common.links))
+    }
+
     /// Hands the lead to `preferred`, or to another voter if that cannot have it. [`Event::Yields`] and
     /// [`Event::Follows`] come in later turns.
     pub(crate) fn step_down(

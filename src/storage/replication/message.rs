@@ -48,6 +48,8 @@ pub(super) enum Body {
     /// `read` and `sleep` number a read and a wish to sleep, or are 0.
     Heartbeat {
         commit: EntryId,
+        /// The commit index of the leader, which tells a follower that it lags.
+        committed: u64,
         shared: u64,
         read: u64,
         sleep: u64,
@@ -155,8 +157,8 @@ impl Message {
             }
             Body::Appended { index } => numbers(out, &[APPENDED, index]),
             Body::Rejected { index, hint } => numbers(out, &[REJECTED, index, hint.term, hint.index]),
-            Body::Heartbeat { commit, shared, read, sleep } => {
-                numbers(out, &[HEARTBEAT, commit.term, commit.index, shared, read, sleep]);
+            Body::Heartbeat { commit, committed, shared, read, sleep } => {
+                numbers(out, &[HEARTBEAT, commit.term, commit.index, committed, shared, read, sleep]);
             }
             Body::HeartbeatResponse { read, sleep, needs_transfer } => {
                 numbers(out, &[HEARTBEAT_RESPONSE, read, sleep, needs_transfer.into()]);
@@ -210,6 +212,7 @@ impl Message {
             REJECTED => Body::Rejected { index: take_counter(reader)?, hint: take_hint(reader)? },
             HEARTBEAT => Body::Heartbeat {
                 commit: entry_id(reader)?,
+                committed: take_counter(reader)?,
                 shared: take_counter(reader)?,
                 read: number(reader)?,
                 sleep: number(reader)?,

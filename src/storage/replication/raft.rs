@@ -243,7 +243,8 @@ impl Node {
             }
             MessageType::MsgAppendResponse => Body::Appended { index: message.index },
             MessageType::MsgHeartbeat => {
-                Body::Heartbeat { commit: self.entries().id(message.commit).unwrap_or(ORIGIN), shared, read, sleep }
+                let commit = self.entries().id(message.commit).unwrap_or(ORIGIN);
+                Body::Heartbeat { commit, committed: self.commit(), shared, read, sleep }
             }
             MessageType::MsgHeartbeatResponse => Body::HeartbeatResponse { read, sleep, needs_transfer: false },
             MessageType::MsgRequestPreVote => Body::RequestVote { campaign: Campaign::PreVote, last: named },

@@ -80,6 +80,10 @@ pub(crate) enum Role {
 pub(crate) struct Status {
     /// The group.
     pub(crate) id: GroupId,
+    /// This server.
+    pub(crate) me: ServerId,
+    /// When all this was so.
+    pub(crate) at: Tick,
     /// The part of this replica.
     pub(crate) role: Role,
     /// The leader, if one is known.
@@ -92,6 +96,8 @@ pub(crate) struct Status {
     pub(crate) vote: Option<ServerId>,
     /// Its last entry.
     pub(crate) last: u64,
+    /// The term of that entry.
+    pub(crate) last_term: u64,
     /// The last entry that it knows to be committed.
     pub(crate) commit: u64,
     /// The last entry that it has applied.
@@ -106,6 +112,18 @@ pub(crate) struct Status {
     pub(crate) is_asleep: bool,
     /// All members, this server included, in the order of their ids.
     pub(crate) members: Vec<MemberStatus>,
+}
+
+impl Status {
+    /// The members but this server.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.members.iter().filter(|member| member.id != self.me)
+    }
+
+    /// How many voters are a majority.
+    pub(crate) fn quorum(&self) -> usize {
+        self.members.iter().filter(|member| member.is_voter).count() / 2 + 1
+    }
 }
 
 /// What a replica knows of a member of its group. Only the leader knows how far the others are.

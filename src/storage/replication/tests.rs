@@ -69,9 +69,13 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         }
         4..7 => Body::Appended { index: index(random) },
         7 => Body::Rejected { index: index(random), hint: id(random) },
-        8 => {
-            Body::Heartbeat { commit: id(random), shared: index(random), read: random.u64(..3), sleep: random.u64(..2) }
-        }
+        8 => Body::Heartbeat {
+            commit: id(random),
+            committed: index(random),
+            shared: index(random),
+            read: random.u64(..3),
+            sleep: random.u64(..2),
+        },
         9 => Body::HeartbeatResponse { read: random.u64(..3), sleep: random.u64(..2), needs_transfer: random.bool() },
         10 => {
             let campaign = [Campaign::PreVote, Campaign::Election, Campaign::Handover][random.usize(..3)];

@@ -28,6 +28,8 @@ pub(super) struct Following {
     heard: Tick,
     /// The number of the leader's wish to sleep; 0 while awake.
     sleep: u64,
+    /// The commit index in the last heartbeat of the present leader.
+    pub(super) leader_commit: Option<u64>,
     /// The leader of this term has resigned. Its appends may come later than that news.
     resigned_term: u64,
     campaign_at: Tick,
@@ -44,6 +46,7 @@ impl Following {
         Self {
             heard: now,
             sleep: 0,
+            leader_commit: None,
             resigned_term: 0,
             campaign_at: now,
             campaign: Campaign::PreVote,

@@ -290,7 +290,7 @@ impl Group {
             matched: node.matched(id),
             is_current: match &self.leading {
                 Some(_) => id == me || self.keeps_up(now, links, id),
-                None if id == me => self.leader.is_some() && !self.is_incomplete && self.receiving.is_none(),
+                None if id == me => self.is_current(links),
                 None => self.leader() == Some(id),
             },
             is_offline: !is_reachable(id),
@@ -300,6 +300,8 @@ impl Group {
         members.sort_unstable_by_key(|member| member.id);
         Status {
             id: self.id(),
+            me,
+            at: now,
             role: match (&self.leading, node.campaign_under_way()) {
                 (Some(_), _) => Role::Leader,
                 (None, Some(_)) => Role::Candidate,
@@ -310,6 +312,7 @@ impl Group {
             term: node.term(),
             vote: node.vote(),
             last: node.entries().last().index,
+            last_term: node.entries().last().term,
             commit: node.commit(),
             applied: replica.applied().index,
             has_quorum: self.leader.is_some() && (self.leading.is_none() || node.members().is_majority(is_reachable)),
@@ -318,6 +321,19 @@ impl Group {
             is_asleep: self.leading.as_ref().map_or(self.following.is_asleep(), |leading| leading.is_asleep()),
             members,
         }
+    }
+
+    /// Whether the group can count on this replica: it votes, and has what its leader was last heard to have committed.
+    pub(super) fn is_current(&self, links: &Links) -> bool {
+        let (node, entries) = (&self.node, self.node.entries());
+        // Before that, the leader does not know what is committed, and the end of this log may be of another leader.
+        let is_term_committed = entries.id(node.commit()).is_some_and(|id| id.term == node.term());
+        let is_whole = !self.state.is_in_doubt && !self.is_incomplete && self.receiving.is_none();
+        let keeps_up = match self.leading {
+            Some(_) => node.members().is_majority(|server| self.is_reachable(links, server)),
+            None => self.following.leader_commit.is_some_and(|commit| commit <= entries.last().index),
+        };
+        is_term_committed && is_whole && keeps_up && node.members().is_voter(self.state.me)
     }
 
     fn log_of(&self, server: ServerId) -> Option<LogId> {
@@ -490,8 +506,8 @@ impl Group {
             return;
         }
         match &mut message.body {
-            Body::Heartbeat { shared, sleep, .. } => {
-                self.shared = *shared;
+            Body::Heartbeat { committed, shared, sleep, .. } => {
+                (self.shared, self.following.leader_commit) = (*shared, Some(*committed));
                 self.following.set_sleep(*sleep);
                 // No leader sleeps while it sends a transfer.
                 self.receiving.take_if(|_| *sleep != 0);
