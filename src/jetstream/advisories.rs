@@ -156,7 +156,7 @@ pub(super) struct Leadership<'a> {
     pub(super) consumer: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) leader: Option<&'a str>,
-    pub(super) replicas: &'a [PeerInfo<'a>],
+    pub(super) replicas: &'a [PeerInfo],
 }
 
 /// Who has asked.

@@ -5,32 +5,42 @@ use std::sync::Arc;
 use super::accounts::Account;
 use super::api::answers::{SequencePair, StreamState};
 use super::api::config::consumer::ConsumerConfig;
-use super::api::config::stream::StreamConfig;
+use super::api::config::stream::{StorageType, StreamConfig};
 use super::api::time::WireTime;
-use super::cluster::ClusterSnapshot;
+use super::cluster::{ClusterSnapshot, group_name};
 use crate::storage::log::{Incarnation, LogId};
-use crate::storage::replication::Status;
+use crate::storage::replication::{Role, Status};
 
 /// Streams and consumers of one log that one snapshot shows: copying them out takes a millisecond or two.
 pub(crate) const PLACES_AT_ONCE: usize = 512;
+
+/// Replicas of one log that one snapshot names as not current.
+pub(crate) const LAGGING_MAX: usize = 256;
 
 /// What is to be told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JetStreamWant {
     /// The accounts, and what their streams have reserved.
     Accounts,
-    /// The accounts, and whether there is a stream, and a consumer of it.
+    /// The accounts, whether there is a stream and a consumer of it, and which replicas are not current.
     Find(Arc<Sought>),
     /// The accounts, and a page of streams.
     List(ListWant),
 }
 
-/// A stream that somebody asks after, and perhaps a consumer.
+/// What somebody asks after. A name that is not given is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sought {
     pub(crate) account: String,
     pub(crate) stream: String,
     pub(crate) consumer: String,
+}
+
+impl Sought {
+    /// Whether the question concerns a stream.
+    pub(crate) fn covers(&self, account: &str, stream: &str) -> bool {
+        (self.account.is_empty() || self.account == account) && (self.stream.is_empty() || self.stream == stream)
+    }
 }
 
 /// Which streams, and what of them.
@@ -63,6 +73,8 @@ pub(crate) struct JetStreamSnapshot {
     /// Likewise, and only if the server is not standalone.
     pub(crate) cluster: Option<ClusterSnapshot>,
     pub(crate) found: Found,
+    /// Account and name of the streams in question whose replicas here are not current.
+    pub(crate) lagging: Vec<(String, String)>,
     pub(crate) streams: Vec<StreamSnapshot>,
     pub(crate) consumers: Vec<ConsumerSnapshot>,
     /// Behind this place a log has more.
@@ -85,10 +97,25 @@ pub(crate) struct StreamSnapshot {
     pub(crate) config: Arc<StreamConfig>,
     pub(crate) created: WireTime,
     pub(crate) state: StreamState,
+    /// Its number in the cluster.
+    pub(crate) number: Option<u64>,
     /// What its replica here knows of its group; `None` if it has only one. A follower has the committed `state`.
     pub(crate) status: Option<Status>,
     /// Nothing of the state that was asked for has to be read first.
     pub(crate) is_exact: bool,
+}
+
+impl StreamSnapshot {
+    /// Whether this server answers for it.
+    pub(crate) fn is_led_here(&self) -> bool {
+        self.status.as_ref().is_none_or(|status| status.role == Role::Leader)
+    }
+
+    /// Tools tell streams apart by this, so one with a single replica has it too.
+    pub(crate) fn group_name(&self) -> Option<String> {
+        let replicas = self.status.as_ref().map_or(1, |status| status.members.len());
+        Some(group_name(self.number?, replicas, self.config.storage == StorageType::Memory))
+    }
 }
 
 /// A consumer.

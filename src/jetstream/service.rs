@@ -642,11 +642,7 @@ impl JetStream {
             let context = context!(self, now, log, out);
             match want {
                 JetStreamWant::Accounts => {}
-                JetStreamWant::Find(sought) => {
-                    let found = home.look_for(context, sought);
-                    snapshot.found.stream |= found.stream;
-                    snapshot.found.consumer |= found.consumer;
-                }
+                JetStreamWant::Find(sought) => home.look_for(context, sought, &mut snapshot),
                 JetStreamWant::List(want) => home.list(context, want, &mut snapshot),
             }
         }

@@ -93,6 +93,11 @@ impl Facts {
         self.overview.cluster_name.as_deref().or(self.options.cluster_name()).unwrap_or_default()
     }
 
+    /// Whether JetStream runs here, and may be part of a cluster.
+    pub(crate) fn has_routed_jetstream(&self) -> bool {
+        self.options.jetstream.is_some() && self.options.cluster.is_some()
+    }
+
     /// The JetStream domain; empty without one.
     pub(crate) fn domain(&self) -> &str {
         self.options.jetstream.as_ref().and_then(|jetstream| jetstream.domain.as_deref()).unwrap_or_default()

@@ -10,8 +10,9 @@ use super::pages::connz::connz;
 use super::pages::connz_params::{ConnzParams, Subs, subs};
 use super::pages::gatewayz::{GatewayzParams, gatewayz};
 use super::pages::healthz::{Health, HealthzParams, healthz};
-use super::pages::jsz::{Everything, JszParams, account_streams, jsz};
+use super::pages::jsz::{self, Everything, JszParams, account_streams, jsz};
 use super::pages::leafz::{LeafzParams, leafz};
+use super::pages::raftz::{RaftzParams, raftz};
 use super::pages::routez::routez;
 use super::pages::statsz::{Statsz, statsz};
 use super::pages::subsz::{SubszParams, subsz};
@@ -47,6 +48,7 @@ pub(crate) enum Page {
     Jsz(JszParams),
     /// Only the part of that which describes one account.
     AccountStreams(JszParams),
+    Raftz(RaftzParams),
 }
 
 /// Why there is no document.
@@ -55,6 +57,8 @@ pub(crate) enum Unmade {
     NotFound(String),
     /// A parameter does not fit this server; likewise.
     Refused(String),
+    /// Only the meta leader is asked, and that is another server.
+    NotLeader,
     /// The server cannot make it now.
     Failed,
 }
@@ -91,7 +95,18 @@ impl Reporter {
             Page::Accountz(name) => layout.write(&accountz(facts, Some(detail(name)?))),
             Page::AccountDetail(name) => layout.write(&detail(name)?),
             Page::Accstatz { with_unused } => layout.write(&accstatz(facts, &ask(accstatz::want()), &[], *with_unused)),
-            Page::Jsz(params) => layout.write(&jsz(facts, params, &stored(params)?)),
+            Page::Jsz(params) => match stored(params)? {
+                all if all.is_filtered(params) => return Err(Unmade::NotLeader),
+                all => layout.write(&jsz(facts, params, &all)),
+            },
+            Page::Raftz(params) => {
+                let all = match params.listing() {
+                    Some(listing) => Everything::gather(facts, &listing, ask).ok_or(Unmade::Failed)?,
+                    None => Everything::without_streams(&self.all_shards(jsz::want())?),
+                };
+                let none = || Unmade::NotFound("No Raft nodes registered".to_owned());
+                layout.write(&raftz(facts, params, &all).ok_or_else(none)?)
+            }
             Page::AccountStreams(params) => {
                 layout.write(&account_streams(facts, params, &stored(params)?).map_err(Unmade::Refused)?)
             }
@@ -103,11 +118,14 @@ impl Reporter {
     pub(crate) fn health(&self, params: &HealthzParams) -> Result<Health, Unmade> {
         let facts = self.source.facts();
         let faults = if facts.stores { self.source.faults() } else { Vec::new() };
-        let want = params.want().filter(|_| facts.stores && facts.options.jetstream.is_some());
         // What a shard that is too busy to answer has is not missing.
-        let missing = want.map(|want| self.all_shards(want)).transpose()?.and_then(|shards| params.missing(&shards));
+        let examined = if facts.stores && facts.options.jetstream.is_some() {
+            params.examine(facts.has_routed_jetstream(), |want| self.all_shards(want))?
+        } else {
+            Vec::new()
+        };
         let conflict = facts.overview.conflicts.values().next().map(String::as_str);
-        Ok(healthz(params, facts.readiness, &faults, conflict, missing))
+        Ok(healthz(params, facts.readiness, &faults, conflict, examined))
     }
 
     /// What a server tells the others of itself, of which it knows so many, itself included.

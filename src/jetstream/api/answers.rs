@@ -140,13 +140,13 @@ pub(crate) struct ClusterInfo<'a> {
     #[serde(skip_serializing_if = "WireTime::is_none")]
     pub(crate) leader_since: WireTime,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) replicas: Vec<PeerInfo<'a>>,
+    pub(crate) replicas: Vec<PeerInfo>,
 }
 
 /// A member of a group, as another one sees it.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct PeerInfo<'a> {
-    pub(crate) name: &'a str,
+pub(crate) struct PeerInfo {
+    pub(crate) name: String,
     pub(crate) current: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) offline: bool,

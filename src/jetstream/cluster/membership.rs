@@ -1,8 +1,11 @@
-//! What every shard knows of the cluster.
+//! What every shard knows of the cluster, and how groups are shown with it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::server_id::ServerId;
+use crate::jetstream::api::answers::{ClusterInfo, PeerInfo};
+use crate::jetstream::api::time::WireTime;
+use crate::storage::replication::{MemberStatus, Role, Status};
 
 /// Whether a server's JetStream is part of a larger one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,4 +33,33 @@ impl Membership {
     pub(crate) fn name_of(&self, server: ServerId) -> Option<&str> {
         self.names.iter().find(|(id, _)| *id == server).map(|(_, name)| &**name)
     }
+
+    /// The leader and the other members of a group, as its replica here knows them.
+    pub(crate) fn cluster_info(&self, status: &Status, raft_group: Option<String>) -> ClusterInfo<'_> {
+        let mut replicas: Vec<_> = status.others().map(|member| self.peer_info(status, member)).collect();
+        replicas.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        ClusterInfo {
+            name: Some(&self.cluster_name),
+            raft_group,
+            leader: status.leader.and_then(|leader| self.name_of(leader)).unwrap_or_default(),
+            leader_since: WireTime(status.since.filter(|_| status.role == Role::Leader)),
+            replicas,
+        }
+    }
+
+    pub(crate) fn peer_info(&self, status: &Status, member: &MemberStatus) -> PeerInfo {
+        PeerInfo {
+            name: self.name_of(member.id).unwrap_or_default().to_owned(),
+            current: member.is_current,
+            offline: member.is_offline,
+            active: member.last_heard.map_or(0, |heard| status.at - heard),
+            lag: if status.role == Role::Leader { status.commit.saturating_sub(member.matched) } else { 0 },
+            peer: member.id.to_string(),
+        }
+    }
+}
+
+/// What infos and monitoring call the group of the stream with this number.
+pub(crate) fn group_name(number: u64, replicas: usize, is_memory: bool) -> String {
+    format!("S-R{replicas}{}-{number:x}", if is_memory { 'M' } else { 'F' })
 }

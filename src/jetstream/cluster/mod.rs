@@ -52,7 +52,7 @@ use self::directory::{Directory, Key, Limit, ServerRecord, StreamName};
 use self::errands::{Errands, Part};
 use self::founding::{Entry, Founding, Standing};
 use self::leader::Leader;
-pub(crate) use self::membership::{Membership, Mode};
+pub(crate) use self::membership::{Membership, Mode, group_name};
 pub(super) use self::messages::pass_on;
 use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;

@@ -3,14 +3,12 @@
 use super::directory::StreamName;
 use super::{Cluster, Membership};
 use crate::base::clock::Clock;
-use crate::base::server_id::ServerId;
 use crate::storage::replication::Status;
 use crate::storage::shared::SharedLog;
 
 /// A server that is in a cluster, or waits for one.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterSnapshot {
-    pub(crate) me: ServerId,
     pub(crate) membership: Membership,
     /// This server's replica of the meta group, with the leader and the members; `None` before the cluster is founded.
     pub(crate) meta: Option<Status>,
@@ -30,17 +28,13 @@ impl Cluster {
     pub(super) fn is_current(&self, now: &Clock, log: &SharedLog) -> bool {
         let is_known =
             self.directory.servers.contains_key(&self.peers.me) && self.peers.meta_leaders().next().is_some();
-        is_known
-            && self.status(now, log).is_some_and(|status| {
-                let is_whole = !status.is_in_doubt && !status.is_catching_up;
-                status.has_quorum && is_whole && self.applied >= Some(status.commit)
-            })
+        let is_applied = self.status(now, log).is_some_and(|status| self.applied >= Some(status.commit));
+        is_known && is_applied && self.replica.is_some_and(|of| log.groups.is_current(of))
     }
 
     pub(in crate::jetstream) fn snapshot(&self, now: &Clock, log: &SharedLog) -> ClusterSnapshot {
         let missing = self.replicas.missing.iter().filter_map(|number| Some(self.directory.record(*number)?.name()));
         ClusterSnapshot {
-            me: self.peers.me,
             membership: self.membership.clone(),
             meta: self.status(now, log),
             is_current: self.is_current(now, log),

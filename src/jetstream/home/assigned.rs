@@ -27,7 +27,7 @@ const UNCLAIMED_NS: i64 = 5_000_000_000;
 pub(super) struct Assigned {
     pub(super) number: u64,
     /// The latest since the start.
-    assignment: Option<Box<Assignment>>,
+    pub(super) assignment: Option<Box<Assignment>>,
     /// It was placed since the start.
     is_fresh: bool,
     pub(super) held: Held,

@@ -8,16 +8,15 @@ use super::consumers::pull::status;
 use super::{Asker, Context, Home, Task, post};
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::{self, Leadership};
-use crate::jetstream::api::answers::{self, ClusterInfo, Done, PeerInfo};
+use crate::jetstream::api::answers::{self, ClusterInfo, Done};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, StepDownRequest};
-use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog;
 use crate::jetstream::cluster::{self, Mode};
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::storage::log::Incarnation;
-use crate::storage::replication::{Event, MemberStatus, Role, Status};
+use crate::storage::replication::Event;
 
 /// Ends what a client waits for at a server that leads no longer.
 pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
@@ -165,7 +164,7 @@ fn announce_leadership(context: &mut Context<'_>, of: Incarnation, is_elected: b
     let (server, known) = (context.server, context.store.stream_meta(of).and_then(KnownStream::decode));
     let Some((known, status)) = known.zip(context.groups.status(context.now, &context.store, of)) else { return };
     let (account, stream) = (&*known.account, &*known.config.name);
-    let replicas: Vec<_> = status.members.iter().map(|member| context.peer_info(&status, member)).collect();
+    let replicas: Vec<_> = status.members.iter().map(|member| server.membership.peer_info(&status, member)).collect();
     let consumers = context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
     let durables: Vec<_> = consumers.filter(|known| known.config.is_durable()).map(|known| known.name).collect();
     let audiences = [(server.accounts.number_of(account), None), (server.accounts.system(), Some(account))];
@@ -203,27 +202,8 @@ impl<'a> Context<'a> {
         let Some(status) = self.groups.status(self.now, &self.store, of) else {
             return Some(ClusterInfo { name, leader: &server.name, ..ClusterInfo::default() });
         };
-        let others = status.members.iter().filter(|member| Some(member.id) != self.groups.me());
-        let mut replicas: Vec<_> = others.map(|member| self.peer_info(&status, member)).collect();
-        replicas.sort_unstable_by_key(|replica| replica.name);
-        let storage = if self.store.stream(of)?.config().is_memory() { 'M' } else { 'F' };
-        Some(ClusterInfo {
-            name,
-            raft_group: Some(format!("S-R{}{storage}-{:x}", status.members.len(), status.id.number)),
-            leader: status.leader.and_then(|leader| membership.name_of(leader)).unwrap_or_default(),
-            leader_since: WireTime(status.since.filter(|_| status.role == Role::Leader)),
-            replicas,
-        })
-    }
-
-    fn peer_info(&self, status: &Status, member: &MemberStatus) -> PeerInfo<'a> {
-        PeerInfo {
-            name: self.server.membership.name_of(member.id).unwrap_or_default(),
-            current: member.is_current,
-            offline: member.is_offline,
-            active: member.last_heard.map_or(0, |at| self.now.tick() - at),
-            lag: if status.role == Role::Leader { status.commit.saturating_sub(member.matched) } else { 0 },
-            peer: member.id.to_string(),
-        }
+        let group =
+            cluster::group_name(status.id.number, status.members.len(), self.store.stream(of)?.config().is_memory());
+        Some(membership.cluster_info(&status, Some(group)))
     }
 }

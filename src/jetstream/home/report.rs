@@ -9,7 +9,7 @@ use crate::jetstream::api::answers::{SequencePair, StreamState};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::report::{
-    ConsumerSnapshot, Found, JetStreamSnapshot, ListWant, PLACES_AT_ONCE, Place, Sought, StreamSnapshot,
+    ConsumerSnapshot, Found, JetStreamSnapshot, LAGGING_MAX, ListWant, PLACES_AT_ONCE, Place, Sought, StreamSnapshot,
 };
 use crate::storage::consumer::Pair;
 use crate::storage::log::Incarnation;
@@ -17,19 +17,32 @@ use crate::storage::store::ConsumerKey;
 use crate::storage::stream::Stream;
 
 impl Home {
-    /// Whether the stream and the consumer are here.
-    pub(in crate::jetstream) fn look_for(&self, context: &Context<'_>, sought: &Sought) -> Found {
+    /// Adds whether the stream and the consumer are here, and which of the replicas in question are not current.
+    pub(in crate::jetstream) fn look_for(
+        &self,
+        context: &Context<'_>,
+        sought: &Sought,
+        snapshot: &mut JetStreamSnapshot,
+    ) {
         let account = context.server.accounts.number_of(&sought.account);
-        let stream = account.and_then(|account| self.find(account, sought.stream.as_bytes()));
-        let consumer = stream.and_then(|of| self.find_consumer(of, sought.consumer.as_bytes()));
-        if stream.is_some() {
-            return Found { stream: true, consumer: consumer.is_some() };
+        if let Some(of) = account.and_then(|account| self.find(account, sought.stream.as_bytes())) {
+            snapshot.found =
+                Found { stream: true, consumer: self.find_consumer(of, sought.consumer.as_bytes()).is_some() };
         }
-        let is_sought = |known: KnownStream| known.account == sought.account && known.config.name == sought.stream;
-        let follower = self.assigned.keys().find(|of| self.follower(context, **of).is_some_and(is_sought));
-        let consumers = follower.into_iter().flat_map(|of| context.store.committed_consumers(*of));
-        let mut names = consumers.filter_map(|(meta, _)| KnownConsumer::decode(meta)).map(|known| known.name);
-        Found { stream: follower.is_some(), consumer: names.any(|name| name == sought.consumer) }
+        // A stream without an assignment is one that the cluster does not list.
+        let assignments =
+            self.assigned.iter().filter_map(|(of, assigned)| Some((*of, assigned.assignment.as_deref()?)));
+        let replicas =
+            assignments.filter(|(_, it)| it.servers.len() > 1 && sought.covers(&it.account, &it.config.name));
+        let lagging = replicas.clone().filter(|(of, _)| !context.groups.is_current(*of)).take(LAGGING_MAX);
+        snapshot.lagging.extend(lagging.map(|(_, it)| (it.account.clone(), it.config.name.clone())));
+        if !sought.stream.is_empty()
+            && let Some((of, _)) = replicas.into_iter().find(|(of, _)| !self.streams.contains_key(of))
+        {
+            let mut consumers =
+                context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
+            snapshot.found = Found { stream: true, consumer: consumers.any(|known| known.name == sought.consumer) };
+        }
     }
 
     /// The record of a stream, if its replica here follows.
@@ -101,6 +114,7 @@ impl Home {
             config: entry.config.clone(),
             created: WireTime(Some(entry.created)),
             state,
+            number: entry.number,
             status: context.groups.status(context.now, &context.store, of),
             is_exact,
         })
@@ -117,6 +131,7 @@ impl Home {
             config: Arc::new(known.config),
             created: WireTime(Some(known.created)),
             state: stream.state().map_or_else(|| rough_state(stream, listed), |state| shown_state(state, listed)),
+            number: known.number,
             status: context.groups.status(context.now, &context.store, of),
             is_exact: true,
         })

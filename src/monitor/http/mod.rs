@@ -37,6 +37,7 @@ use super::pages::healthz::{Health, HealthzParams};
 use super::pages::index;
 use super::pages::jsz::JszParams;
 use super::pages::leafz::LeafzParams;
+use super::pages::raftz::RaftzParams;
 use super::pages::subsz::SubszParams;
 use super::{Page, Reporter, Unmade, streaming};
 use crate::config::Options;
@@ -57,6 +58,7 @@ type Endpoint = (&'static str, fn(&Query) -> Result<Page, String>);
 const ENDPOINTS: &[Endpoint] = &[
     ("/varz", |_| Ok(Page::Varz)),
     ("/jsz", |query| JszParams::parse(query).map(Page::Jsz)),
+    ("/raftz", |query| Ok(Page::Raftz(RaftzParams::new(query)))),
     ("/connz", |query| ConnzParams::parse(query).map(Page::Connz)),
     ("/subsz", |query| SubszParams::parse(query).map(Page::Subsz)),
     ("/subscriptionsz", |query| SubszParams::parse(query).map(Page::Subsz)),
@@ -195,7 +197,8 @@ fn router(base: &str, has_streaming: bool, shared: Arc<Shared>) -> Router {
 
 fn get_index(name: &str, has_streaming: bool, shared: &Shared) -> Response {
     shared.reporter.count("/");
-    ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], index::page(name, has_streaming)).into_response()
+    let has_raft = shared.reporter.source.facts().has_routed_jetstream();
+    ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], index::page(name, has_streaming, has_raft)).into_response()
 }
 
 async fn get_page((path, parse): Endpoint, State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
@@ -268,6 +271,7 @@ pub(crate) async fn from_shards(
         Ok(Ok(made)) => made,
         Ok(Err(Unmade::NotFound(text))) => return not_found(text),
         Ok(Err(Unmade::Refused(text))) => return bad_request(text),
+        Ok(Err(Unmade::NotLeader)) => return bad_request("filtered response: not leader".to_owned()),
         Ok(Err(Unmade::Failed)) | Err(_) => return internal_error(),
     };
     let kib = u32::try_from(bytes.len() >> 10).map_or(ANSWERS_KIB_MAX, |kib| kib.min(ANSWERS_KIB_MAX));

@@ -1,10 +1,16 @@
 //! `/healthz`: whether clients can connect, what is stored can be stored, and there is a stream that somebody needs.
+//!
+//! In a JetStream cluster it also tells whether this server has caught up: with the meta group, and then with each of
+//! its streams. A rolling update waits for that before it stops the next server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant, Sought};
+use super::jsz::{self, Everything};
+use crate::jetstream::cluster::ClusterSnapshot;
+use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant, LAGGING_MAX, Sought};
 use crate::monitor::http::query::Query;
 use crate::monitor::{Readiness, ServiceReport, ServiceWant};
 use crate::shard::snapshot::{ShardSnapshot, Want};
@@ -17,12 +23,14 @@ pub(crate) struct HealthzParams {
     only_server: bool,
     /// Other servers do not matter either: this is a liveness probe, and a restart would not help.
     only_enabled: bool,
+    /// Of a cluster, only the meta group matters.
+    only_meta: bool,
     sought: Arc<Sought>,
 }
 
 /// What a request is about and is not there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Missing {
+enum Missing {
     Account,
     Stream,
     Consumer,
@@ -60,7 +68,7 @@ struct HealthzError {
 }
 
 /// What is wrong.
-struct Problem {
+pub(crate) struct Problem {
     http: u16,
     /// How bad it is, unless details are wanted.
     status: &'static str,
@@ -71,6 +79,29 @@ impl Problem {
     fn new((http, kind): (u16, &'static str), error: impl Into<String>) -> Self {
         let error = HealthzError { kind, account: None, stream: None, consumer: None, error: error.into() };
         Self { http, status: "error", error }
+    }
+
+    /// What passes without anybody's doing, or is another server's fault.
+    fn unavailable(kind: (u16, &'static str), error: impl Into<String>) -> Self {
+        Self { status: "unavailable", ..Self::new(kind, error) }
+    }
+
+    /// Why a server is not current with the meta group; `None` if it is.
+    fn of_meta_group(cluster: &ClusterSnapshot) -> Option<Self> {
+        let text = match cluster.meta.as_ref().filter(|status| status.has_quorum) {
+            _ if cluster.is_current => return None,
+            None => "JetStream has not established contact with a meta leader",
+            Some(status) if status.is_in_doubt || status.is_catching_up => "JetStream is still recovering meta layer",
+            Some(_) => "JetStream is not current with the meta leader",
+        };
+        Some(Self::unavailable(JETSTREAM, text))
+    }
+
+    fn of_stream((account, stream): &(String, String), why: &str) -> Self {
+        let text = format!("JetStream stream '{account} > {stream}' is not current: {why}");
+        let mut problem = Self::unavailable((503, "STREAM"), text);
+        (problem.error.account, problem.error.stream) = (Some(account.clone()), Some(stream.clone()));
+        problem
     }
 }
 
@@ -91,26 +122,51 @@ impl HealthzParams {
         let text = |name| query.get(name).to_owned();
         let only_enabled = query.boolean("js-enabled-only")? | query.boolean("js-enabled")?;
         let only_server = query.boolean("js-server-only")? || only_enabled;
-        query.boolean("js-meta-only")?;
+        let only_meta = query.boolean("js-meta-only")?;
         Ok(Self {
             details: query.boolean("details")?,
             only_server,
             only_enabled,
+            only_meta,
             sought: Arc::new(Sought { account: text("account"), stream: text("stream"), consumer: text("consumer") }),
         })
     }
 
-    /// What to ask the shards for, if it matters whether an account, a stream or a consumer is there.
-    pub(crate) fn want(&self) -> Option<Want> {
-        if self.only_server || self.sought.account.is_empty() {
-            return None;
+    /// What is wrong with JetStream, by what `ask` gets from all shards. A server without routes is asked only for
+    /// what the request names.
+    pub(crate) fn examine<E>(
+        &self,
+        is_routed: bool,
+        ask: impl Fn(Want) -> Result<Vec<ShardSnapshot>, E>,
+    ) -> Result<Vec<Problem>, E> {
+        if self.only_server {
+            return Ok(Vec::new());
+        }
+        // The meta group comes first: the streams that it does not call missing are then known to their shards.
+        let cluster = if is_routed { Everything::without_streams(&ask(jsz::want())?).cluster } else { None };
+        let problem = cluster.as_ref().and_then(Problem::of_meta_group);
+        let is_named = !self.sought.account.is_empty();
+        if problem.is_some() || if cluster.is_some() { self.only_meta } else { !is_named } {
+            return Ok(Vec::from_iter(problem));
         }
         let jetstream = Some(JetStreamWant::Find(self.sought.clone()));
-        Some(Want { service: ServiceWant { streaming: false, jetstream }.into(), ..Want::default() })
+        let shards = ask(Want { service: ServiceWant { streaming: false, jetstream }.into(), ..Want::default() })?;
+        let absent = cluster
+            .iter()
+            .flat_map(|cluster| &cluster.missing)
+            .filter(|(account, stream)| self.sought.covers(account, stream));
+        let parts = shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
+        let lagging = parts.flat_map(|part| &part.lagging).map(|name| (name, "group node unhealthy"));
+        let streams: BTreeMap<_, _> =
+            lagging.chain(absent.take(LAGGING_MAX).map(|name| (name, "stream not found"))).collect();
+        if streams.is_empty() && is_named {
+            return Ok(Vec::from_iter(self.missing(&shards).map(|missing| self.not_found(missing))));
+        }
+        Ok(streams.into_iter().map(|(name, why)| Problem::of_stream(name, why)).collect())
     }
 
-    /// What is not there, by the answers to [`HealthzParams::want`].
-    pub(crate) fn missing(&self, shards: &[ShardSnapshot]) -> Option<Missing> {
+    /// What the request names and is not there.
+    fn missing(&self, shards: &[ShardSnapshot]) -> Option<Missing> {
         let parts = || shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
         let is_account = |part: &JetStreamSnapshot| {
             part.accounts.iter().any(|account| *account.name == *self.sought.account && account.limits.is_some())
@@ -137,8 +193,7 @@ impl HealthzParams {
                 format!("JetStream consumer {consumer:?} not found for stream {stream:?} on account {account:?}"),
             ),
         };
-        let mut problem = Problem::new((404, kind), text);
-        problem.status = "unavailable";
+        let mut problem = Problem::unavailable((404, kind), text);
         problem.error.account = Some(account.clone());
         problem.error.stream = (missing != Missing::Account).then(|| stream.clone());
         problem.error.consumer = (missing == Missing::Consumer).then(|| consumer.clone());
@@ -146,13 +201,14 @@ impl HealthzParams {
     }
 }
 
-/// Judges a request. `faults` are those of storage; `conflict` is why a configured server cannot be joined.
+/// Judges a request. `faults` are those of storage; `conflict` is why a configured server cannot be joined;
+/// `examined` is from [`HealthzParams::examine`].
 pub(crate) fn healthz(
     params: &HealthzParams,
     readiness: Readiness,
     faults: &[String],
     conflict: Option<&str>,
-    missing: Option<Missing>,
+    examined: Vec<Problem>,
 ) -> Health {
     let Sought { account, stream, consumer } = &*params.sought;
     let problem = if !stream.is_empty() && account.is_empty() {
@@ -166,26 +222,31 @@ pub(crate) fn healthz(
     } else if let Some(fault) = faults.first() {
         Some(Problem::new(STORAGE, fault))
     } else if let Some(conflict) = conflict.filter(|_| !params.only_enabled) {
-        Some(Problem { status: "unavailable", ..Problem::new(JETSTREAM, conflict) })
+        Some(Problem::unavailable(JETSTREAM, conflict))
     } else {
-        missing.map(|missing| params.not_found(missing))
+        None
     };
-    answer(params, problem)
+    answer(params, problem.map_or(examined, |problem| vec![problem]))
 }
 
 /// Judges a request that comes during the import of a first start.
 pub(crate) fn while_importing(params: &HealthzParams) -> Health {
-    let problem = Problem { status: "unavailable", ..Problem::new(JETSTREAM, IMPORTING) };
-    answer(params, Some(problem).filter(|_| !params.only_enabled))
+    let problem = (!params.only_enabled).then(|| Problem::unavailable(JETSTREAM, IMPORTING));
+    answer(params, Vec::from_iter(problem))
 }
 
-fn answer(params: &HealthzParams, problem: Option<Problem>) -> Health {
-    let Some(Problem { http, status, error }) = problem else {
+fn answer(params: &HealthzParams, problems: Vec<Problem>) -> Health {
+    let mut problems = problems.into_iter();
+    let Some(Problem { http, status, error }) = problems.next() else {
         return Health { status: 200, body: HealthzBody { status: "ok", error: None, errors: Vec::new() } };
     };
     tracing::warn!("Healthcheck failed: {:?}", error.error);
     let body = if params.details {
-        HealthzBody { status: "error", error: None, errors: vec![error] }
+        HealthzBody {
+            status: "error",
+            error: None,
+            errors: [error].into_iter().chain(problems.map(|it| it.error)).collect(),
+        }
     } else {
         HealthzBody { status, error: Some(error.error), errors: Vec::new() }
     };
@@ -217,7 +278,8 @@ mod tests {
             ),
         ];
         for (query, readiness, status, body) in cases {
-            let health = healthz(&HealthzParams::parse(&Query::parse(query)).unwrap(), readiness, &faults, None, None);
+            let health =
+                healthz(&HealthzParams::parse(&Query::parse(query)).unwrap(), readiness, &faults, None, Vec::new());
             let text = String::from_utf8(go_json::compact(&health.body).unwrap()).unwrap();
             assert_eq!((health.status, text.as_str()), (status, body), "{query}");
         }
@@ -248,7 +310,7 @@ mod tests {
         ];
         for (query, readiness, status, body) in cases {
             let params = HealthzParams::parse(&Query::parse(query)).unwrap();
-            let health = healthz(&params, readiness, &[], None, None);
+            let health = healthz(&params, readiness, &[], None, Vec::new());
             let text = String::from_utf8(go_json::compact(&health.body).unwrap()).unwrap();
             assert_eq!((health.status, text.as_str()), (status, body), "{query}");
         }

@@ -19,6 +19,9 @@ const LINKS: &[Link] = &[
 /// The same, where NATS Streaming is switched on.
 const LINK_TO_STREAMING: Link = ("NATS Streaming", "streaming");
 
+/// The same, where JetStream has routes.
+const LINK_TO_RAFT: Link = ("Raft Groups", "raftz");
+
 /// The endpoints below that one.
 const STREAMING_LINKS: &[Link] =
     &[("Server", "serverz"), ("Store", "storez"), ("Clients", "clientsz"), ("Channels", "channelsz")];
@@ -26,9 +29,9 @@ const STREAMING_LINKS: &[Link] =
 type Link = (&'static str, &'static str);
 
 /// The page. `name` is the last part of its own path, from where its links lead on.
-pub(crate) fn page(name: &str, has_streaming: bool) -> String {
+pub(crate) fn page(name: &str, has_streaming: bool, has_raft: bool) -> String {
     let streaming = has_streaming.then_some(&LINK_TO_STREAMING);
-    links(name, "leat", LINKS.iter().chain(streaming))
+    links(name, "leat", LINKS.iter().chain(has_raft.then_some(&LINK_TO_RAFT)).chain(streaming))
 }
 
 /// The page about NATS Streaming, whose path ends with the part `streaming`.
@@ -61,16 +64,16 @@ mod tests {
 
     #[test]
     fn links_are_relative() {
-        assert!(page("", false).contains("<a href=\"./varz\">General<span"));
-        assert!(page("", false).contains("<a href=\"./healthz\">"));
-        assert!(page("nats", false).contains("<a href=\"./nats/varz\">General<span"));
-        assert!(page("\">", false).contains("<a href=\"./&quot;>/varz\">"));
+        assert!(page("", false, false).contains("<a href=\"./varz\">General<span"));
+        assert!(page("", false, false).contains("<a href=\"./healthz\">"));
+        assert!(page("nats", false, false).contains("<a href=\"./nats/varz\">General<span"));
+        assert!(page("\">", false, false).contains("<a href=\"./&quot;>/varz\">"));
     }
 
     #[test]
     fn links_to_streaming_need_it() {
-        assert!(!page("", false).contains("streaming"));
-        assert!(page("nats", true).contains("<a href=\"./nats/streaming\">NATS Streaming<span"));
+        assert!(!page("", false, false).contains("streaming"));
+        assert!(page("nats", true, false).contains("<a href=\"./nats/streaming\">NATS Streaming<span"));
         assert!(streaming_page().contains("<a href=\"./streaming/serverz\">Server<span"));
     }
 }

@@ -1,4 +1,4 @@
-//! `/jsz`: JetStream as a whole, its accounts, streams and consumers.
+//! `/jsz`: JetStream as a whole, its accounts, streams and consumers. In a cluster: the meta group, and the replicas here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +11,17 @@ use crate::base::clock::timestamp;
 use crate::config::jetstream::StorageLimits;
 use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::Account;
-use crate::jetstream::api::answers::{ClusterInfo, SequencePair, StreamState};
+use crate::jetstream::api::answers::{ClusterInfo, PeerInfo, SequencePair, StreamState};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::cluster::ClusterSnapshot;
 use crate::jetstream::report::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
 use crate::monitor::http::query::Query;
 use crate::monitor::{Facts, ServiceReport, ServiceWant};
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::storage::log::{Incarnation, LogId};
+use crate::storage::replication::{Role, Status};
 
 /// Accounts in one answer, if nothing else is said.
 const ACCOUNTS_PER_PAGE: i64 = 1024;
@@ -33,7 +35,7 @@ const READING_TIME: Duration = Duration::from_millis(500);
 /// Time for a shard to read something.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Parameters of `/jsz`. Who leads is asked of clusters; here this server leads everything.
+/// Parameters of `/jsz`.
 #[derive(Debug, Default)]
 pub(crate) struct JszParams {
     account: String,
@@ -43,6 +45,8 @@ pub(crate) struct JszParams {
     direct_consumers: bool,
     config: bool,
     raft: bool,
+    leader_only: bool,
+    stream_leader_only: bool,
     offset: i64,
     limit: i64,
 }
@@ -56,9 +60,9 @@ impl JszParams {
         let direct_consumers = query.boolean("direct-consumers")?;
         let config = query.boolean("config")?;
         let (offset, limit) = (query.int("offset")?, query.int("limit")?);
-        query.boolean("leader-only")?;
+        let leader_only = query.boolean("leader-only")?;
         let raft = query.boolean("raft")?;
-        query.boolean("stream-leader-only")?;
+        let stream_leader_only = query.boolean("stream-leader-only")?;
         let streams = streams || consumers;
         Ok(Self {
             account: query.get("acc").to_owned(),
@@ -68,6 +72,8 @@ impl JszParams {
             direct_consumers,
             config,
             raft,
+            leader_only,
+            stream_leader_only,
             offset,
             limit: if limit == 0 { ACCOUNTS_PER_PAGE } else { limit },
         })
@@ -96,6 +102,7 @@ pub(crate) struct Stats {
     reserved_memory: u64,
     reserved_storage: u64,
     accounts: usize,
+    /// Raft groups: the meta group and the replicated streams. Consumers have none of their own.
     ha_assets: u64,
     api: Api,
 }
@@ -159,9 +166,37 @@ pub(crate) struct Jsz<'a> {
     consumers_leader: Option<usize>,
     messages: u64,
     bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    meta_cluster: Option<MetaCluster>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     account_details: Vec<AccountDetail<'a>>,
     total: usize,
+}
+
+/// The meta group, as this server sees it.
+#[derive(Debug, Serialize)]
+struct MetaCluster {
+    name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    leader: String,
+    /// The id of the leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peer: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    replicas: Vec<PeerInfo>,
+    cluster_size: usize,
+    quorum_needed: usize,
+    /// Zero, as requests wait in no queue of their own.
+    pending: u64,
+    pending_requests: u64,
+    pending_infos: u64,
+    snapshot: MetaSnapshot,
+}
+
+#[derive(Debug, Serialize)]
+struct MetaSnapshot {
+    /// Entries that are not applied yet. The others are in the store's checkpoints.
+    pending_entries: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -186,6 +221,17 @@ struct StreamDetail<'a> {
     consumer_detail: Vec<ConsumerDetail<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     direct_consumer_detail: Vec<ConsumerDetail<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream_raft_group: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    consumer_raft_groups: Vec<ConsumerGroup<'a>>,
+}
+
+/// A consumer is replicated by the group of its stream.
+#[derive(Debug, Serialize)]
+struct ConsumerGroup<'a> {
+    name: &'a str,
+    raft_group: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -201,6 +247,8 @@ struct ConsumerDetail<'a> {
     num_redelivered: u64,
     num_waiting: u64,
     num_pending: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<ClusterInfo<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     push_bound: bool,
     ts: WireTime,
@@ -235,17 +283,39 @@ impl Limits {
     }
 }
 
+impl MetaCluster {
+    /// Before the cluster is founded there are no members.
+    fn new(cluster: &ClusterSnapshot) -> Self {
+        let (membership, meta) = (&cluster.membership, cluster.meta.as_ref());
+        let info = meta.map(|status| membership.cluster_info(status, None)).unwrap_or_default();
+        Self {
+            name: membership.cluster_name.clone(),
+            leader: info.leader.to_owned(),
+            peer: meta.and_then(|status| status.leader).map(|leader| leader.to_string()),
+            replicas: info.replicas,
+            cluster_size: meta.map_or(0, |status| status.members.len()),
+            quorum_needed: meta.map_or(0, Status::quorum),
+            pending: 0,
+            pending_requests: 0,
+            pending_infos: 0,
+            snapshot: MetaSnapshot {
+                pending_entries: meta.map_or(0, |status| status.last.saturating_sub(status.applied)),
+            },
+        }
+    }
+}
+
 impl Stats {
     /// Those of the whole server.
-    fn of_server(accounts: &[&Account], reserved: (i64, i64)) -> Self {
+    fn of_server(accounts: &[&Account], all: &Everything) -> Self {
         let sum = |number: fn(&Account) -> u64| accounts.iter().map(|account| number(account)).sum();
         Self {
             memory: sum(|account| count(account.usage.stored(true))),
             storage: sum(|account| count(account.usage.stored(false))),
-            reserved_memory: count(reserved.0),
-            reserved_storage: count(reserved.1),
+            reserved_memory: count(all.reserved.0),
+            reserved_storage: count(all.reserved.1),
             accounts: accounts.len(),
-            ha_assets: 0,
+            ha_assets: all.cluster.as_ref().map_or(0, |it| u64::from(it.meta.is_some()) + count(it.replicated)),
             api: Api {
                 level: API_LEVEL,
                 total: sum(|account| account.usage.requests()),
@@ -296,6 +366,8 @@ pub(crate) struct Overview {
     #[serde(skip_serializing_if = "Option::is_none")]
     stats: Option<Stats>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    meta: Option<MetaCluster>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     limits: Option<Limits>,
 }
 
@@ -310,10 +382,12 @@ impl Overview {
         if facts.options.jetstream.is_none() {
             return Self::default();
         }
-        let mut all = Everything::default();
-        all.take_accounts(shards);
-        let stats = Stats::of_server(&served(&all.accounts), all.reserved);
-        Self { config: Some(Config::new(facts)), stats: Some(stats), limits: Limits::new(facts) }
+        let all = Everything::without_streams(shards);
+        let stats = Stats::of_server(&served(&all.accounts), &all);
+        // Only the leader knows how far the others are.
+        let meta = all.cluster.as_ref().map(MetaCluster::new);
+        let meta = meta.map(|meta| if all.is_leader() { meta } else { MetaCluster { replicas: Vec::new(), ..meta } });
+        Self { config: Some(Config::new(facts)), stats: Some(stats), meta, limits: Limits::new(facts) }
     }
 }
 
@@ -322,17 +396,41 @@ impl Overview {
 pub(crate) struct Everything {
     accounts: Arc<[Account]>,
     reserved: (i64, i64),
+    /// `None` on a standalone server.
+    pub(crate) cluster: Option<ClusterSnapshot>,
     /// Only once each, whatever is told twice.
     streams: BTreeMap<(LogId, Incarnation), StreamSnapshot>,
     consumers: BTreeMap<(LogId, Place), ConsumerSnapshot>,
 }
 
 impl Everything {
+    /// From the answers to [`want`].
+    pub(crate) fn without_streams(shards: &[ShardSnapshot]) -> Self {
+        let mut all = Self::default();
+        all.take_accounts(shards);
+        all
+    }
+
+    /// Whether this server decides on streams: it is standalone, or the meta leader.
+    fn is_leader(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|it| it.meta.as_ref().is_some_and(|status| status.role == Role::Leader))
+    }
+
+    /// Whether the request is for another server.
+    pub(crate) fn is_filtered(&self, params: &JszParams) -> bool {
+        params.leader_only && !self.is_leader()
+    }
+
+    pub(super) fn streams(&self) -> impl Iterator<Item = &StreamSnapshot> {
+        self.streams.values()
+    }
+
     fn take_accounts(&mut self, shards: &[ShardSnapshot]) {
         let parts = shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
         for part in parts {
             self.accounts = part.accounts.clone();
             self.reserved = part.reserved.unwrap_or(self.reserved);
+            self.cluster = part.cluster.clone().or(self.cluster.take());
         }
     }
 
@@ -380,32 +478,53 @@ impl Everything {
     /// What there is of one account's streams, by name.
     fn streams_of<'a>(&'a self, facts: &'a Facts, params: &JszParams, account: &Account) -> Vec<StreamDetail<'a>> {
         let of_account = self.streams.values().filter(|stream| stream.account == account.name);
+        let chosen = of_account.filter(|stream| stream.is_led_here() || !params.stream_leader_only);
         let detail = |stream: &'a StreamSnapshot| {
             let place = |consumer| (stream.log, Place { stream: stream.of, consumer });
             let consumers = self.consumers.range(place(None)..=place(Some(u32::MAX))).map(|(_, consumer)| consumer);
+            let cluster = self.cluster_info(facts, stream);
+            let of_consumers = self.cluster.is_some().then_some(&cluster);
             let details = |direct: bool| {
                 let of_kind = consumers.clone().filter(move |consumer| consumer.config.is_listed() != direct);
-                of_kind.map(|consumer| consumer_detail(consumer, stream, params.config)).collect()
+                of_kind.map(|consumer| consumer_detail(consumer, stream, of_consumers, params.config)).collect()
             };
+            let group = stream.group_name().filter(|_| params.raft);
+            let listed = consumers.clone().filter(|consumer| consumer.config.is_listed());
+            let groups = listed.filter_map(|it| Some(ConsumerGroup { name: &it.name, raft_group: group.clone()? }));
             StreamDetail {
                 name: &stream.config.name,
                 created: stream.created,
-                cluster: ClusterInfo { leader: &facts.server_name, ..ClusterInfo::default() },
                 config: params.config.then_some(&*stream.config),
                 state: &stream.state,
                 consumer_detail: details(false),
                 direct_consumer_detail: if params.direct_consumers { details(true) } else { Vec::new() },
+                consumer_raft_groups: groups.collect(),
+                stream_raft_group: group,
+                cluster,
             }
         };
-        let mut streams = of_account.map(detail).collect::<Vec<_>>();
+        let mut streams = chosen.map(detail).collect::<Vec<_>>();
         streams.sort_unstable_by_key(|stream| stream.name);
         streams
+    }
+
+    fn cluster_info<'a>(&'a self, facts: &'a Facts, stream: &StreamSnapshot) -> ClusterInfo<'a> {
+        let membership = self.cluster.as_ref().map(|cluster| &cluster.membership);
+        if let Some((membership, status)) = membership.zip(stream.status.as_ref()) {
+            return membership.cluster_info(status, stream.group_name());
+        }
+        ClusterInfo {
+            name: membership.map(|it| &*it.cluster_name),
+            leader: &facts.server_name,
+            ..ClusterInfo::default()
+        }
     }
 }
 
 fn consumer_detail<'a>(
     consumer: &'a ConsumerSnapshot,
     stream: &'a StreamSnapshot,
+    cluster: Option<&ClusterInfo<'a>>,
     with_config: bool,
 ) -> ConsumerDetail<'a> {
     ConsumerDetail {
@@ -419,6 +538,7 @@ fn consumer_detail<'a>(
         num_redelivered: consumer.num_redelivered,
         num_waiting: consumer.num_waiting,
         num_pending: consumer.num_pending,
+        cluster: cluster.cloned(),
         push_bound: consumer.push_bound,
         ts: consumer.ts,
     }
@@ -430,6 +550,7 @@ pub(crate) fn jsz<'a>(facts: &'a Facts, params: &JszParams, all: &'a Everything)
     let accounts = served(&all.accounts);
     let states = || all.streams.values().map(|stream| &stream.state);
     let (streams, consumers) = (all.streams.len(), states().map(|state| state.consumer_count).sum());
+    let led = || all.streams().filter(|stream| stream.is_led_here());
     let account_detail = |account: &'a Account| AccountDetail {
         name: &account.name_tag,
         id: &account.name,
@@ -437,18 +558,19 @@ pub(crate) fn jsz<'a>(facts: &'a Facts, params: &JszParams, all: &'a Everything)
         stream_detail: if params.streams { all.streams_of(facts, params, account) } else { Vec::new() },
     };
     Jsz {
-        stats: if is_on { Stats::of_server(&accounts, all.reserved) } else { Stats::default() },
+        stats: if is_on { Stats::of_server(&accounts, all) } else { Stats::default() },
         server_id: &facts.server_id,
         now: timestamp(SystemTime::now()),
         disabled: !is_on,
         config: Config::new(facts),
         limits: Limits::new(facts),
         streams,
-        streams_leader: (params.raft && is_on).then_some(streams),
+        streams_leader: (params.raft && is_on).then(|| led().count()),
         consumers,
-        consumers_leader: (params.raft && is_on).then_some(consumers),
+        consumers_leader: (params.raft && is_on).then(|| led().map(|stream| stream.state.consumer_count).sum()),
         messages: states().map(|state| state.messages).sum(),
         bytes: states().map(|state| state.bytes).sum(),
+        meta_cluster: all.cluster.as_ref().map(MetaCluster::new),
         account_details: params.page(&accounts).into_iter().map(account_detail).collect(),
         total: accounts.len(),
     }

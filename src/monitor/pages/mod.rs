@@ -9,6 +9,7 @@ pub(crate) mod healthz;
 pub(crate) mod index;
 pub(crate) mod jsz;
 pub(crate) mod leafz;
+pub(crate) mod raftz;
 pub(crate) mod routez;
 pub(crate) mod statsz;
 pub(crate) mod subsz;

@@ -8,6 +8,7 @@ use crate::monitor::pages::connz_params::ConnzParams;
 use crate::monitor::pages::gatewayz::GatewayzParams;
 use crate::monitor::pages::jsz::JszParams;
 use crate::monitor::pages::leafz::LeafzParams;
+use crate::monitor::pages::raftz::RaftzParams;
 use crate::monitor::pages::subsz::SubszParams;
 use crate::monitor::{Facts, Page, Query};
 
@@ -65,7 +66,7 @@ impl Body {
             let wanted: String = self.get(filter)?;
             passes &= wanted.is_empty() || if is_exact { own == wanted } else { own.contains(&wanted) };
         }
-        // A server with JetStream leads its own streams.
+        // Whether a server with JetStream leads is found out with its page.
         Ok(passes && (facts.options.jetstream.is_some() || !self.get::<bool>("leader_only")?))
     }
 
@@ -160,6 +161,11 @@ pub(super) const JSZ: PageOptions = PageOptions {
 
 pub(super) const ACCOUNT_JSZ: PageOptions =
     PageOptions { page: |query| JszParams::parse(query).map(Page::AccountStreams), ..JSZ };
+
+pub(super) const RAFTZ: PageOptions = PageOptions {
+    members: &[ACCOUNT, ("group", "group", Text)],
+    page: |query| Ok(Page::Raftz(RaftzParams::new(query))),
+};
 
 pub(super) const HEALTHZ: &[Member] = &[
     ("js-enabled", "js-enabled", Flag),

@@ -12,10 +12,10 @@ use super::System;
 use super::documents::{Origin, UserDocument, text};
 use super::options::{Body, HEALTHZ, PageOptions};
 use super::subjects::{Service, Topic, token};
-use crate::monitor::Unmade;
 use crate::monitor::go_json::Layout;
 use crate::monitor::pages::accstatz::{self, accstatz};
 use crate::monitor::pages::healthz::HealthzParams;
+use crate::monitor::{Page, Unmade};
 use crate::shard::snapshot::{ConnKind, ConnSnapshot, Want};
 use crate::shard::system::{Mail, Mailbox, Task};
 use crate::wire::errors::CloseReason;
@@ -65,6 +65,7 @@ impl From<Unmade> for Failure {
     fn from(unmade: Unmade) -> Self {
         match unmade {
             Unmade::NotFound(text) | Unmade::Refused(text) => Self::undone(text),
+            Unmade::NotLeader => Self::undone("not leader"),
             Unmade::Failed => Self::undone("the server is too busy to answer"),
         }
     }
@@ -138,8 +139,6 @@ impl System {
             // Arguments may hold passwords.
             Service::Variables => Ok(data(&json!({"memstats": {"Sys": self.reporter.memory()}, "cmdline": ["leat"]}))),
             Service::Queues => queues(&self.mailbox, &body).map_err(Failure::unreadable),
-            // Nothing is replicated.
-            Service::RaftGroups => Ok(data(&json!({}))),
             Service::User => Ok(self.sender(mail).map_or(Outcome::Silence, |conn| data(&UserDocument::new(&conn)))),
             Service::Reload => self.broker.reload().map(|()| Outcome::Done).map_err(Failure::undone),
             Service::Kick if self.close(vec![cid()?], CloseReason::Kicked) => Ok(Outcome::Done),
@@ -151,7 +150,12 @@ impl System {
     fn page(&self, options: &PageOptions, body: &Body, account: Option<String>) -> Result<Outcome, Failure> {
         let query = body.query(options.members, account).map_err(Failure::unreadable)?;
         let page = (options.page)(&query).map_err(Failure::undone)?;
-        Ok(Outcome::Data(self.reporter.page(&page, Layout::Compact)?))
+        match self.reporter.page(&page, Layout::Compact) {
+            Err(Unmade::NotLeader) => Ok(Outcome::Silence),
+            // A standalone server has no groups, which is no error here.
+            Err(Unmade::NotFound(_)) if matches!(page, Page::Raftz(_)) => Ok(data(&json!({}))),
+            made => Ok(Outcome::Data(made?)),
+        }
     }
 
     fn account_statistics(&self, body: &Body, account: String) -> Result<Outcome, Failure> {

@@ -38,7 +38,6 @@ pub(super) enum Service {
     Profile,
     Variables,
     Queues,
-    RaftGroups,
     User,
     Reload,
     Kick,
@@ -60,7 +59,7 @@ const OF_SERVERS: &[(&str, Service)] = &[
     ("PROFILEZ", Service::Profile),
     ("EXPVARZ", Service::Variables),
     ("IPQUEUESZ", Service::Queues),
-    ("RAFTZ", Service::RaftGroups),
+    ("RAFTZ", Service::Page(&options::RAFTZ)),
 ];
 
 /// What only a server that is named does.
