@@ -1,6 +1,7 @@
 //! What is done to replicated streams beside the work of their clients: faults of a cluster, waiting until it has
 //! recovered, and moving leaders, by which each replica comes to be read.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -67,9 +68,14 @@ pub(super) async fn deal_fault(
     Ok(())
 }
 
-/// Waits until the cluster has a meta leader.
+/// Waits until the meta leader answers as often in a row as there are servers, which are asked in turn.
 pub(super) async fn await_jetstream(target: &Target) -> Outcome<()> {
-    poll(target, "STREAM.NAMES", "the cluster has no meta leader", |names| names["total"].as_u64()).await.map(drop)
+    let answers = Cell::new(0);
+    let all_answer = |info: &Value| {
+        answers.set(if info["error"].is_null() && info["api"].is_object() { answers.get() + 1 } else { 0 });
+        (answers.get() >= target.server_count()).then_some(())
+    };
+    poll(target, "INFO", "the cluster has no meta leader", all_answer).await
 }
 
 /// Waits until a stream has a leader and all its replicas are current. Returns their servers, the leader first.
@@ -102,7 +108,7 @@ pub(super) async fn make_leader(stream: &Stream, server: &str) -> Outcome<()> {
 async fn poll<T>(target: &Target, call: &str, what: &str, read: impl Fn(&Value) -> Option<T>) -> Outcome<T> {
     let begin = Instant::now();
     loop {
-        let answer = ask(target, call, &json!({})).await;
+        let answer = ask(target, call, &Value::Null).await;
         if let Some(found) = read(&answer) {
             return Ok(found);
         }
@@ -118,7 +124,8 @@ async fn poll<T>(target: &Target, call: &str, what: &str, read: impl Fn(&Value) 
 async fn ask(target: &Target, call: &str, body: &Value) -> Value {
     let exchange = async {
         let mut connection = Connection::open(&target.next_client()?.1).await.ok()?;
-        connection.request(&format!("$JS.API.{call}"), body.to_string().as_bytes()).await.ok()?.json().ok()
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        connection.request(&format!("$JS.API.{call}"), body.as_bytes()).await.ok()?.json().ok()
     };
     timeout(REQUEST_TIMEOUT, exchange).await.ok().flatten().unwrap_or_default()
 }

@@ -31,7 +31,7 @@ use self::setup::{Segments, Setup};
 use self::stream::{Storage, Stream};
 use self::target::Target;
 use crate::args::Options;
-use crate::connection::{Connection, TIMEOUT};
+use crate::connection::Connection;
 use crate::failure::{Failure, Outcome};
 use crate::program::Verdict;
 use crate::results::progress::Progress;
@@ -110,14 +110,7 @@ impl Run<'_> {
             cluster::await_jetstream(&self.target).await?;
         }
         for url in self.target.urls() {
-            // A server of a new cluster may hear of the meta leader later than the others.
-            let until = Instant::now() + if self.target.server_count() > 1 { TIMEOUT } else { Duration::ZERO };
-            while let Err(failure) = ensure_jetstream(&url).await {
-                if Instant::now() >= until {
-                    return Err(failure);
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+            ensure_jetstream(&url).await?;
         }
         let progress = Progress::new(self.options.quiet);
         let outcome = tokio::select! {

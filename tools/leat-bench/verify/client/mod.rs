@@ -59,10 +59,10 @@ impl Client {
     }
 
     async fn attempt<T>(&mut self, step: &mut impl AsyncFnMut(&mut Client) -> Outcome<T>) -> Outcome<T> {
-        let (target, is_racing) = (Rc::clone(&self.stream.target), self.stream.is_busy.get());
+        let target = Rc::clone(&self.stream.target);
         let outcome = tokio::select! {
             outcome = async { self.connect().await?; step(self).await } => outcome,
-            () = target.presume_lost(), if is_racing => Err(Failure::new("no answer during a failover")),
+            () = target.presume_lost() => Err(Failure::new("no answer during a failover")),
         };
         if outcome.is_err() {
             self.link = None;
