@@ -337,9 +337,9 @@ impl Groups {
         self.visit_dirty(now, store);
         self.shrink_cache();
         self.common.turn += 1;
+        let stall = self.stalled_at().filter(|_| !self.common.is_stalled);
         let common = &mut self.common;
         let again = common.links.flush(transport) | std::mem::take(&mut self.again);
-        let stall = common.flushes.front().filter(|_| !common.is_stalled).map(|(_, since, _)| *since + STALL_NS);
         let deadlines = [self.timers.first().map(|(due, _)| *due), common.links.deadline(), stall];
         Next {
             again: again || common.has_advanced || !common.events.is_empty(),
@@ -384,7 +384,7 @@ impl Groups {
 
     /// A log is not fit to lead while it is faulted, full or stalled, and when its server is about to leave.
     fn review_fitness(&mut self, now: Tick, store: &Store) {
-        let is_slow = self.common.flushes.front().is_some_and(|(_, since, _)| now - *since >= STALL_NS);
+        let is_slow = self.stalled_at().is_some_and(|due| due <= now);
         self.common.is_stalled = is_slow || store.log().fault().is_some();
         let is_fit = !(self.common.is_stalled || self.is_leaving || store.log().is_full());
         if is_fit == self.common.links.is_fit() {
@@ -393,6 +393,12 @@ impl Groups {
         self.common.links.set_fit(is_fit);
         let leaders = self.slots.iter().filter(|(_, slot)| !is_fit && slot.group.leader() == self.me);
         leaders.map(|(of, _)| *of).collect::<Vec<_>>().into_iter().for_each(|of| self.arm(of, now));
+    }
+
+    /// When the oldest flush has taken too long. After a long turn it may only just have been asked for.
+    fn stalled_at(&self) -> Option<Tick> {
+        let due = self.common.flushes.front()?.1 + STALL_NS;
+        Some(if self.common.is_stalled { due } else { due.max(self.common.links.excused_until()) })
     }
 
     fn touch(&mut self, of: Incarnation) {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::frame::{self, Sender};
 use super::message::{Body, Data, Message};
-use super::timing::{EXCUSE_NS, PULSE_NS, SILENCE_NS, next_multiple};
+use super::timing::{EXCUSE_NS_MAX, PULSE_NS, SILENCE_NS, next_multiple};
 use super::{GroupId, Transport};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -231,7 +231,9 @@ impl Links {
     pub(super) fn watch(&mut self, now: Tick, has_groups: bool) {
         match self.pulse_at {
             Some(due) if now < due => return,
-            Some(due) if now - due > PULSE_NS => self.excused_until = now + EXCUSE_NS,
+            Some(due) if now - due > PULSE_NS => {
+                self.excused_until = self.excused_until.max(now + (now - due).saturating_mul(2).min(EXCUSE_NS_MAX));
+            }
             _ => {}
         }
         let is_watched = |link: &Link| link.endpoints.iter().any(|endpoint| link.is_up || !endpoint.is_lost);

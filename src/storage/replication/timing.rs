@@ -8,8 +8,9 @@ const MS: i64 = 1_000_000;
 pub(super) const PULSE_NS: i64 = 250 * MS;
 /// A log that is not heard for so long is lost.
 pub(super) const SILENCE_NS: i64 = 1000 * MS;
-/// A log that was itself held up gives the others so long to be heard.
-pub(super) const EXCUSE_NS: i64 = 500 * MS;
+/// A log that was itself held up gives the others twice that time to be heard, and at most this. What has slowed it may
+/// slow them too, and elections would only add to the load.
+pub(super) const EXCUSE_NS_MAX: i64 = 5000 * MS;
 /// Between two heartbeats of a group that is awake.
 pub(super) const HEARTBEAT_NS: i64 = 100 * MS;
 /// A replica that says nothing for so long, although its log is heard, is taken to be gone.

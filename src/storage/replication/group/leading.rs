@@ -211,7 +211,8 @@ impl Group {
         }
         let Some(leading) = &mut self.leading else { return };
         let entries = self.node.entries();
-        if !leading.serves && entries.applied() == entries.last().index {
+        // One that is handing over may resign within this visit.
+        if !leading.serves && leading.handover.is_none() && entries.applied() == entries.last().index {
             leading.serves = true;
             cx.store.lead(cx.clock, self.of);
             cx.common.events.push_back(Event::Leads(self.of));
