@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::sourcing::Occasion;
 use super::{Context, Home, StreamEntry};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -10,7 +9,7 @@ use crate::jetstream::catalog::{CATALOG, ChannelNews};
 use crate::jetstream::channels::config_of;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::Source;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::Incarnation;
 use crate::storage::shared::ChannelChange;
 use crate::storage::store::{ConsumerKey, Store};
 
@@ -47,9 +46,7 @@ impl Home {
         let mut entry = StreamEntry::new(None, Arc::from(DEFAULT_ACCOUNT), config, created, domain);
         entry.is_channel = true;
         self.streams.insert(of, entry);
-        if let Some(number) = context.server.accounts.with_streams(DEFAULT_ACCOUNT) {
-            self.serve(context, of, number, Occasion::Found(Pending::NONE));
-        }
+        self.review(context, of);
     }
 
     /// A channel has been deleted, and its stream with it.
