@@ -261,9 +261,11 @@ impl Session<'_, '_> {
         let candidate = |(id, record): (&ServerId, _)| {
             let (id, peer) = (*id, self.peers.member(*id));
             let record: &ServerRecord = record;
-            let is_full = self.peers.hello(id).is_some_and(|hello| hello.is_full);
+            let hello = peer.and_then(|peer| peer.hello.as_ref());
+            let is_online = hello.is_some_and(|hello| !hello.is_leaving);
+            let is_full = hello.is_some_and(|hello| hello.is_full);
             let held = peer.map(|peer| peer.held).unwrap_or_default();
-            Candidate { id, record, load: self.draft.directory.load(id), held, is_online: peer.is_some(), is_full }
+            Candidate { id, record, load: self.draft.directory.load(id), held, is_online, is_full }
         };
         self.draft.directory.servers.iter().map(candidate).collect()
     }

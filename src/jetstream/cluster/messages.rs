@@ -55,6 +55,8 @@ pub(super) struct Hello {
     pub(super) is_meta_leader: bool,
     /// Its disk or its memory has no room for another stream.
     pub(super) is_full: bool,
+    /// It is in lame duck mode.
+    pub(super) is_leaving: bool,
 }
 
 /// What the meta leader wants of a stream's leader. All but the last name the reply subject of a client.

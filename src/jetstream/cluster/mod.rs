@@ -429,7 +429,8 @@ impl Cluster {
             return None;
         }
         self.follow_directory(desk);
-        let is_outdated = self.hello.as_ref().is_some_and(|hello| hello.is_full != is_full(desk));
+        let condition = (is_full(desk), desk.log.groups.is_leaving());
+        let is_outdated = self.hello.as_ref().is_some_and(|hello| (hello.is_full, hello.is_leaving) != condition);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
         if self.is_stirred || is_outdated || has_settled {
             self.review(desk);
@@ -586,7 +587,8 @@ impl Cluster {
         let (name, tags) = (desk.server.name.clone(), self.tags.clone());
         let record = ServerRecord { name, tags, limits, max_ha_assets: options.max_ha_assets };
         let is_meta_leader = self.leader.is_some();
-        let hello = Hello { boot: self.boot, standing, record, is_meta_leader, is_full: is_full(desk) };
+        let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
+        let hello = Hello { boot: self.boot, standing, record, is_meta_leader, is_full, is_leaving };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
         let hello = Message::Hello(hello);
         if is_new {

@@ -250,6 +250,11 @@ impl Groups {
         self.is_leaving = true;
     }
 
+    /// Whether [`Groups::hand_over_all`] has been called.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
     /// Whether [`Groups::hand_over_all`] has left something to do.
     pub(crate) fn is_handing_over(&self) -> bool {
         self.is_leaving && self.slots.values().any(|slot| slot.group.can_hand_over(self.now, &self.common.links))
