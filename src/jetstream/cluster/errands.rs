@@ -180,12 +180,25 @@ impl Errands {
 
     /// A server has flushed the deletion of a stream.
     pub(super) fn withdrawn(&mut self, desk: &mut Desk<'_>, from: ServerId, number: u64) {
-        for ticket in self.tickets(number) {
-            let Some(Running { errand, awaited, .. }) = self.running.get_mut(&ticket) else { continue };
-            awaited.retain(|server| *server != from);
-            if awaited.is_empty() && matches!(errand.purpose, Purpose::Delete(_)) {
-                self.give_up(desk, ticket, &errors::UNAVAILABLE);
+        self.tickets(number).into_iter().for_each(|ticket| self.cease_to_await(desk, ticket, from));
+    }
+
+    /// The link to a server has gone down.
+    pub(super) fn server_lost(&mut self, desk: &mut Desk<'_>, peers: &Peers, server: ServerId) {
+        for ticket in self.running.keys().copied().collect::<Vec<_>>() {
+            let assignment = self.running.get(&ticket).and_then(|running| running.errand.record.assignment());
+            match assignment.and_then(|assignment| unreachable(peers, &assignment.servers)) {
+                Some(error) => self.give_up(desk, ticket, &error),
+                None => self.cease_to_await(desk, ticket, server),
             }
+        }
+    }
+
+    fn cease_to_await(&mut self, desk: &mut Desk<'_>, ticket: u64, server: ServerId) {
+        let Some(Running { errand, awaited, .. }) = self.running.get_mut(&ticket) else { return };
+        awaited.retain(|awaited| *awaited != server);
+        if awaited.is_empty() && matches!(errand.purpose, Purpose::Delete(_)) {
+            self.give_up(desk, ticket, &errors::UNAVAILABLE);
         }
     }
 

@@ -270,6 +270,7 @@ impl Cluster {
             self.peers.send(id, &Message::Linked, desk.out);
         } else if let Some(peer) = self.peers.remove(id) {
             usage::forget(&desk.server.accounts, &peer);
+            self.errands.server_lost(desk, &self.peers, id);
             self.leaders_changed(peer.leads);
         }
     }
