@@ -118,6 +118,11 @@ impl Founding {
         self.settles = Some(now.tick() + SETTLE_NS);
     }
 
+    /// The other servers with JetStream to which there is a route.
+    pub(super) fn others(&self) -> &[ServerId] {
+        &self.others
+    }
+
     /// When [`Founding::review`] is due although nothing happens.
     pub(super) fn deadline(&self) -> Option<Tick> {
         self.settles

@@ -372,8 +372,10 @@ impl Cluster {
             self.briefed.retain(|leader| *leader != from);
         }
         let (was_foreign, was_online) = (self.peers.is_foreign(from), self.peers.is_online(from));
-        let name = hello.record.name.clone();
-        self.peers.entry(from).hello = Some(hello);
+        let (name, is_meta_leader) = (hello.record.name.clone(), hello.is_meta_leader);
+        if self.peers.entry(from).hello.replace(hello).is_none() && is_meta_leader {
+            self.delayed.leave_to(from);
+        }
         if self.peers.is_foreign(from) && !was_foreign {
             tracing::error!(
                 "JetStream of server {name:?} belongs to another cluster, and clusters never merge: both answer \

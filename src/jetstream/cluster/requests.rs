@@ -8,12 +8,13 @@
 //! | any other, while the meta group has a leader | the meta leader |
 //! | any other | the server with the lowest id among those that reach each other, with error 10008 |
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
 use super::errands::unreachable;
 use super::founding::Standing;
 use super::{Cluster, Desk, Mode};
 use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, Executive as _, barred};
@@ -24,52 +25,73 @@ use crate::shard::service::Source;
 /// How long a refusal for want of a leader waits. The news of a leader may still be on its way, and then that one's
 /// answer is to come first.
 const DELAY_NS: i64 = 250_000_000;
+/// The same while a server has a route and no link yet: it gets requests, and may be the meta leader.
+const UNSURE_DELAY_NS: i64 = 1_000_000_000;
 /// Bytes of requests whose refusals wait. Further ones are refused at once.
 const DELAYED_BYTES_MAX: usize = 16 << 20;
 
-/// Refusals that wait, oldest first.
+/// Refusals that wait.
 #[derive(Debug, Default)]
 pub(super) struct Delayed {
-    refusals: VecDeque<Refusal>,
+    /// By when they are due, and their order.
+    refusals: BTreeMap<(Tick, u64), Refusal>,
+    count: u64,
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Refusal {
-    due: Tick,
     asker: Asker,
     error: ApiError,
     /// The request as a relay.
     request: Vec<u8>,
     source: Source,
+    /// The servers that had a route and no link when it came.
+    unheard: Vec<ServerId>,
+}
+
+impl Refusal {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.request.len()
+    }
+
+    fn send(&self, desk: &mut Desk<'_>) {
+        desk.count(&self.asker);
+        desk.refuse(&self.asker, &self.error);
+    }
 }
 
 impl Delayed {
-    fn push(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>, asker: Asker, error: ApiError) {
+    fn push(&mut self, desk: &mut Desk<'_>, refusal: Refusal) {
         if self.bytes > DELAYED_BYTES_MAX {
-            desk.count(&asker);
-            return desk.refuse(&asker, &error);
+            return refusal.send(desk);
         }
-        let mut request = Vec::new();
-        RelayMessage::Request(passed).encode(&mut request);
-        self.bytes += size_of::<Refusal>() + request.len();
-        self.refusals.push_back(Refusal { due: desk.now.tick() + DELAY_NS, asker, error, request, source });
+        let due = desk.now.tick() + if refusal.unheard.is_empty() { DELAY_NS } else { UNSURE_DELAY_NS };
+        self.count += 1;
+        self.bytes += refusal.bytes();
+        self.refusals.insert((due, self.count), refusal);
+    }
+
+    /// The first word of a server is that it leads the meta group: it has answered what came before its link.
+    pub(super) fn leave_to(&mut self, leader: ServerId) {
+        let answered = self.refusals.extract_if(.., |_, refusal| refusal.unheard.contains(&leader));
+        self.bytes -= answered.map(|(_, refusal)| refusal.bytes()).sum::<usize>();
     }
 
     /// Sends those that are due, and returns when the next one is. A server that has found itself alone meanwhile
     /// carries the requests out instead.
     pub(super) fn release(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
         let is_alone = desk.server.membership.mode == Mode::Standalone;
-        while let Some(refusal) = self.refusals.pop_front_if(|refusal| is_alone || refusal.due <= desk.now.tick()) {
-            self.bytes -= size_of::<Refusal>() + refusal.request.len();
+        while let Some(first) = self.refusals.first_entry().filter(|it| is_alone || it.key().0 <= desk.now.tick()) {
+            let refusal = first.remove();
+            self.bytes -= refusal.bytes();
             if is_alone {
                 desk.out.relay(Some(CATALOG), refusal.source, |bytes| bytes.extend_from_slice(&refusal.request));
             } else {
-                desk.count(&refusal.asker);
-                desk.refuse(&refusal.asker, &refusal.error);
+                refusal.send(desk);
             }
         }
-        self.refusals.front().map(|refusal| refusal.due)
+        self.refusals.keys().next().map(|(due, _)| *due)
     }
 }
 
@@ -94,7 +116,11 @@ impl Cluster {
         let error = stream.and_then(|stream| unreachable(&self.peers, &stream.servers));
         let is_known = stream.is_some();
         let Some(leader) = self.leader.as_mut().filter(|_| !is_known) else {
-            return self.delayed.push(desk, source, passed, asker, error.unwrap_or(errors::UNAVAILABLE));
+            let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
+            RelayMessage::Request(passed).encode(&mut request);
+            let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
+            let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
+            return self.delayed.push(desk, Refusal { asker, error, request, source, unheard });
         };
         desk.count(&asker);
         if !leader.draft.has_room() || !self.errands.has_room() {
