@@ -93,6 +93,82 @@ fn a_server_brings_the_streams_of_its_store_along() {
 }
 
 #[test]
+fn a_stream_that_clashes_is_kept_and_not_served() {
+    if skip_on_peer("it deletes streams that its cluster does not know") {
+        return;
+    }
+    let mut cluster = Cluster::stopped(&[1, 1, 2]);
+    cluster.settings(2).cluster = None;
+    for server in 0..3 {
+        cluster.settings(server).routes.truncate(2);
+        cluster.restart(server);
+    }
+    for (server, other) in [(0, "FIRST"), (2, "SECOND")] {
+        let mut caller = cluster.caller(server);
+        create(&mut caller, "S", &json!({"num_replicas": 1}));
+        create(&mut caller, other, &json!({"num_replicas": 1, "subjects": ["shared"]}));
+        fill(&mut caller, "S", 1..=server as u64 + 1);
+    }
+    cluster.settings(2).cluster = Some(String::new());
+    cluster.restart(2);
+    cluster[2].await_stderr("'A > S' is kept and not served: the cluster has another stream of that name");
+    cluster[2].await_stderr("'A > SECOND' is kept and not served: subjects overlap");
+    let mut caller = cluster.caller(2);
+    assert_eq!(caller.insist("shared", &[], "")["stream"], "FIRST");
+    assert_eq!(contents(&mut caller, "S"), texts(1..=1));
+
+    // It is offered again at the next start.
+    caller.expect("STREAM.DELETE.S", &Value::Null);
+    cluster.restart(2);
+    assert_eq!(cluster.await_leader("S"), 2);
+    assert_eq!(contents(&mut cluster.caller(0), "S"), texts(1..=3));
+}
+
+#[test]
+fn servers_that_know_only_a_seed_wait_for_it() {
+    if skip_on_peer("it does not start without routes") {
+        return;
+    }
+    let mut cluster = Cluster::stopped(&[1, 2, 1]);
+    cluster.settings(0).routes.clear();
+    for server in [1, 2] {
+        cluster.settings(server).routes.truncate(1);
+        cluster.restart(server);
+        assert_serves_nothing(&cluster, server);
+    }
+    cluster.restart(0);
+    cluster.await_healthy();
+    create(&mut cluster.caller(1), "S", &json!({}));
+    fill(&mut cluster.caller(2), "S", 1..=2);
+    assert_each_replica_has(&cluster, "S", &texts(1..=2));
+}
+
+#[test]
+fn two_clusters_never_merge() {
+    if skip_on_peer("one meta leader takes over both") {
+        return;
+    }
+    let mut cluster = Cluster::stopped(&[1, 1, 1, 1]);
+    let routes = cluster.settings(0).routes.clone();
+    for server in 0..4 {
+        cluster.settings(server).routes = routes[server / 2 * 2..][..2].to_vec();
+        cluster.restart(server);
+    }
+    for (server, name) in [(0, "S"), (2, "T")] {
+        create(&mut cluster.caller(server), name, &json!({"num_replicas": 2}));
+        fill(&mut cluster.caller(server), name, 1..=1);
+    }
+    cluster.settings(3).routes = routes;
+    cluster.restart(3);
+    cluster[0].await_stderr("\"n3\" belongs to another cluster");
+    ["S", "T"].iter().for_each(|name| fill(&mut cluster.caller(0), name, 2..=2));
+    for server in 0..4 {
+        let held = cluster[server].get_json("/jsz");
+        assert_eq!((&held["streams"], &held["meta_cluster"]["cluster_size"]), (&json!(1), &json!(2)), "n{server}");
+    }
+}
+
+#[test]
 fn a_further_server_joins_and_gets_new_streams() {
     let mut cluster = Cluster::stopped(&[1, 1, 1, 2]);
     for server in 0..3 {

@@ -1,0 +1,106 @@
+//! Which streams a cluster has: one server answers each request, whichever is asked.
+
+use serde_json::{Value, json};
+
+use super::{MOMENT, config, create, fill, info};
+use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::js_api::error_of;
+use crate::support::{skip_on_peer, wait_until};
+
+#[test]
+fn each_request_gets_one_answer_and_counts_once() {
+    let cluster = Cluster::start(&[1, 2, 1]);
+    let mut callers = [0, 1, 2].map(|server| cluster.caller(server));
+    let (stream, changed) = (config("S", &json!({})).to_string(), config("S", &json!({"max_msgs": 5})).to_string());
+    let requests = [
+        ("STREAM.INFO.S", "", 10059),
+        ("STREAM.CREATE.S", &stream, 0),
+        ("STREAM.CREATE.S", &stream, 0),
+        ("STREAM.CREATE.S", &changed, 10058),
+        ("STREAM.UPDATE.S", &changed, 0),
+        ("STREAM.INFO.S", "", 0),
+        ("CONSUMER.INFO.S.c", "", 10014),
+        ("STREAM.NAMES", "", 0),
+        ("STREAM.LIST", "", 0),
+        ("STREAM.DELETE.S", "", 0),
+        ("STREAM.INFO.S", "", 10059),
+    ];
+    let mut expected = Vec::new();
+    for caller in &mut callers {
+        for (call, body, error) in requests {
+            let reply = caller.send(&format!("$JS.API.{call}"), &[], body);
+            let answer = caller.client.next_msg_within(ELECTION).expect("an answer");
+            let number = error_of(&answer.text().parse().expect("JSON"));
+            assert_eq!((&answer.subject, number), (&reply, error), "{call}: {}", answer.text());
+            expected.push(error);
+        }
+    }
+    assert!(callers[2].client.next_msg_within(MOMENT).is_none());
+    let (mut total, errors) = (expected.len(), expected.iter().filter(|error| **error != 0).count());
+    wait_until("the servers have told each other", ELECTION, || {
+        let api = callers[0].expect("INFO", &Value::Null)["api"].take();
+        total += 1;
+        api["total"] == total - 1 && api["errors"] == errors
+    });
+}
+
+#[test]
+fn streams_keep_their_servers() {
+    if skip_on_peer("it scales and moves streams") {
+        return;
+    }
+    let cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    for (more, what) in
+        [(json!({"num_replicas": 1}), "replicas"), (json!({"placement": {"cluster": "C"}}), "placement")]
+    {
+        let refusal = caller.request("STREAM.UPDATE.S", &config("S", &more))["error"].take();
+        assert!(refusal["description"].as_str().is_some_and(|text| text.contains(what)), "{refusal}");
+    }
+    assert_eq!(error_of(&caller.request("STREAM.PEER.REMOVE.S", &json!({"peer": "n1"}))), 10041);
+    assert_eq!(error_of(&cluster.system_caller(1).request("SERVER.REMOVE", &json!({"peer": "n1"}))), 10041);
+    assert_eq!(info(&mut caller, "S")["config"]["num_replicas"], 3);
+}
+
+#[test]
+fn a_purge_of_an_account_reaches_a_server_that_was_away() {
+    let mut cluster = Cluster::start(&[1, 1, 2]);
+    for name in ["S", "T"] {
+        create(&mut cluster.caller(0), name, &json!({}));
+        fill(&mut cluster.caller(0), name, 1..=2);
+        cluster.await_current(name);
+    }
+    cluster.kill(2);
+    cluster.await_meta_leader();
+    assert_eq!(cluster.system_caller(0).expect("ACCOUNT.PURGE.A", &Value::Null)["initiated"], true);
+    let mut caller = cluster.caller(1);
+    assert_eq!(caller.expect("STREAM.NAMES", &Value::Null)["total"], 0);
+    create(&mut caller, "S", &json!({}));
+    fill(&mut caller, "S", 1..=1);
+
+    cluster.restart(2);
+    wait_until("it has the new stream only", ELECTION, || {
+        let held = cluster[2].get_json("/jsz");
+        held["streams"] == 1 && held["messages"] == 1
+    });
+}
+
+#[test]
+fn a_mirror_answers_direct_gets_for_a_deleted_origin() {
+    let cluster = Cluster::start(&[2, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"allow_direct": true}));
+    fill(&mut caller, "S", 1..=1);
+    create(&mut caller, "M", &json!({"subjects": [], "mirror": {"name": "S"}}));
+    wait_until("the mirror has the message", ELECTION, || info(&mut caller, "M")["state"]["messages"] == 1);
+    for (deleted, expected) in [("S", "Nats-Stream: M"), ("M", "NATS/1.0 503")] {
+        caller.expect(&format!("STREAM.DELETE.{deleted}"), &Value::Null);
+        wait_until(expected, ELECTION, || {
+            let reply = caller.reply_to("$JS.API.DIRECT.GET.S", &[], r#"{"seq":1}"#, MOMENT);
+            reply
+                .and_then(|reply| reply.headers)
+                .is_some_and(|headers| String::from_utf8_lossy(&headers).contains(expected))
+        });
+    }
+}
