@@ -12,10 +12,11 @@ use super::messages::{Message, Question};
 use super::peers::Peers;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
-use crate::jetstream::api::answers::{self, Done};
+use crate::jetstream::api::answers::{self, Done, StreamInfo, StreamState};
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::time::WireTime;
 use crate::jetstream::audit;
-use crate::jetstream::home::{Asker, post};
+use crate::jetstream::home::{Asker, post, shown_config};
 
 /// How long a stream may be without a leader before its creation or update is answered with an error.
 const CHANGE_NS: i64 = 10_000_000_000;
@@ -208,15 +209,41 @@ impl Errands {
         let Some(Errand { number, record, purpose }) = self.end(ticket) else { return };
         match purpose {
             Purpose::Delete(asker) => {
-                self.tickets(number).into_iter().for_each(|other| self.give_up(desk, other, &errors::STREAM_NOT_FOUND));
+                self.tickets(number).into_iter().for_each(|other| self.overtaken(desk, other));
                 let answer = answers::success(&asker.answer_type, &Done { success: true });
                 post(desk.out, asker.account, &asker.reply, 0, &answer);
             }
-            Purpose::Describe { gather, index } => {
-                let info = if *error == errors::STREAM_NOT_FOUND { Ok(String::new()) } else { Err(record.name().1) };
-                self.parts.push(Part { gather, index, info });
-            }
+            Purpose::Describe { gather, index } => self.parts.push(Part { gather, index, info: Err(record.name().1) }),
             Purpose::Create(asker) | Purpose::Update(asker) | Purpose::Restore(asker) => desk.refuse(&asker, error),
+        }
+    }
+
+    /// Ends an errand whose stream was deleted before its leader answered. A creation or an update has been committed
+    /// before that, and so has succeeded.
+    fn overtaken(&mut self, desk: &mut Desk<'_>, ticket: u64) {
+        let Some(Errand { record, purpose, .. }) = self.end(ticket) else { return };
+        let did_create = matches!(purpose, Purpose::Create(_));
+        match (purpose, record.assignment()) {
+            (Purpose::Describe { gather, index }, _) => {
+                self.parts.push(Part { gather, index, info: Ok(String::new()) })
+            }
+            (Purpose::Create(asker) | Purpose::Update(asker), Some(assignment)) => {
+                let info = StreamInfo {
+                    page: None,
+                    config: &shown_config(&assignment.config),
+                    created: WireTime(Some(assignment.created)),
+                    state: StreamState::default(),
+                    domain: None,
+                    cluster: None,
+                    mirror: None,
+                    sources: Vec::new(),
+                    alternates: Vec::new(),
+                    ts: WireTime(Some(desk.now.time())),
+                    did_create,
+                };
+                post(desk.out, asker.account, &asker.reply, 0, &answers::success(&asker.answer_type, &info));
+            }
+            (other, _) => other.into_asker().iter().for_each(|asker| desk.refuse(asker, &errors::STREAM_NOT_FOUND)),
         }
     }
 

@@ -83,6 +83,7 @@ use self::publish::throttle::Throttle;
 use self::quota::Charge;
 use self::restore::Restores;
 use self::sourcing::Sourcers;
+pub(super) use self::streams::shown as shown_config;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;

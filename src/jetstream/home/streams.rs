@@ -111,7 +111,7 @@ impl StreamEntry {
 }
 
 /// The configuration as answers show it: with the versions of this server.
-fn shown(config: &StreamConfig) -> StreamConfig {
+pub(in crate::jetstream) fn shown(config: &StreamConfig) -> StreamConfig {
     let mut config = config.clone();
     config.metadata.insert("_nats.ver".to_owned(), version::COMPATIBLE_WITH.to_owned());
     config.metadata.insert("_nats.level".to_owned(), super::super::API_LEVEL.to_string());
