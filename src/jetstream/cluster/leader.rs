@@ -3,7 +3,7 @@
 //! The catalog and the leader's directory are ahead of what is committed. So whatever follows from them waits for the
 //! commit of all that was recorded before, or for a read barrier, which shows that this server still leads.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::directory::{Directory, Key, ServerRecord, StreamRecord};
@@ -47,6 +47,8 @@ pub(super) struct Draft {
     waiting_bytes: usize,
     /// The servers that have confirmed a tombstone, by its number.
     confirmed: HashMap<u64, Vec<ServerId>>,
+    /// Streams that this leader has created, and that have had no leader yet. No client has been told of their creation.
+    pub(super) unborn: HashSet<u64>,
     /// What may begin now.
     pub(super) errands: Vec<Errand>,
 }
@@ -70,10 +72,10 @@ impl Leader {
         let catalog = Catalog::new(assignments.map(|it| (it.account.clone(), it.config.clone())));
         let mut directory = committed.clone();
         directory.last_number = directory.last_number.max(GroupId::meta(cluster).number);
-        let (waiting, confirmed, errands) = Default::default();
+        let (waiting, confirmed, unborn, errands) = Default::default();
         Self {
             catalog,
-            draft: Draft { of, directory, last: Pending::NONE, waiting, waiting_bytes: 0, confirmed, errands },
+            draft: Draft { of, directory, last: Pending::NONE, waiting, waiting_bytes: 0, confirmed, unborn, errands },
         }
     }
 
@@ -220,6 +222,7 @@ impl Session<'_, '_> {
     fn delete(&mut self, number: u64) {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
+        self.draft.unborn.remove(&number);
         self.record(number, Some(StreamRecord::Tombstone { account, name, servers }));
     }
 
@@ -287,6 +290,7 @@ impl Session<'_, '_> {
         let servers = placement::place(&config, candidates, options.unique_tag.as_deref())?;
         let (account, created) = (self.account_name(&asker), self.desk.now.time());
         let number = self.assign(Assignment { account, config, created, number: 0, revision: 0, servers, origin });
+        self.draft.unborn.insert(number);
         let purpose = if origin == Origin::Restored { Purpose::Restore(asker) } else { Purpose::Create(asker) };
         self.wait(Waiting::Errand(self.errand(number, purpose)));
         Ok(())

@@ -328,6 +328,9 @@ impl Cluster {
                     lost.extend(leads.drain());
                 }
                 leads.extend(&gained);
+                if let Some(leader) = &mut self.leader {
+                    gained.iter().for_each(|number| _ = leader.draft.unborn.remove(number));
+                }
                 if self.peers.is_online(from) {
                     gained.iter().for_each(|number| self.errands.led(desk, &self.peers, from, *number));
                 }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use super::errands::unreachable;
 use super::founding::Standing;
+use super::leader::Leader;
 use super::{Cluster, Desk, Mode};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -114,8 +115,10 @@ impl Cluster {
             return desk.refuse(&asker, &error);
         }
         let error = stream.and_then(|stream| unreachable(&self.peers, &stream.servers));
-        let is_known = stream.is_some();
-        let Some(leader) = self.leader.as_mut().filter(|_| !is_known) else {
+        // Who looks for a stream while another client creates it is to go on and create it too, and not to give up.
+        let number = stream.map(|stream| stream.number);
+        let is_absent = |leader: &&mut Leader| number.is_none_or(|number| leader.draft.unborn.contains(&number));
+        let Some(leader) = self.leader.as_mut().filter(is_absent) else {
             let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
             RelayMessage::Request(passed).encode(&mut request);
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
