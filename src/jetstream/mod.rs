@@ -21,6 +21,8 @@
 //! - Requests are read as the reference reads them ([`api`]): JSON, the order of checks, numbers and texts of errors.
 //! - A [`home`] changes its store by operations only, and keeps what follows from the store apart from the work under
 //!   way: waiting answers, mirrors and sources, backups and restores. What an answer says is flushed before.
+//! - In a [`cluster`] the catalog of the meta leader decides, and a stream is served by the replica that leads it.
+//!   [`listening`] says which servers take which requests.
 //!
 //! # One stored publish, from byte to acknowledgement
 //!

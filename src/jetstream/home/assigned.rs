@@ -205,7 +205,7 @@ impl Home {
             self.leader.answers.close_replica(account, &entry.config.name);
         }
         self.refuse_backlog(context, of);
-        self.drop_work(context, of);
+        self.end_throttle(context, of);
         context.groups.remove(of);
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         if self.streams.contains_key(&of) {

@@ -95,9 +95,7 @@ impl Home {
         self.leader.marked.retain(|(other, _)| *other != of);
         self.leader.pacing.cut_off(of);
         self.leader.backups.end_all(context, of, LEADERSHIP_CHANGE);
-        if let Some(mut throttle) = self.leader.throttles.remove(&of) {
-            throttle.pressure.resume(context.out);
-        }
+        self.end_throttle(context, of);
     }
 
     /// A request that another replica lead a stream. Its consumers are led with it.

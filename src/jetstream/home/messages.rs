@@ -203,7 +203,8 @@ impl Home {
             return self.too_many_gets(context, &get);
         }
         let store = &mut context.store;
-        if !store.is_current(get.of, &mut get.barrier) {
+        // The group of a deleted replica commits nothing more.
+        if !store.is_current(get.of, &mut get.barrier) && self.streams.contains_key(&get.of) {
             return self.leader.tasks.push(Task::Get(get));
         }
         let found = match &mut get.which {

@@ -529,7 +529,7 @@ impl Home {
             Task::ConsumerList(asker, of, offset) => self.consumer_list(context, asker, of, offset),
             Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
             Task::LetDeliver(key, pending) if context.is_committed(key.stream, pending) => self.let_deliver(key),
-            Task::LetDeliver(..) => self.leader.tasks.push(task),
+            Task::LetDeliver(key, _) => self.leader.tasks.extend(self.consumers.contains_key(&key).then_some(task)),
             Task::Pull(asked) => self.pull(context, *asked),
             Task::Reset(reset) => self.go_on_resetting(context, reset),
             Task::Snapshot(asker, of, wish) => self.begin_backup(context, asker, of, wish),

@@ -16,7 +16,7 @@ const STALL_NS: i64 = 500_000_000;
 /// The publishers that wait for one stream.
 #[derive(Debug)]
 pub(in crate::jetstream::home) struct Throttle {
-    pub(in crate::jetstream::home) pressure: Backpressure,
+    pressure: Backpressure,
     /// How far the group had committed when it was last looked at.
     proof: Option<Durable>,
     /// It has stalled if it has got no further by then.
@@ -36,6 +36,13 @@ impl Home {
         let bytes = publish.subject.len() + publish.headers.len() + publish.payload.len();
         now < throttle.deadline
             && throttle.pressure.admits(&context.store, &context.server.budget, publish.source, bytes, context.out)
+    }
+
+    /// Resumes the publishers of a replica that is served no longer.
+    pub(in crate::jetstream::home) fn end_throttle(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        if let Some(mut throttle) = self.leader.throttles.remove(&of) {
+            throttle.pressure.resume(context.out);
+        }
     }
 
     /// Resumes the publishers of the replicas that have room again, or have stalled.
