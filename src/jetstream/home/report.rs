@@ -130,7 +130,7 @@ impl Home {
             account: known.account.into(),
             config: Arc::new(known.config),
             created: WireTime(Some(known.created)),
-            state: stream.state().map_or_else(|| rough_state(stream, listed), |state| shown_state(state, listed)),
+            state: shown_state(stream.rough_state(), listed),
             number: known.number,
             status: context.groups.status(context.now, &context.store, of),
             is_exact: true,

@@ -227,7 +227,8 @@ struct StreamDetail<'a> {
     consumer_raft_groups: Vec<ConsumerGroup<'a>>,
 }
 
-/// A consumer is replicated by the group of its stream.
+/// A consumer is replicated by the group of its stream. It gets a name of its own all the same, since
+/// `nats server consumer-check` takes those with one name for replicas of one consumer.
 #[derive(Debug, Serialize)]
 struct ConsumerGroup<'a> {
     name: &'a str,
@@ -309,9 +310,14 @@ impl Stats {
     /// Those of the whole server.
     fn of_server(accounts: &[&Account], all: &Everything) -> Self {
         let sum = |number: fn(&Account) -> u64| accounts.iter().map(|account| number(account)).sum();
+        // Replicas that follow are charged to no account here.
+        let stored = |is_memory| match all.accounts.first().filter(|_| all.cluster.is_some()) {
+            Some(any) => count(any.usage.stored_by_all(is_memory)),
+            None => accounts.iter().map(|account| count(account.usage.stored(is_memory))).sum(),
+        };
         Self {
-            memory: sum(|account| count(account.usage.stored(true))),
-            storage: sum(|account| count(account.usage.stored(false))),
+            memory: stored(true),
+            storage: stored(false),
             reserved_memory: count(all.reserved.0),
             reserved_storage: count(all.reserved.1),
             accounts: accounts.len(),
@@ -324,12 +330,13 @@ impl Stats {
         }
     }
 
-    /// Those of an account, whose limits count as reserved. No limit is the largest number, as the reference has it.
+    /// Those of an account, with its bytes on all servers. Its limits count as reserved; no limit is the largest number,
+    /// as the reference has it.
     fn of_account(account: &Account) -> Self {
         let StorageLimits { max_memory, max_storage, .. } = account.general_limits().unwrap_or_default();
         Self {
-            memory: count(account.usage.stored(true)),
-            storage: count(account.usage.stored(false)),
+            memory: count(account.usage.stored_in_cluster(None, true)),
+            storage: count(account.usage.stored_in_cluster(None, false)),
             reserved_memory: max_memory.cast_unsigned(),
             reserved_storage: max_storage.cast_unsigned(),
             api: Api { level: 0, total: account.usage.requests(), errors: account.usage.refusals() },
@@ -490,7 +497,10 @@ impl Everything {
             };
             let group = stream.group_name().filter(|_| params.raft);
             let listed = consumers.clone().filter(|consumer| consumer.config.is_listed());
-            let groups = listed.filter_map(|it| Some(ConsumerGroup { name: &it.name, raft_group: group.clone()? }));
+            let groups = listed.filter_map(|consumer| {
+                let raft_group = format!("C{}-{}", group.as_ref()?.strip_prefix('S')?, consumer.name);
+                Some(ConsumerGroup { name: &consumer.name, raft_group })
+            });
             StreamDetail {
                 name: &stream.config.name,
                 created: stream.created,

@@ -116,3 +116,85 @@ fn each_server_reports_its_replicas() {
     let [report] = &leading[..] else { panic!("not one meta leader: {leading:?}") };
     assert_eq!(servers_of(&json!({"cluster": report["data"]["meta_cluster"]})), [0, 1, 2], "{report}");
 }
+
+/// The parameters by which `nats server check meta`, `stream-check` and `consumer-check` choose and match reports.
+#[test]
+fn reports_are_filtered_by_leaders_and_name_each_group() {
+    let (cluster, leader) = start();
+    let (meta_leader, mut caller) = (cluster.await_meta_leader(), cluster.caller(0));
+    create_consumer(&mut caller, "S", "d");
+    for server in 0..3 {
+        let jsz = cluster[server].get("/jsz?leader-only=1");
+        let is_refused = (jsz.status, &*jsz.body) == (400, "filtered response: not leader");
+        let has_replicas = cluster[server].get_json("/varz")["jetstream"]["meta"]["replicas"].is_array();
+        assert_eq!([!is_refused, has_replicas], [server == meta_leader; 2], "n{server}: {}", jsz.body);
+
+        let jsz = cluster[server].get_json("/jsz?acc=A&streams=1&raft=1&stream-leader-only=1");
+        let shown = [jsz["streams_leader"] == 1, jsz["account_details"][0]["stream_detail"].is_array()];
+        assert_eq!(shown, [server == leader; 2], "{jsz}");
+        wait_until("the server counts its replica, and the account all three", ELECTION, || {
+            let jsz = cluster[server].get_json("/jsz?acc=A");
+            let bytes = jsz["bytes"].as_u64().expect("a number");
+            bytes > 0 && jsz["storage"] == bytes && jsz["account_details"][0]["storage"] == 3 * bytes
+        });
+        let groups = wait_for("the replica has both consumers", ELECTION, || {
+            let mut jsz = cluster[server].get_json("/jsz?acc=A&consumers=1&raft=1");
+            Some(jsz["account_details"][0]["stream_detail"][0]["consumer_raft_groups"].take())
+                .filter(|it| it[1].is_object())
+        });
+        assert_ne!(groups[0]["raft_group"], groups[1]["raft_group"]);
+        assert_eq!(cluster[server].get_json("/raftz?acc=A&group=_meta_"), json!({}));
+        assert!(cluster[server].get("/").body.contains("/raftz"));
+    }
+
+    // Each server answers in the order of the requests, so a follower's answer to the first would be among these.
+    let mut system = cluster.system_caller(0);
+    let first = system.send("$SYS.REQ.SERVER.PING.JSZ", &[], r#"{"leader_only":true}"#);
+    system.send("$SYS.REQ.SERVER.PING.RAFTZ", &[], r#"{"group":"_meta_"}"#);
+    for message in system.client.next_msgs(4) {
+        let report: Value = message.text().parse().expect("JSON");
+        if message.subject == first {
+            assert_eq!(number_of(&report["server"]["name"]), Some(meta_leader));
+        } else {
+            assert_eq!(report["data"]["SYS"]["_meta_"]["size"], 3, "{report}");
+        }
+    }
+}
+
+/// A rolling update stops the next server as soon as this one is healthy.
+#[test]
+fn a_server_is_healthy_only_with_current_replicas() {
+    let (mut cluster, _) = start();
+    let pair = servers_of(&create(&mut cluster.caller(0), "P", &json!({"num_replicas": 2})));
+    let ([left, away], other) = ([pair[0], pair[1]], 3 - pair[0] - pair[1]);
+    cluster.await_healthy();
+    cluster.kill(away);
+    let text = "JetStream stream 'A > P' is not current: group node unhealthy";
+    wait_until("the stream without a majority is named", ELECTION, || {
+        let health = cluster[left].get("/healthz?details=true");
+        let error = json!({"type": "STREAM", "account": "A", "stream": "P", "error": text});
+        (health.status, health.json()) == (503, json!({"status": "error", "errors": [error]}))
+    });
+    assert_eq!(cluster[left].get("/healthz").json(), json!({"status": "unavailable", "error": text}));
+    for (server, query, status) in [
+        (left, "js-meta-only=true", 200),
+        (left, "account=A&stream=S&consumer=c", 200),
+        (left, "account=A&stream=S&consumer=d", 404),
+        (other, "", 200),
+        (other, "account=A&stream=P", 404),
+    ] {
+        wait_until(&format!("n{server} answers {query} with {status}"), ELECTION, || {
+            cluster[server].get(&format!("/healthz?{query}")).status == status
+        });
+    }
+
+    fill(&mut cluster.caller(other), "S", 4..=50);
+    let leader = cluster.await_leader("S");
+    let group = info(&mut cluster.caller(other), "S")["cluster"]["raft_group"].take();
+    let group = group.as_str().expect("a name");
+    let committed = cluster[leader].get_json("/raftz?acc=A")["A"][group]["committed"].as_u64().expect("an index");
+    cluster.restart(away);
+    wait_until("the server is healthy", ELECTION, || cluster[away].get("/healthz").status == 200);
+    let raft = cluster[away].get_json("/raftz?acc=A")["A"][group].take();
+    assert!(raft["pindex"].as_u64() >= Some(committed), "{committed} entries were committed: {raft}");
+}
