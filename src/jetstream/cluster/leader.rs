@@ -155,7 +155,9 @@ impl Draft {
 
     /// Sends the answers, and lets the errands begin, that need wait no longer.
     pub(super) fn release(&mut self, store: &Store, out: &mut Outbox) {
-        while let Some((_, waiting)) = self.waiting.pop_front_if(|(pending, _)| store.is_committed(self.of, *pending)) {
+        while self.goes_on(store)
+            && let Some((_, waiting)) = self.waiting.pop_front()
+        {
             self.waiting_bytes -= waiting.bytes();
             match waiting {
                 Waiting::Answer(asker, answer) => post(out, asker.account, &asker.reply, 0, &answer),

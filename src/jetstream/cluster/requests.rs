@@ -75,8 +75,8 @@ impl Delayed {
 
     /// The first word of a server is that it leads the meta group: it has answered what came before its link.
     pub(super) fn leave_to(&mut self, leader: ServerId) {
-        let answered = self.refusals.extract_if(.., |_, refusal| refusal.unheard.contains(&leader));
-        self.bytes -= answered.map(|(_, refusal)| refusal.bytes()).sum::<usize>();
+        self.refusals.retain(|_, refusal| !refusal.unheard.contains(&leader));
+        self.bytes = self.refusals.values().map(Refusal::bytes).sum();
     }
 
     /// Sends those that are due, and returns when the next one is. A server that has found itself alone meanwhile
