@@ -95,13 +95,25 @@ impl JsApi {
     /// The request that restores a stream, and the data for it.
     pub(crate) fn backup(&mut self, stream: &str) -> (Value, Vec<Vec<u8>>) {
         let request = json!({ "deliver_subject": "_JS", "chunk_size": 4096 });
-        let answer = self.expect(&format!("STREAM.SNAPSHOT.{stream}"), &request);
-        let chunks = std::iter::from_fn(|| {
-            let chunk = self.0.next_msg();
-            chunk.reply.inspect(|reply| self.0.publish(reply, ""));
-            Some(chunk.payload).filter(|payload| !payload.is_empty())
-        });
-        (json!({ "config": answer["config"], "state": answer["state"] }), chunks.collect())
+        let request = request.to_string();
+        self.0.send(format!("PUB $JS.API.STREAM.SNAPSHOT.{stream} _JS {}\r\n{request}\r\n", request.len()));
+        // From another server, the answer takes another connection than the data, and may come behind it.
+        let (mut answer, mut chunks, mut has_ended) = (Value::Null, Vec::new(), false);
+        while answer.is_null() || !has_ended {
+            let message = self.0.next_msg();
+            if let Some(reply) = &message.reply {
+                self.0.publish(reply, "");
+            }
+            if message.payload.is_empty() {
+                has_ended = true;
+            } else if message.reply.is_none() && answer.is_null() {
+                answer = serde_json::from_slice(&message.payload).expect("the answer should be JSON");
+                assert_eq!(answer["error"], Value::Null, "{stream}");
+            } else {
+                chunks.push(message.payload);
+            }
+        }
+        (json!({ "config": answer["config"], "state": answer["state"] }), chunks)
     }
 
     pub(crate) fn restore(&mut self, stream: &str, request: &Value, chunks: &[Vec<u8>]) {
