@@ -37,6 +37,7 @@ pub(crate) mod atomic;
 mod broken;
 mod check;
 mod client;
+mod cluster;
 mod copies;
 pub(crate) mod fuzz;
 mod history;

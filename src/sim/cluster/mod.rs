@@ -1,0 +1,95 @@
+//! Replication: three or five servers, each with a real store and its Raft groups on a simulated disk (`server`), joined
+//! by links that delay, hold and break (`network`). Their clocks differ in pace and in date.
+//!
+//! Up to three groups with two to five members, in files or in memory, have limits and retentions of all kinds
+//! (`history`). Clients ask every server that takes itself for a leader (`load`), and faults hit in between (`world`).
+//! Segments and caches are small, so cleaning, checkpoints and transfers are frequent.
+//!
+//! Checked at each step:
+//!
+//! - a term has one leader, and an index one entry;
+//! - what is acknowledged was given to the disks of a majority, as seen in the bytes of their commits;
+//! - replicas that have applied the same entry have the same messages, accounts, consumers and values;
+//! - no number has two payloads, no id two messages, and no delivery of a consumer comes twice;
+//! - no answer shows less than one that was given before its request, and a version of a key is replaced once;
+//! - a message whose ack was confirmed is not delivered again.
+//!
+//! Checked when all faults have ended (`healing`), and again after cleaning and after a power cut of all:
+//!
+//! - a write succeeds within 10 s; then all replicas become current, and all groups sleep;
+//! - each replica has what was confirmed, and reads each message from its disk, by number and by subject;
+//! - erased messages leave the disks, and purged ones give their space back.
+//!
+//! Disks are wiped or damaged only while each committed entry is still on another one. A damaged replica need not be able
+//! to read what it has applied. A group in memory promises nothing once a majority has restarted.
+//!
+//! A seed decides everything (see [`super::seeds`]), and `LEAT_SIM_TRACE=1` prints what happens. `broken` shows that the
+//! checks notice a broken rule. For 100,000 seeds: `tools/sim-long.py --count 25000 sim::cluster`.
+
+mod healing;
+mod history;
+mod load;
+mod network;
+mod server;
+mod world;
+
+use std::hash::Hasher as _;
+
+use self::world::{Counts, Fault, World};
+use super::seeds::{are_fixed, seeds};
+use crate::base::server_id::ServerId;
+
+const MS: i64 = 1_000_000;
+const SECOND: i64 = 1_000 * MS;
+
+const OF_NETWORK: &[Fault] = &[Fault::Pause, Fault::Isolation, Fault::HeldLink, Fault::BrokenLink, Fault::Cleaning];
+const OF_PROCESSES: &[Fault] = &[Fault::Kill, Fault::PowerCut, Fault::PowerCutOfAll, Fault::Stop];
+const OF_OPERATORS: &[Fault] = &[Fault::StepDown, Fault::AddedMember, Fault::DeletedGroup];
+const OF_DISKS: &[Fault] = &[Fault::FullDisk, Fault::StalledDisk, Fault::FailingWrites];
+
+fn server_id(index: usize) -> ServerId {
+    ServerId::new(index as u64 + 1).expect("it is not zero")
+}
+
+/// Returns what has happened, and a hash of when.
+fn simulate(seed: u64, faults: &[Fault]) -> (Counts, u64) {
+    let mut world = World::new(seed);
+    world.suffer(faults);
+    world.recover();
+    (world.shared.counts, world.shared.trace.finish())
+}
+
+fn withstands(faults: &[&[Fault]]) {
+    let all = Vec::from_iter(seeds(6).map(|seed| simulate(seed, &faults.concat()).0));
+    let has = |count: fn(&Counts) -> u64| all.iter().any(|counts| count(counts) > 0);
+    let is_varied =
+        has(|it| it.duplicates) && has(|it| it.confirmed_acks) && has(|it| it.transfers) && has(|it| it.truncations);
+    println!("{all:?}");
+    assert!(is_varied || !are_fixed(), "{all:?}");
+}
+
+#[test]
+fn partitions() {
+    withstands(&[OF_NETWORK, OF_OPERATORS]);
+}
+
+#[test]
+fn crashes() {
+    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_PROCESSES]);
+}
+
+#[test]
+fn failing_disks() {
+    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS, OF_DISKS, &[Fault::Wipe; 3]]);
+}
+
+#[test]
+fn damaged_disks() {
+    withstands(&[OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]]);
+}
+
+#[test]
+fn a_seed_repeats_exactly() {
+    let faults = [OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS].concat();
+    assert_eq!(simulate(1, &faults), simulate(1, &faults));
+}

@@ -1,0 +1,377 @@
+//! One server: a disk, a clock, and while it runs a store with its groups.
+
+use std::collections::BTreeMap;
+
+use super::history::{History, serials_in};
+use super::load::{Ask, Leader, Tenure};
+use super::network::{Network, Port, Signal};
+use super::world::Shared;
+use super::{MS, SECOND, server_id};
+use crate::base::clock::{Clock, Tick, Time};
+use crate::sim::storage::disk::Disk;
+use crate::storage::consumer::{self, Delivery, Target};
+use crate::storage::log::segments::Sizes;
+use crate::storage::log::{self, Durable, LogId, Message, Outcome, Request, RequestId, StoreId};
+use crate::storage::replication::{Birth, Event, Groups, Role};
+use crate::storage::store::{ConsumerKey, EntryId, Indexing, Notice, Options, Outlet, Store};
+
+const LOG: LogId = LogId(0);
+/// From a turn that has left work to the next.
+const TURN_NS: i64 = 20_000;
+/// What a write counts as that has failed or was broken off. The next opening may find it, or leave it behind.
+const UNKNOWN_COPIES: usize = 3;
+
+pub(super) struct Server {
+    index: usize,
+    pub(super) disk: Disk,
+    options: Options,
+    /// Its monotonic clock goes so many thousandths as fast as time, and its calendar is off by so much.
+    pace: i64,
+    skew: i64,
+    pub(super) process: Option<Process>,
+    /// The process is started, or goes on, no earlier.
+    pub(super) runs_from: Time,
+    /// When the disk ends a request next.
+    pub(super) disk_at: Option<Time>,
+    pub(super) stalled_until: Time,
+    latency_max: i64,
+    /// The serial numbers in commits that are under way.
+    writing: BTreeMap<RequestId, Vec<u64>>,
+    /// Messages that it has applied may be unreadable.
+    pub(super) is_damaged: bool,
+    /// It may have had replicas that it has no more.
+    has_run: bool,
+}
+
+pub(super) struct Process {
+    pub(super) store: Store,
+    pub(super) groups: Groups,
+    pub(super) clock: Clock,
+    started_at: Time,
+    /// When it wants its next turn.
+    pub(super) due: Option<Time>,
+    outcomes: Vec<(RequestId, Outcome)>,
+    /// By the index of the group.
+    pub(super) asks: Vec<(usize, Ask)>,
+    pub(super) tenures: BTreeMap<usize, Tenure>,
+    /// The entry at which each replica was last compared.
+    compared: BTreeMap<usize, EntryId>,
+    last_entries: BTreeMap<usize, EntryId>,
+    face: Face,
+    pub(super) phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Serving,
+    /// It hands over, until then at most.
+    LameDuck(Time),
+    Stopping,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delivered {
+    pub(super) key: ConsumerKey,
+    pub(super) seq: u64,
+    pub(super) consumer_seq: u64,
+}
+
+/// Takes note of what the store tells.
+#[derive(Default)]
+pub(super) struct Face {
+    /// Each with subject and payload.
+    delivered: Vec<(Delivered, Vec<u8>, Vec<u8>)>,
+    notices: Vec<Notice>,
+}
+
+impl Outlet for Face {
+    fn deliver(&mut self, key: ConsumerKey, _: Target, message: &Message<'_>, delivery: &Delivery) {
+        let delivered = Delivered { key, seq: message.seq, consumer_seq: delivery.consumer_seq };
+        self.delivered.push((delivered, message.subject.to_vec(), message.payload.to_vec()));
+    }
+
+    fn event(&mut self, _: ConsumerKey, _: consumer::Event) {}
+
+    fn flushed(&mut self, _: &Durable) {}
+
+    fn notice(&mut self, notice: &Notice) {
+        self.notices.push(notice.clone());
+    }
+}
+
+impl Server {
+    pub(super) fn new(rng: &mut fastrand::Rng, index: usize) -> Self {
+        let options = Options {
+            log: log::Options { sizes: Sizes { min: 1 << 20, max: 1 << 20 }, ..log::Options::default() },
+            cache_bytes: [100_000, 100_000, 64 << 20][rng.usize(..3)],
+            cleaning_bytes_per_second: [16 << 20, 1 << 30][rng.usize(..2)],
+            indexing: if rng.u8(..4) == 0 {
+                Indexing::default()
+            } else {
+                Indexing { interval_ns: 5 * MS, bytes_min: 1 }
+            },
+            snapshot_step_bytes: [1, 60, 256 << 10][rng.usize(..3)],
+        };
+        Self {
+            index,
+            disk: Disk::new(rng.u64(..)),
+            options,
+            pace: rng.i64(900..=1100),
+            skew: rng.i64(-2_000..2_000) * MS,
+            process: None,
+            runs_from: 0,
+            disk_at: None,
+            stalled_until: 0,
+            latency_max: [MS / 5, 2 * MS, 2 * MS, 20 * MS][rng.usize(..4)],
+            writing: BTreeMap::new(),
+            is_damaged: false,
+            has_run: false,
+        }
+    }
+
+    fn calendar(&self, now: Time) -> Time {
+        1_000_000 * SECOND + now + self.skew
+    }
+
+    pub(super) fn start(&mut self, shared: &mut Shared, histories: &[History]) {
+        let (index, clock) = (self.index, Clock::new(Tick::new(0), self.calendar(shared.now)));
+        let opened = Store::open(&mut self.disk, &clock, LOG, StoreId([index as u8 + 1; 16]), self.options);
+        let Ok(opened) = opened.inspect_err(|refusal| assert!(self.is_damaged, "server {index}: {refusal:?}")) else {
+            // As its operator would.
+            self.wipe(shared);
+            return self.start(shared, histories);
+        };
+        let (mut store, report) = (opened.store, opened.report);
+        shared.note(format_args!("server {index} starts: {report:?}"));
+        let is_sound = report.senseless == 0 && !report.repairs.iter().any(|repair| repair.is_damage());
+        assert!(is_sound || self.is_damaged, "server {index}: {report:?}");
+        let clock = clock.go_on_from(store.latest_time());
+        let mut groups = Groups::open(LOG, &store, shared.limits, shared.rng.fork());
+        groups.start(&clock, &mut store, server_id(index));
+        let mut process = Process {
+            store,
+            groups,
+            clock,
+            started_at: shared.now,
+            due: Some(shared.now),
+            outcomes: Vec::new(),
+            asks: Vec::new(),
+            tenures: BTreeMap::new(),
+            compared: BTreeMap::new(),
+            last_entries: BTreeMap::new(),
+            face: Face::default(),
+            phase: Phase::Serving,
+        };
+        let birth = if std::mem::replace(&mut self.has_run, true) { Birth::Late } else { Birth::Fresh };
+        for (group, history) in histories.iter().enumerate().filter(|(_, history)| history.members.contains(&index)) {
+            process.reconcile(group, history, birth);
+        }
+        self.process = Some(process);
+    }
+
+    /// Ends the process. What its disk does with the requests that are under way is up to the caller.
+    pub(super) fn end(&mut self, shared: &mut Shared, histories: &mut [History]) {
+        (self.process, self.disk_at) = (None, None);
+        for serials in std::mem::take(&mut self.writing).into_values() {
+            shared.note_flushed(self.index, &serials.repeat(UNKNOWN_COPIES));
+        }
+        histories.iter_mut().filter(|it| it.config.is_memory()).for_each(|history| history.note_loss(self.index));
+    }
+
+    pub(super) fn wipe(&mut self, shared: &mut Shared) {
+        (self.disk, self.is_damaged) = (Disk::new(shared.rng.u64(..)), false);
+    }
+
+    /// Lets the disk end a request.
+    pub(super) fn step_disk(&mut self, shared: &mut Shared) {
+        self.disk_at = None;
+        if let Some((process, (id, outcome))) = self.process.as_mut().zip(self.disk.step()) {
+            let copies = if matches!(outcome, Outcome::Done) { 1 } else { UNKNOWN_COPIES };
+            shared.note_flushed(self.index, &self.writing.remove(&id).unwrap_or_default().repeat(copies));
+            process.outcomes.push((id, outcome));
+            process.due = Some(shared.now);
+        }
+        self.plan_disk(shared);
+    }
+
+    fn plan_disk(&mut self, shared: &mut Shared) {
+        if self.disk_at.is_none() && !self.disk.is_idle() {
+            self.disk_at = Some(shared.now + shared.rng.i64(1..=self.latency_max));
+        }
+    }
+
+    /// The process, with its clock read.
+    pub(super) fn enter(&mut self, now: Time) -> Option<&mut Process> {
+        let calendar = self.calendar(now);
+        let process = self.process.as_mut()?;
+        process.clock.set(Tick::new((now - process.started_at) * self.pace / 1000), calendar);
+        process.due = Some(now);
+        Some(process)
+    }
+
+    pub(super) fn turn(&mut self, shared: &mut Shared, histories: &mut [History], network: &mut Network) {
+        let (index, now, is_damaged) = (self.index, shared.now, self.is_damaged);
+        let free = (self.disk.capacity < u64::MAX).then(|| self.disk.free());
+        let process = self.enter(now).expect("only a process takes turns");
+        process.store.set_free_space(free.unwrap_or(1 << 40));
+        // After a pause, clients may be heard before the other servers.
+        if shared.rng.bool() {
+            process.serve(shared, histories);
+        }
+        for (id, outcome) in std::mem::take(&mut process.outcomes) {
+            process.store.completed(&process.clock, id, outcome, &mut process.face);
+        }
+        let takes_part = process.phase != Phase::Stopping;
+        for from in 0..shared.servers {
+            while let Some(signal) = network.receive(now, from, index) {
+                let Process { groups, clock, store, .. } = process;
+                match signal {
+                    _ if !takes_part => {}
+                    Signal::Up(_) => groups.link_changed(clock, store, server_id(from), true),
+                    Signal::Down => groups.link_changed(clock, store, server_id(from), false),
+                    Signal::Frame(frame) => groups.receive(clock, store, server_id(from), &frame),
+                }
+                process.take_events(index, shared, histories);
+            }
+        }
+        let (mut again, mut deadline) = (false, None);
+        if takes_part {
+            process.groups.begin_turn(&process.clock, &mut process.store);
+            process.take_events(index, shared, histories);
+            process.serve(shared, histories);
+            let mut waits = false;
+            for group in Vec::from_iter(process.tenures.keys().copied()) {
+                waits |= process.leader(group, shared, histories).is_some_and(|mut leader| leader.go_on());
+            }
+            let port = &mut Port { network, from: index, now };
+            let next = process.groups.end_turn(&process.clock, &mut process.store, port);
+            process.take_events(index, shared, histories);
+            (again, deadline) = (next.again, next.deadline);
+            deadline = deadline.into_iter().chain(waits.then(|| process.clock.tick() + 20 * MS)).min();
+        }
+        let mut requests = Vec::new();
+        let next = process.store.turn(&process.clock, &mut process.face, &mut requests);
+        again |= next.again | process.take_deliveries(shared, histories);
+        for notice in std::mem::take(&mut process.face.notices) {
+            shared.note(format_args!("server {index}: {notice}"));
+            let is_damage = matches!(notice, Notice::Damaged { .. } | Notice::CutShort { .. });
+            assert!(is_damaged || !is_damage, "server {index}: {notice}");
+        }
+        process.observe(index, is_damaged, shared, histories);
+        if matches!(process.phase, Phase::LameDuck(until) if until <= now || !process.groups.is_handing_over()) {
+            process.store.stop(&process.clock);
+            (process.phase, again) = (Phase::Stopping, true);
+        }
+        let process = self.process.as_mut().expect("only a process takes turns");
+        let due = deadline.into_iter().chain(next.deadline).min();
+        let due = due
+            .map(|tick| process.started_at.saturating_add((tick.nanos() as i64).saturating_mul(1000) / self.pace + 1));
+        process.due = if again { Some(now) } else { due }.map(|due| due.max(now + TURN_NS));
+        for request in &requests {
+            if let Request::Commit { id, data, .. } = request {
+                self.writing.insert(*id, data.iter().flat_map(|part| serials_in(part)).collect());
+            }
+        }
+        self.disk.submit(&mut requests);
+        self.plan_disk(shared);
+    }
+}
+
+impl Process {
+    /// Creates or deletes the replica of a group that this server is a member of.
+    pub(super) fn reconcile(&mut self, group: usize, history: &History, birth: Birth) {
+        let Self { groups, store, clock, .. } = self;
+        let known = groups.find(history.id);
+        if history.is_deleted {
+            self.tenures.remove(&group);
+            if let Some(of) = known {
+                groups.remove(of);
+                store.delete_stream(clock, of, &mut self.face).expect("a group has its replica");
+            }
+            return;
+        }
+        let members = Vec::from_iter(history.members.iter().copied().map(server_id));
+        let birth = if members.len() > history.founders { Birth::Joining } else { birth };
+        let config = history.config.clone();
+        let of = known.unwrap_or_else(|| groups.create(clock, store, history.id, &members, birth, config, b"first"));
+        store.set_compression(of, history.compresses);
+    }
+
+    fn leader<'a>(&'a mut self, group: usize, shared: &'a mut Shared, all: &'a mut [History]) -> Option<Leader<'a>> {
+        let Self { clock, store, face, tenures, .. } = self;
+        Some(Leader { clock, store, face, tenure: tenures.get_mut(&group)?, history: &mut all[group], shared })
+    }
+
+    fn serve(&mut self, shared: &mut Shared, histories: &mut [History]) {
+        for (group, ask) in std::mem::take(&mut self.asks) {
+            let serves = self.phase != Phase::Stopping;
+            if let Some(mut leader) = self.leader(group, shared, histories).filter(|_| serves) {
+                leader.serve(ask);
+            }
+        }
+    }
+
+    fn take_events(&mut self, index: usize, shared: &mut Shared, histories: &mut [History]) {
+        while let Some(event) = self.groups.take_event() {
+            let id = self.groups.group_of(event.of()).expect("events are of groups");
+            let group = histories.iter().position(|history| history.id == id).expect("it was created here");
+            let status = self.groups.status(&self.clock, &self.store, event.of()).expect("events are of groups");
+            shared.note(format_args!("server {index}, group {group}, term {}: {event:?}", status.term));
+            match event {
+                Event::Leads(of) => {
+                    shared.counts.elections += 1;
+                    assert!(self.tenures.insert(group, Tenure::new(of, status.term)).is_none(), "it leads twice");
+                    self.leader(group, shared, histories).expect("it leads").begin();
+                }
+                Event::Yields(_) => self.tenures.get_mut(&group).expect("only a leader yields").is_yielding = true,
+                Event::Follows(_) => drop(self.tenures.remove(&group).expect("it has led")),
+                Event::LeaderChanged(_) | Event::QuorumLost(_) => {}
+            }
+        }
+    }
+
+    /// Returns whether there were any.
+    fn take_deliveries(&mut self, shared: &mut Shared, histories: &mut [History]) -> bool {
+        let all = std::mem::take(&mut self.face.delivered);
+        for (delivered, subject, payload) in &all {
+            let group = self.tenures.iter().find(|(_, tenure)| tenure.of == delivered.key.stream);
+            let group = *group.expect("only a leader delivers").0;
+            histories[group].note_message(&Message { seq: delivered.seq, subject, payload, ..Message::default() });
+            self.leader(group, shared, histories).expect("it leads").delivered(*delivered);
+        }
+        !all.is_empty()
+    }
+
+    /// The checks after each turn.
+    fn observe(&mut self, index: usize, is_damaged: bool, shared: &mut Shared, histories: &mut [History]) {
+        for (group, history) in histories.iter_mut().enumerate() {
+            let Some(of) = self.groups.find(history.id) else { continue };
+            let status = self.groups.status(&self.clock, &self.store, of).expect("the replica takes part");
+            if status.role == Role::Leader {
+                history.note_leader(status.term, index);
+            }
+            if self.tenures.contains_key(&group) {
+                let added = history.members[history.founders..].iter().map(|member| server_id(*member));
+                let mut strangers = added.filter(|added| status.members.iter().all(|member| member.id != *added));
+                strangers.next().into_iter().for_each(|stranger| self.groups.add_member(of, stranger));
+            }
+            let replica = self.store.replica(of).expect("a group has its replica");
+            let last = replica.unapplied().next_back().map_or(replica.applied(), |entry| entry.id);
+            let before = self.last_entries.insert(group, last).filter(|before| before.index > replica.applied().index);
+            let is_replaced = before.is_some_and(|before| replica.unapplied().all(|entry| entry.id != before));
+            shared.counts.truncations += u64::from(is_replaced);
+            if replica.is_incomplete() {
+                shared.counts.transfers += u64::from(self.compared.remove(&group).is_some());
+                continue;
+            }
+            let applied = replica.applied();
+            if self.compared.insert(group, applied) != Some(applied) {
+                shared.note(format_args!("server {index}, group {group}: applied {applied:?}"));
+                history.note_state(index, &self.store, of, is_damaged);
+            }
+            if !status.is_in_doubt && history.forgetful.get(&index).is_some_and(|needed| applied.index >= *needed) {
+                history.forgetful.remove(&index);
+            }
+        }
+    }
+}
