@@ -328,7 +328,7 @@ impl Groups {
             return Next { again: self.common.links.flush(transport), deadline: None };
         }
         let mut proposals = std::mem::take(&mut self.proposals);
-        store.take_proposals(now, &mut proposals);
+        store.take_proposals(&mut proposals);
         for proposal in proposals.drain(..) {
             let (Proposal::Entry(of, _) | Proposal::Read(of)) = proposal;
             let Some(slot) = self.slots.get_mut(&of) else { continue };

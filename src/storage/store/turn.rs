@@ -46,6 +46,7 @@ impl Store {
             self.wake(wake);
         }
         self.retry_failed_reads(now);
+        self.end_rides(now);
         if !self.paused.is_empty() && self.log.admit_removals() {
             std::mem::take(&mut self.paused).into_iter().for_each(|of| self.wake(Wake::Stream(of)));
         }
@@ -103,7 +104,9 @@ impl Store {
         let of_log = [self.log.deadline(), cleaning.filter(|_| tidies)].map(|due| due.filter(|_| may_write));
         let deadlines = [timer, of_log[0], of_log[1], indexing, self.next_retry(), self.replicas.deadline()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
-        let again = may_write && self.checkpoint_goes_on() || !self.dirty.iter().all(is_held) || self.has_proposals();
+        let again = may_write && self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
+        // Groups take no turns during a stop.
+        let again = again || self.stopping == Stopping::No && self.has_proposals();
         let again = self.cache.end_turn() || again;
         Next { again, deadline: deadlines.into_iter().flatten().min() }
     }

@@ -250,8 +250,8 @@ impl Store {
         self.replicas.urgent.insert(of);
     }
 
-    /// Adds what leaders want proposed now, in order for each.
-    pub fn take_proposals(&mut self, now: &Clock, proposals: &mut Vec<Proposal>) {
+    /// Records that have ridden along for long enough are proposed next.
+    pub(in crate::storage::store) fn end_rides(&mut self, now: &Clock) {
         while let Some((_, of)) = self.replicas.riding.front().copied().filter(|(due, _)| *due <= now.tick()) {
             self.replicas.riding.pop_front();
             let leader = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut());
@@ -260,6 +260,10 @@ impl Store {
                 leader.expedite(leader.open_pending, &mut self.replicas);
             }
         }
+    }
+
+    /// Adds what leaders want proposed now, in order for each.
+    pub fn take_proposals(&mut self, proposals: &mut Vec<Proposal>) {
         let is_writing = self.log.is_writing();
         self.replicas.urgent.retain(|of| {
             let Some(slot) = self.streams.get_mut(of) else { return false };
