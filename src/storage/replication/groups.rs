@@ -330,11 +330,12 @@ impl Groups {
         let mut proposals = std::mem::take(&mut self.proposals);
         store.take_proposals(&mut proposals);
         for proposal in proposals.drain(..) {
-            let (Proposal::Entry(of, _) | Proposal::Read(of)) = proposal;
+            let (Proposal::Entry(of, _) | Proposal::Read(of) | Proposal::Resignation(of)) = proposal;
             let Some(slot) = self.slots.get_mut(&of) else { continue };
             match proposal {
                 Proposal::Entry(_, data) => slot.group.propose(self.common.turn, data),
                 Proposal::Read(_) => slot.group.ask_read(self.common.turn),
+                Proposal::Resignation(_) => slot.group.resign(&mut context(now, store, &mut self.common)),
             }
             self.touch(of);
         }

@@ -110,6 +110,11 @@ impl Group {
         self.schedule_campaign(cx, lost, delay_ns);
     }
 
+    /// Gives the lead up without a handover, and leaves the next election to the others.
+    pub(in crate::storage::replication) fn resign(&mut self, cx: &mut Context<'_>) {
+        self.lose_leader(cx, UNFIT_NS);
+    }
+
     /// `absent` has no place in the order.
     pub(super) fn schedule_campaign(&mut self, cx: &mut Context<'_>, absent: Option<ServerId>, delay_ns: i64) {
         let links = &cx.common.links;

@@ -193,6 +193,7 @@ impl Store {
             }
             Looked::Damaged { position, upto, flaw } => {
                 self.damaged(of, position, flaw);
+                self.meet_damage(of);
                 // Messages of other index entries lie elsewhere.
                 let last = self.stream(of).map_or(seq, |stream| stream.last_of_entry(seq));
                 Fetched::Lost(Some(upto.map_or(last, |upto| upto.min(last))))

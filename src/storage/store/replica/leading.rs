@@ -5,6 +5,8 @@
 //!
 //! An entry is sealed when the log is free to write it, which makes it as large as the log's group commit. If somebody
 //! waits and it has no records, a read index takes its place.
+//!
+//! A leader that meets a damaged message resigns, and nothing that it has decided since is proposed.
 
 use std::collections::VecDeque;
 
@@ -31,6 +33,8 @@ pub enum Proposal {
     Entry(Incarnation, Bytes),
     /// Proof that it still leads: [`Store::confirm_read`].
     Read(Incarnation),
+    /// Another leader, as this one has met damage. Nothing else comes from it any more.
+    Resignation(Incarnation),
 }
 
 /// See the module.
@@ -49,6 +53,8 @@ pub(in crate::storage::store) struct Leadership {
     /// Of the sealed entries that are not applied.
     sealed_bytes: usize,
     proof: Option<Durable>,
+    /// It has missed a message, and may have decided as if that were gone.
+    has_met_damage: bool,
     /// Consumers that wait for a commit, in order.
     unproven: VecDeque<(Pending, ConsumerKey)>,
     pub(in crate::storage::store) values: Set,
@@ -109,7 +115,7 @@ impl Leadership {
     }
 
     fn seal(&mut self) {
-        if self.open_since.take().is_none() {
+        if self.has_met_damage || self.open_since.take().is_none() {
             return;
         }
         let (proposal, outstanding) = if self.open.bytes() == 0 {
@@ -211,12 +217,16 @@ impl Store {
             overtaken_reads: 0,
             sealed_bytes: 0,
             proof: None,
+            has_met_damage: false,
             unproven: VecDeque::new(),
             values: copy.values,
         }));
         (slot.consumers, slot.next_consumer, slot.doubtful) = (copy.consumers, copy.next_consumer, copy.doubtful);
         slot.resume(now);
         slot.admit_consumers(false);
+        if slot.stream.has_damage() {
+            self.meet_damage(of);
+        }
         for key in self.consumers(of).collect::<Vec<_>>() {
             self.recount(key);
         }
@@ -233,6 +243,16 @@ impl Store {
         slot.draft = Draft::without_limits(&slot.stream);
         (slot.consumers, slot.audience, slot.doubtful, slot.gathering) = Default::default();
         (slot.purged_below, slot.passed_below) = (0, 0);
+    }
+
+    /// A message of a stream cannot be read. A stream without a group passes it by or removes it. A leader must not have
+    /// that committed, as the other replicas have the message.
+    pub(in crate::storage::store) fn meet_damage(&mut self, of: Incarnation) {
+        if let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {
+            leader.has_met_damage = true;
+            leader.proposals = vec![Proposal::Resignation(of)];
+            self.replicas.urgent.insert(of);
+        }
     }
 
     /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,
@@ -270,7 +290,7 @@ impl Store {
             let needs_log = !slot.stream.config().is_memory();
             let Some(leader) = slot.leader_mut() else { return false };
             let is_urgent = leader.open_since.is_some_and(|(_, urgency)| urgency == Urgency::Now);
-            let waits = is_urgent && is_writing && needs_log && leader.open.bytes() > 0;
+            let waits = is_urgent && is_writing && needs_log && leader.open.bytes() > 0 && !leader.has_met_damage;
             if is_urgent && !waits {
                 leader.seal();
             }
