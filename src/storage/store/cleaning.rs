@@ -46,7 +46,7 @@ pub(super) struct Cleaner {
     /// Runs whose copies are not flushed yet.
     copies: Vec<(Pending, Incarnation, RangeInclusive<u64>)>,
     /// Messages in those runs that a replica has erased meanwhile.
-    erased_copies: Vec<(Incarnation, u64)>,
+    erased_copies: Vec<(Incarnation, RangeInclusive<u64>)>,
     survey: Survey,
     meter: Meter,
     format: Format,
@@ -134,16 +134,16 @@ impl Cleaner {
         copy.map(|(pending, ..)| *pending)
     }
 
-    /// A message is erased, and with it the copy that may be on its way.
-    pub(super) fn erase_copy(&mut self, of: Incarnation, seq: u64) {
-        if self.moving(of, seq).is_some() {
-            self.erased_copies.push((of, seq));
+    /// Messages are erased, and with them the copies that may be on their way.
+    pub(super) fn erase_copies(&mut self, of: Incarnation, seqs: RangeInclusive<u64>) {
+        if self.copies.iter().any(|(_, stream, moved)| *stream == of && overlap(moved, &seqs)) {
+            self.erased_copies.push((of, seqs));
         }
     }
 
     /// Whether a moved run that is flushed now holds such a copy.
     pub(super) fn holds_erased(&self, run: &PlacedRun) -> bool {
-        let is_in = |(of, seq): &(Incarnation, u64)| *of == run.stream && (run.first_seq..=run.last_seq).contains(seq);
+        let is_in = |(of, seqs): &(Incarnation, _)| *of == run.stream && overlap(&(run.first_seq..=run.last_seq), seqs);
         run.moved_from.is_some() && self.erased_copies.iter().any(is_in)
     }
 
@@ -160,6 +160,10 @@ impl Cleaner {
     fn put_off(&mut self, until: Tick) {
         (self.awake, self.resume_at) = (false, Some(until));
     }
+}
+
+fn overlap(one: &RangeInclusive<u64>, other: &RangeInclusive<u64>) -> bool {
+    one.start() <= other.end() && other.start() <= one.end()
 }
 
 impl Store {

@@ -27,6 +27,24 @@ impl Ending {
     }
 }
 
+/// The numbers of a stream that have no message.
+pub(crate) struct Gone {
+    first: u64,
+    deleted: Seqs,
+}
+
+impl Gone {
+    /// The reverse of [`Stream::encode_gone`].
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
+        Ok(Self { first: reader.number()?, deleted: Seqs::decode(reader)? })
+    }
+
+    /// Ascending.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
+        std::iter::once(1..=self.first.saturating_sub(1)).chain(self.deleted.ranges())
+    }
+}
+
 impl Stream {
     /// Whether any stream could have stored a message.
     pub(crate) fn could_store(message: &Message<'_>) -> bool {
@@ -40,7 +58,16 @@ impl Stream {
         !self.damaged.is_empty() || self.lost > 0
     }
 
-    /// Appends which numbers have no message, for [`Decider::remove_gone`].
+    /// The segments with the living messages of a range, some more than once.
+    pub(crate) fn segments_in(&self, seqs: RangeInclusive<u64>) -> impl Iterator<Item = SegmentNo> {
+        let (first, last) = (self.first.max(*seqs.start()), *seqs.end());
+        let stretches = self.index.stretches(first).take_while(move |at| at.entry.first_seq <= last);
+        let living = stretches.filter(move |at| self.live_in(at.entry.first_seq.max(first)..=at.upto.min(last)) > 0);
+        let pieces = self.pieces.range(seqs).flat_map(|(_, pieces)| pieces);
+        living.map(|at| at.entry.position.segment()).chain(pieces.map(|piece| piece.segment))
+    }
+
+    /// Appends which numbers have no message.
     pub(crate) fn encode_gone(&self, out: &mut Vec<u8>) {
         put(out, self.first);
         self.deleted.encode(out);

@@ -2,6 +2,8 @@
 //!
 //! A leader has their changes in its draft. Followers replay their records, with the code of recovery.
 
+use std::collections::BTreeSet;
+
 use super::entry::{Body, Control};
 use super::{Committed, Replica, Role, Unapplied, records};
 use crate::base::clock::Clock;
@@ -9,7 +11,7 @@ use crate::storage::log::format::varint;
 use crate::storage::log::{Incarnation, Kind, PlacedRun, Transaction, Urgency};
 use crate::storage::store::reads::cache::DecodedRun;
 use crate::storage::store::{Store, StreamSlot, Wake, decode_meta};
-use crate::storage::stream::{Config, Inbound, Observer, Sizes, Stream};
+use crate::storage::stream::{Config, Gone, Inbound, Observer, Sizes, Stream};
 
 impl Replica {
     /// Takes out the next entry, if it can be applied.
@@ -31,6 +33,9 @@ impl StreamSlot {
         let Replica { committed, role, awaits_transfer, applied, .. } = replica.as_mut();
         for control in body.controls() {
             is_sound &= Committed::replay(committed, &self.stream, control).is_some();
+            if control.kind == Kind::Mark {
+                committed.last_erasure = applied.index;
+            }
         }
         if matches!(role, Role::Follower) {
             if body.controls().any(|control| control.kind == Kind::StreamMeta) {
@@ -165,7 +170,22 @@ impl Store {
         let segments = self.streams[&of].stream.segments_of(seq).collect::<Vec<_>>();
         if !segments.is_empty() {
             self.log.erase(now, &segments);
-            self.cleaner.erase_copy(of, seq);
+            self.cleaner.erase_copies(of, seq..=seq);
+        }
+    }
+
+    /// The same for a follower that has missed an erasure, and cannot know which message that was of: it overwrites all
+    /// that a transfer takes from it, with its entries.
+    pub(super) fn overwrite_gone(&mut self, now: &Clock, of: Incarnation, gone: &Gone) {
+        let slot = &self.streams[&of];
+        let unapplied = slot.replica.iter().flat_map(|replica| replica.unapplied_runs());
+        let mut segments = BTreeSet::from_iter(unapplied.map(|run| run.position.segment()));
+        for seqs in gone.ranges().filter(|seqs| slot.stream.live_in(seqs.clone()) > 0) {
+            segments.extend(slot.stream.segments_in(seqs.clone()));
+            self.cleaner.erase_copies(of, seqs);
+        }
+        if !segments.is_empty() {
+            self.log.erase(now, &Vec::from_iter(segments));
         }
     }
 }

@@ -21,6 +21,8 @@ pub(in crate::storage::store) struct Committed {
     pub(super) next_consumer: u32,
     pub(super) doubtful: Candidates,
     pub(super) values: Set,
+    /// The index of the last entry that has erased a message.
+    pub(super) last_erasure: u64,
     /// The keys of values that have changed, if somebody wants to know.
     pub(super) changed: Option<BTreeSet<Vec<u8>>>,
 }
@@ -33,13 +35,14 @@ impl Committed {
             next_consumer: 1,
             doubtful: Candidates::default(),
             values: Set::new(),
+            last_erasure: 0,
             changed: None,
         }
     }
 
     /// Applies a record of an entry that the stream has gone through. `None` if it makes no sense.
     pub(super) fn replay(&mut self, stream: &Stream, Control { kind, content, .. }: Control<'_>) -> Option<()> {
-        let Self { meta, consumers, next_consumer, doubtful, values, changed } = self;
+        let Self { meta, consumers, next_consumer, doubtful, values, changed, .. } = self;
         match kind {
             Kind::StreamMeta => *meta = decode_meta(content)?.1.into(),
             Kind::Consumer => ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content)?,
@@ -56,6 +59,7 @@ impl Committed {
         let is_gone = |seq| seq <= stream.last_seq() && !stream.is_live(seq);
         let mut part = Vec::new();
         put_bytes(out, &self.meta);
+        put(out, self.last_erasure);
         put(out, self.next_consumer.into());
         put(out, self.consumers.len() as u64);
         for (number, slot) in &mut self.consumers {
@@ -80,6 +84,7 @@ impl Committed {
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut committed = Self::new(reader.bytes().ok()?);
+        committed.last_erasure = reader.number().ok()?;
         committed.next_consumer = reader.small().ok()?;
         for _ in 0..reader.count().ok()? {
             let (number, meta) = (reader.small().ok()?, reader.bytes().ok()?);

@@ -5,7 +5,7 @@
 //!
 //! | item | content |
 //! |---|---|
-//! | 1 beginning | the applied entry, the number after which messages are sent, and which earlier ones have gone |
+//! | 1 beginning | the applied entry, the number after which messages are sent, the last entry that has erased any, and which have gone |
 //! | 2 messages | as the data of an entry |
 //! | 3 end | configuration, the stream's last number and remembered ids, consumers and values |
 //!
@@ -24,7 +24,7 @@ use crate::base::clock::Clock;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{Incarnation, Kind, Message, Pending, Urgency};
 use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta};
-use crate::storage::stream::{Draft, Ending, Inbound, Numbering, Observer, RefusalReason, Stamp};
+use crate::storage::stream::{Draft, Ending, Gone, Inbound, Numbering, Observer, RefusalReason, Stamp};
 
 const BEGINNING: u8 = 1;
 const MESSAGES: u8 = 2;
@@ -147,6 +147,7 @@ impl Store {
         replica.applied.encode(&mut beginning);
         put(&mut beginning, start);
         put(&mut beginning, stream.last_seq());
+        put(&mut beginning, replica.committed.last_erasure);
         stream.encode_gone(&mut beginning);
         put_bytes(&mut end, &encode_meta(stream.config(), &[]));
         stream.encode_ending(&mut end);
@@ -258,7 +259,10 @@ impl Store {
         let reader = &mut Reader::new(item);
         let is_possible = |at: &EntryId| [at.term, at.index].iter().all(|number| (1..1 << 62).contains(number));
         let at = EntryId::decode(reader).filter(is_possible).ok_or(Unfinished::Invalid)?;
-        let [Ok(start), Ok(last)] = [(); 2].map(|()| reader.number()) else { return Err(Unfinished::Invalid) };
+        let [Ok(start), Ok(last), Ok(last_erasure)] = [(); 3].map(|()| reader.number()) else {
+            return Err(Unfinished::Invalid);
+        };
+        let gone = Gone::decode(reader).map_err(|_| Unfinished::Invalid)?;
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
         let replica = slot.replica.as_mut().expect("a group has its replica");
         let is_receiving = matches!(replica.role, Role::Receiver);
@@ -281,10 +285,13 @@ impl Store {
             slot.stream.end_stretch();
             (slot.draft, slot.awaited) = (Draft::without_limits(&slot.stream), Pending::NONE);
         }
+        if last_erasure > self.replica_mut(of).applied.index {
+            self.overwrite_gone(now, of, &gone);
+        }
         let (stream, draft, mut recorder) = self.decide(now, of).expect("a receiver decides");
-        let removed = draft.on(stream).remove_gone(reader, &mut recorder);
+        draft.on(stream).remove_gone(&gone, &mut recorder);
         self.decided(of, &[]);
-        removed.map_err(|_| Unfinished::Invalid)
+        Ok(())
     }
 
     fn take_messages(&mut self, now: &Clock, of: Incarnation, item: &[u8]) -> Result<(), Unfinished> {

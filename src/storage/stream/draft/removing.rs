@@ -2,7 +2,6 @@
 
 use super::queue::Subject;
 use super::*;
-use crate::storage::log::format::varint::Reader;
 use crate::storage::stream::change::Cause;
 
 /// What accounting for a message needs.
@@ -53,21 +52,16 @@ impl<'a> Decider<'a> {
         }
     }
 
-    /// Removes the messages that a later state of the stream lacks, by what [`Stream::encode_gone`] has written of that.
-    ///
-    /// # Errors
-    /// What is wrong with the bytes; nothing has changed.
-    pub(crate) fn remove_gone(&mut self, gone: &mut Reader<'_>, recorder: &mut impl Recorder) -> Result<(), Flaw> {
-        let (first, deleted, last) = (gone.number()?, Seqs::decode(gone)?, self.draft.last);
-        let ranges = std::iter::once(1..=first.saturating_sub(1)).chain(deleted.ranges());
-        for range in ranges.take_while(|range| *range.start() <= last) {
+    /// Removes the messages that a later state of the stream lacks.
+    pub(crate) fn remove_gone(&mut self, gone: &Gone, recorder: &mut impl Recorder) {
+        let last = self.draft.last;
+        for range in gone.ranges().take_while(|range| *range.start() <= last) {
             let range = self.draft.first.max(*range.start())..=last.min(*range.end());
             if self.live_in(range.clone()) > 0 {
                 self.evict_range(range, Cause::Other);
             }
         }
         self.record_request(recorder);
-        Ok(())
     }
 
     /// The details of a living message, if they are known without its subject or a read.
