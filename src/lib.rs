@@ -37,7 +37,7 @@
 //! | [`config`] | options as plain values, their rules and defaults; the configuration file | |
 //! | [`host`] | what the machine must offer, and the remedy where it does not; log output | |
 //! | [`auth`] | who may connect, and what they may do | |
-//! | [`storage`] | logs, streams and consumers as state machines, without I/O | [`storage::log`], [`storage::stream`], [`storage::consumer`], [`storage::store`], [`storage::replication`], [`storage::shared`] |
+//! | [`storage`] | logs, streams and consumers as state machines, without I/O | [`storage::rules`], [`storage::log`], [`storage::stream`], [`storage::consumer`], [`storage::store`], [`storage::replication`], [`storage::shared`] |
 //! | [`shard`] | one core's share, without I/O: turns, connections, routing, links to other shards and servers | |
 //! | [`io`] | a shard's sockets and files, and the loop that drives it | [`io::poller`], [`io::disk`], [`io::net`] |
 //! | [`streaming`] | NATS Streaming, on the stores of a shard | |

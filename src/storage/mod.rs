@@ -2,6 +2,7 @@
 //!
 //! | Module | Is about |
 //! |---|---|
+//! | [`rules`] | the safety rules of replication, which the simulator breaks one at a time |
 //! | [`log`] | the segmented log: format, group commit, faults, checkpoints, cleaning, recovery |
 //! | [`stream`] | what a stream admits and keeps: limits, subjects, index, removals |
 //! | [`consumer`] | who gets which message when: cursors, credit, acknowledgements, redelivery |
@@ -14,6 +15,7 @@
 pub mod consumer;
 pub mod log;
 pub(crate) mod replication;
+pub(crate) mod rules;
 pub(crate) mod shared;
 pub mod store;
 pub mod stream;

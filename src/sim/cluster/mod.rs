@@ -26,6 +26,7 @@
 //! A seed decides everything (see [`super::seeds`]), and `LEAT_SIM_TRACE=1` prints what happens. `broken` shows that the
 //! checks notice a broken rule. For 100,000 seeds: `tools/sim-long.py --count 25000 sim::cluster`.
 
+mod broken;
 mod healing;
 mod history;
 mod load;

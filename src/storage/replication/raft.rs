@@ -22,6 +22,7 @@ use super::entries::Entries;
 use super::message::{APPEND_ENTRIES_MAX, Body, Campaign, Message};
 use super::state::{Members, ORIGIN};
 use crate::base::server_id::ServerId;
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, RaftEntry};
 
 /// An append holds entries of so many bytes, or a single one.
@@ -116,7 +117,8 @@ impl Node {
 
     /// The last entry that is committed, and flushed here.
     pub(super) fn applicable(&self) -> u64 {
-        self.commit().min(self.raft.raft_log.persisted).min(self.entries().written())
+        let commit = if broken(Rule::AppliedBeforeCommit) && self.is_leader() { u64::MAX } else { self.commit() };
+        commit.min(self.raft.raft_log.persisted).min(self.entries().written())
     }
 
     pub(super) fn entries(&self) -> &Entries {
@@ -188,6 +190,7 @@ impl Node {
                 MessageType::MsgHeartbeatResponse
             }
             Body::RequestVote { campaign, last } => {
+                let last = if broken(Rule::VoteForWorseLog) { self.entries().last() } else { last };
                 (step.log_term, step.index) = (last.term, last.index);
                 if campaign == Campaign::Handover {
                     step.context = Bytes::from_static(raft::CAMPAIGN_TRANSFER);

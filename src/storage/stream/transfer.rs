@@ -3,6 +3,7 @@
 use super::*;
 use crate::storage::log::Message;
 use crate::storage::log::format::varint::{Reader, put, put_signed};
+use crate::storage::rules::{Rule, broken};
 
 /// What a stream knows that its living messages do not tell.
 pub(crate) struct Ending {
@@ -88,6 +89,7 @@ impl Stream {
         self.replayed(observer);
         self.take_numbers(ending.last);
         (self.last_time, self.last_id, self.unmarked) = (ending.last_time, ending.last_id, ending.unmarked);
-        self.dedup = Some(ending.dedup).filter(|dedup| !dedup.is_empty()).map(Box::new);
+        self.dedup =
+            Some(ending.dedup).filter(|dedup| !dedup.is_empty() && !broken(Rule::IdsNotTransferred)).map(Box::new);
     }
 }

@@ -21,6 +21,7 @@ use crate::base::server_id::ServerId;
 use crate::storage::replication::message::{Body, Message};
 use crate::storage::replication::state::{MEMBERS_MAX, is_as_good};
 use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::EntryId;
 
 #[derive(Debug)]
@@ -150,7 +151,7 @@ impl Group {
     /// Asks, and ends the waiting and the restriction when it is time.
     pub(super) fn review_doubt(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
         let Some(mut doubt) = self.doubt.take() else { return };
-        let is_over = !self.state.is_in_doubt && cx.now >= doubt.until;
+        let is_over = !self.state.is_in_doubt && cx.now >= doubt.until || broken(Rule::NoDoubt);
         if doubt.is_waiting && (is_over || doubt.has_enough_reports()) {
             doubt.is_waiting = false;
             self.node.spend_vote(doubt.reports().map(|report| report.term).max().unwrap_or(0));

@@ -21,6 +21,7 @@ use crate::storage::replication::links::Links;
 use crate::storage::replication::message::{Body, Message};
 use crate::storage::replication::state::MEMBERS_MAX;
 use crate::storage::replication::timing::{ABSENCE_NS, ELECTION_NS, HEARTBEAT_NS, MINORITY_NS, next_multiple};
+use crate::storage::rules::{Rule, broken};
 
 #[derive(Debug)]
 pub(super) struct Leading {
@@ -224,7 +225,9 @@ impl Group {
             leading.reads_begun = leading.reads_asked;
             self.node.begin_read(leading.reads_begun);
         }
-        if let Some(confirmed) = self.node.take_confirmed_read().filter(|read| *read > leading.reads_confirmed) {
+        let confirmed =
+            broken(Rule::ReadWithoutQuorum).then_some(leading.reads_asked).or(self.node.take_confirmed_read());
+        if let Some(confirmed) = confirmed.filter(|read| *read > leading.reads_confirmed) {
             (leading.reads_confirmed..confirmed).for_each(|_| cx.store.confirm_read(self.of));
             (leading.reads_confirmed, cx.common.has_advanced) = (confirmed, true);
         }

@@ -30,6 +30,7 @@ use super::{Birth, Event, GroupId, Limits, MemberStatus, Role, Status};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, RECORDS, RaftEntry, Replica, Store};
 use doubt::Doubt;
 use election::Following;
@@ -348,7 +349,8 @@ impl Group {
     fn meet(&mut self, id: ServerId, Sender { log, boot, .. }: Sender) {
         let met = Peer { id, log, boot };
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) else { return self.peers.push(met) };
-        if std::mem::replace(peer, met).boot != boot && self.leading.is_some() {
+        if std::mem::replace(peer, met).boot != boot && self.leading.is_some() && !broken(Rule::ProgressOutlivesRestart)
+        {
             self.node.forget_progress(id);
             self.restart_follower(id);
         }
@@ -390,7 +392,7 @@ impl Group {
             if let Body::HeartbeatResponse { needs_transfer, .. } = &mut message.body {
                 *needs_transfer = lacks_state;
             }
-            if message.is_promise() {
+            if message.is_promise() && !broken(Rule::PromiseBeforeFlush) {
                 held.push(to, message);
             } else if message.is_bulk() {
                 if !is_term_flushed || !links.is_reachable(to, log) || links.send(to, id, message).is_err() {

@@ -17,6 +17,7 @@ use super::{Replicas, Role};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Durable, Incarnation, Kind, Message, Pending, RIDE_ALONG_NS, Urgency};
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::key_values::Set;
 use crate::storage::store::{ConsumerKey, DELTA, Store, head};
 use crate::storage::stream::Draft;
@@ -248,7 +249,8 @@ impl Store {
     /// A message of a stream cannot be read. A stream without a group passes it by or removes it. A leader must not have
     /// that committed, as the other replicas have the message.
     pub(in crate::storage::store) fn meet_damage(&mut self, of: Incarnation) {
-        if let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {
+        let leader = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut());
+        if let Some(leader) = leader.filter(|_| !broken(Rule::DamageReplicated)) {
             leader.has_met_damage = true;
             leader.proposals = vec![Proposal::Resignation(of)];
             self.replicas.urgent.insert(of);

@@ -39,6 +39,7 @@ use crate::storage::consumer::Consumer;
 use crate::storage::log::{
     Format, Incarnation, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, Transaction, Urgency,
 };
+use crate::storage::rules::{Rule, broken};
 use crate::storage::stream::{self, Durability, Stream};
 
 /// After a failure, the format is raised again so much later.
@@ -254,7 +255,7 @@ impl Replicas {
 
     /// Whether a segment has messages that no stream knows of yet.
     pub(super) fn pins(&self, segment: SegmentNo) -> bool {
-        self.pinned.contains_key(&segment)
+        self.pinned.contains_key(&segment) && !broken(Rule::UnappliedCleaned)
     }
 
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
@@ -343,7 +344,7 @@ impl Store {
             entry: entry.clone(),
             transaction: None,
             runs: Some(Vec::new()),
-            replaces: !replaced.is_empty(),
+            replaces: !replaced.is_empty() && !broken(Rule::ReplacedRunsIndexed),
         };
         self.discard(replaced);
         let mut pending = Pending::NONE;

@@ -24,6 +24,7 @@ use super::{Committed, Replica, Unapplied};
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
 use crate::storage::log::recovery::Effect;
 use crate::storage::log::{Incarnation, Kind, Message, PlacedRun, Position};
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::checkpoint::{OF_REPLICA, OF_REPLICA_IN_MEMORY};
 use crate::storage::store::opening::Unobserved;
 use crate::storage::store::{StreamSlot, decode_meta};
@@ -334,7 +335,7 @@ impl StreamSlot {
         let Some(replica) = &mut self.replica else { return };
         let placed = replica.unapplied.iter().take_while(|unapplied| unapplied.runs.is_some()).count();
         replica.may_have_lost = has_loss || placed < replica.unapplied.len() || self.stream.config().is_memory();
-        replica.unapplied.truncate(placed);
+        replica.unapplied.truncate(if broken(Rule::UnappliedForgotten) { 0 } else { placed });
         replica.commit = replica.applied.index;
     }
 }

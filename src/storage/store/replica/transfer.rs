@@ -23,6 +23,7 @@ use super::{Committed, Role, Unapplied, records};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{Incarnation, Kind, Message, Pending, Urgency};
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta};
 use crate::storage::stream::{Draft, Ending, Gone, Inbound, Numbering, Observer, RefusalReason, Stamp};
 
@@ -273,7 +274,8 @@ impl Store {
             require(is_ahead && (start..=last).contains(&has), Unfinished::Invalid)?;
             replica.awaits_transfer = Some(at.index);
             let record = records::transfer(at.index, has);
-            let pending = (!is_memory).then(|| self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now));
+            let records = !is_memory && !broken(Rule::TransferNotRecorded);
+            let pending = records.then(|| self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now));
             *begun = Some((at, pending.unwrap_or(Pending::NONE)));
         }
         // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
@@ -285,11 +287,13 @@ impl Store {
             slot.stream.end_stretch();
             (slot.draft, slot.awaited) = (Draft::without_limits(&slot.stream), Pending::NONE);
         }
-        if last_erasure > self.replica_mut(of).applied.index {
+        if last_erasure > self.replica_mut(of).applied.index && !broken(Rule::ErasureNotTransferred) {
             self.overwrite_gone(now, of, &gone);
         }
         let (stream, draft, mut recorder) = self.decide(now, of).expect("a receiver decides");
-        draft.on(stream).remove_gone(&gone, &mut recorder);
+        if !broken(Rule::RemovalsNotTransferred) {
+            draft.on(stream).remove_gone(&gone, &mut recorder);
+        }
         self.decided(of, &[]);
         Ok(())
     }

@@ -1,0 +1,61 @@
+//! The rules that keep replicas safe, as names that a test can use to break one of them.
+//!
+//! A simulator that finds nothing proves little unless it finds a broken rule. Outside of unit tests [`broken`] is a
+//! constant `false` and costs nothing.
+
+/// A rule. Each name says what is wrong when the rule is broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// Votes and answers to appends leave before their flush.
+    PromiseBeforeFlush,
+    /// A leader applies what it has flushed, committed or not.
+    AppliedBeforeCommit,
+    /// A candidate gets votes however much its log lacks.
+    VoteForWorseLog,
+    /// A leader confirms reads without asking anybody.
+    ReadWithoutQuorum,
+    /// A replica that may have forgotten something takes part like any other.
+    NoDoubt,
+    /// A leader goes by what a follower has confirmed before its restart.
+    ProgressOutlivesRestart,
+    /// The runs of an entry share the index with those that they replace.
+    ReplacedRunsIndexed,
+    /// Cleaning takes segments with entries that are not applied.
+    UnappliedCleaned,
+    /// Recovery drops the entries that are not applied, and takes that for no loss.
+    UnappliedForgotten,
+    /// A follower does not record that a transfer has begun.
+    TransferNotRecorded,
+    /// A transfer does not tell which messages have gone.
+    RemovalsNotTransferred,
+    /// Nor which ids are remembered.
+    IdsNotTransferred,
+    /// Nor that a message was erased.
+    ErasureNotTransferred,
+    /// A leader goes on after it has missed a damaged message.
+    DamageReplicated,
+}
+
+/// Rules are never broken.
+#[cfg(not(test))]
+#[inline(always)]
+pub(crate) const fn broken(_: Rule) -> bool {
+    false
+}
+
+#[cfg(test)]
+thread_local! {
+    static BROKEN: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+}
+
+/// Whether `rule` is broken on this thread.
+#[cfg(test)]
+pub(crate) fn broken(rule: Rule) -> bool {
+    BROKEN.get() == Some(rule)
+}
+
+/// Breaks `rule` for all replicas on this thread, or none.
+#[cfg(test)]
+pub(crate) fn break_rule(rule: Option<Rule>) {
+    BROKEN.set(rule);
+}
