@@ -284,6 +284,15 @@ impl Checkpoints {
         (self.size, self.growth) = (bytes, 0);
     }
 
+    /// So many bytes of the last one will be in no later one.
+    pub(super) fn discount(&mut self, bytes: u64) {
+        let is_measured = self.size != self.bytes;
+        self.bytes = self.bytes.saturating_sub(bytes);
+        if !is_measured {
+            self.size = self.bytes;
+        }
+    }
+
     /// Bytes of snapshots that the one under way, or else the next one, has not flushed.
     pub(super) fn bytes_left(&self) -> u64 {
         self.size.saturating_sub(self.writing.as_ref().map_or(0, |writing| writing.bytes))

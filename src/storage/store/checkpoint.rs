@@ -97,6 +97,7 @@ impl Store {
                 return self.mark_stop(now);
             }
             self.log.begin_checkpoint();
+            self.replicas.checkpointed_bytes = 0;
             let left = self.checkpointed().collect();
             self.checkpoint = Some(Snapshots { left, current: None, after: Pending::NONE, slice_bytes: 0, is_last });
         }
@@ -112,7 +113,7 @@ impl Store {
                     slot.stream.abandon_snapshot();
                 }
                 self.log.abandon_checkpoint(left);
-                self.checkpoint = None;
+                (self.checkpoint, self.replicas.checkpointed_bytes) = (None, 0);
                 // A stop goes on with the next turn.
                 self.timers.insert((now.tick(), Wake::Cleaner));
                 return;
@@ -147,6 +148,7 @@ impl Store {
                 let snapshot = self.frame_snapshot(of);
                 if let Some(slot) = self.streams.get_mut(&of).filter(|slot| !slot.stream.config().is_memory()) {
                     slot.stream.begin_snapshot();
+                    self.replicas.checkpointed_bytes += slot.replica.as_ref().map_or(0, |it| it.unapplied_bytes());
                 }
                 self.checkpoint.as_mut().expect("a checkpoint is under way").current = snapshot;
                 continue;
@@ -222,8 +224,13 @@ impl Store {
         streams.chain(self.key_values.sets())
     }
 
-    /// Tells the log how large a checkpoint would be, if space is short and it may have grown.
+    /// Tells the log how large a checkpoint would be, if space is short and it may have grown. One that was taken while
+    /// a group had no quorum holds its entries: the log would put the next one off as too dear, and recycle nothing.
     pub(super) fn watch_checkpoint_size(&mut self) {
+        let outdated = if self.log.is_checkpointing() { 0 } else { self.replicas.take_outdated_bytes() };
+        if outdated > 0 {
+            self.log.discount_checkpoint(outdated);
+        }
         if self.checkpoint.is_none() && self.log.checkpoint_may_have_outgrown() {
             self.measure_checkpoint();
         }

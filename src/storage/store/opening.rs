@@ -121,6 +121,7 @@ impl Store {
                 opened.log.occupied(run.position.segment(), run.content_bytes.into());
             }
         }
+        opened.replicas.checkpointed_bytes = opening.unapplied_bytes;
         opened.key_values = opening.key_values;
         opened.streams = opening.streams;
         report.repairs.extend(opened.missing_segments(&report.repairs));
@@ -236,6 +237,8 @@ struct Opening {
     behind_gap: BTreeSet<Incarnation>,
     key_values: KeyValues,
     replicas: replica::Recovery,
+    /// Of the entries in the snapshots of replicas.
+    unapplied_bytes: u64,
     senseless: u64,
 }
 
@@ -272,7 +275,9 @@ impl Opening {
         match what {
             OF_SET => return self.key_values.restore(of, rest),
             OF_REPLICA | OF_REPLICA_IN_MEMORY => {
-                self.streams.insert(of, replica::restore(of, what, rest)?);
+                let slot = replica::restore(of, what, rest)?;
+                self.unapplied_bytes += slot.replica.as_ref().map_or(0, |replica| replica.unapplied_bytes());
+                self.streams.insert(of, slot);
                 return Some(());
             }
             OF_STREAM => {}

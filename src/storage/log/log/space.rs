@@ -172,6 +172,12 @@ impl Log {
         self.measure_room();
     }
 
+    /// So many bytes of the last checkpoint say nothing of what the next one costs.
+    pub(crate) fn discount_checkpoint(&mut self, bytes: u64) {
+        self.checkpoints.discount(bytes);
+        self.measure_room();
+    }
+
     /// Gives up the checkpoint under way, which has `left` bytes of snapshots to write and no space for them. What it has
     /// written is passed over, as after a crash.
     pub(crate) fn abandon_checkpoint(&mut self, left: u64) {

@@ -101,6 +101,8 @@ struct Unapplied {
 pub(super) struct Replicas {
     /// Segments with messages of entries that are not applied, and how many runs those are.
     pinned: BTreeMap<SegmentNo, u32>,
+    /// Bytes of such entries in the last checkpoint, or in the one under way.
+    pub(super) checkpointed_bytes: u64,
     /// Leaders with something to propose at once, or as soon as the log is free.
     urgent: BTreeSet<Incarnation>,
     /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
@@ -192,6 +194,11 @@ impl Replica {
         self.unapplied.split_off((index - self.applied.index - 1) as usize)
     }
 
+    /// What the entries that are not applied add to its snapshot.
+    pub(super) fn unapplied_bytes(&self) -> u64 {
+        self.unapplied().map(|entry| entry.data.len() as u64).sum()
+    }
+
     /// The runs of all entries that are not applied.
     pub(super) fn unapplied_runs(&self) -> impl Iterator<Item = &PlacedRun> {
         self.unapplied.iter().flat_map(|unapplied| unapplied.runs.iter().flatten())
@@ -256,6 +263,11 @@ impl Replicas {
     /// Whether a segment has messages that no stream knows of yet.
     pub(super) fn pins(&self, segment: SegmentNo) -> bool {
         self.pinned.contains_key(&segment) && !broken(Rule::UnappliedCleaned)
+    }
+
+    /// Takes [`Replicas::checkpointed_bytes`] once no messages wait to be applied.
+    pub(super) fn take_outdated_bytes(&mut self) -> u64 {
+        if self.pinned.is_empty() { std::mem::take(&mut self.checkpointed_bytes) } else { 0 }
     }
 
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
