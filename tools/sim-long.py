@@ -1,14 +1,15 @@
 #!/usr/bin/env python3
-"""A long run of the simulations of storage and JetStream: many seeds of each scenario on all cores, for a while.
+"""A long run of the simulations of storage, replication and JetStream: many seeds of each scenario on all cores.
 
     tools/sim-long.py                                    # every scenario, 10,000 seeds each
     tools/sim-long.py --count 100000 --start 5000000 crashes misdirected_writes
+    tools/sim-long.py --count 25000 sim::cluster         # 100,000 seeds of replication
     tools/sim-long.py --minutes 60 --count 1000000       # as many as come in an hour
     tools/sim-long.py --list
 
-A scenario is a test of `sim::storage` or `sim::jetstream::crashes`, named by any part of its path that is its own. Each
-seed that fails is printed with the command that runs it again, and the run goes on with the seeds behind it. Exits with
-1 if any failed.
+A scenario is a test of `sim::storage`, `sim::cluster` or `sim::jetstream::crashes`, named by any part of its path that
+is its own. Each seed that fails is printed with the command that runs it again, and the run goes on with the seeds
+behind it. Exits with 1 if any failed.
 """
 
 import argparse
@@ -22,9 +23,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-MODULES = ("sim::storage", "sim::jetstream::crashes")
-# Its one seed is fixed.
-NOT_SEEDED = {"sim::storage::store::erased_messages_leave_the_disk"}
+MODULES = ("sim::storage", "sim::jetstream::crashes", "sim::cluster")
+# Their seeds are fixed.
+NOT_SEEDED = (
+    "sim::storage::store::erased_messages_leave_the_disk",
+    "sim::cluster::a_seed_repeats_exactly",
+)
+BROKEN_RULES = "sim::cluster::broken::"
 
 
 def build() -> str:
@@ -42,7 +47,7 @@ def scenarios(executable: str) -> list[str]:
     command = [executable, "--list", *MODULES]
     listed = subprocess.run(command, stdout=subprocess.PIPE, check=True, text=True).stdout
     names = [line.removesuffix(": test") for line in listed.splitlines() if line.endswith(": test")]
-    return [name for name in names if name not in NOT_SEEDED]
+    return [name for name in names if name not in NOT_SEEDED and not name.startswith(BROKEN_RULES)]
 
 
 def run(executable: str, scenario: str, seed: int, count: int) -> tuple[bool, str]:

@@ -4,81 +4,88 @@ use super::simulate;
 use super::world::Fault::{self, *};
 use crate::storage::rules::{Rule, break_rule};
 
-/// Breaks `rule` and looks for a seed below `within` that shows it.
-fn is_caught(rule: Rule, faults: &[Fault], within: u64) {
+const SEEDS_MAX: u64 = 200;
+
+/// Breaks `rule` and looks for a seed that fails with this `symptom`. `first` is one that does now; a change of the engine
+/// makes the search longer.
+fn is_caught(rule: Rule, faults: &[Fault], symptom: &str, first: u64) {
+    let shows = |seed: &u64| {
+        let failure = std::panic::catch_unwind(|| simulate(*seed, faults)).err();
+        failure.is_some_and(|failure| failure.downcast_ref::<String>().is_some_and(|text| text.contains(symptom)))
+    };
     break_rule(Some(rule));
-    let found = (0..within).find(|seed| std::panic::catch_unwind(|| simulate(*seed, faults)).is_err());
+    let found = (first..first + SEEDS_MAX).find(shows);
     break_rule(None);
-    let seed = found.unwrap_or_else(|| panic!("{rule:?} was not noticed with {within} seeds"));
+    let seed = found.unwrap_or_else(|| panic!("{rule:?} was not noticed with {SEEDS_MAX} seeds"));
     println!("{rule:?}: seed {seed}");
 }
 
 #[test]
 fn promise_before_flush() {
-    is_caught(Rule::PromiseBeforeFlush, &[StalledDisk], 100);
+    is_caught(Rule::PromiseBeforeFlush, &[StalledDisk], "flushed by", 0);
 }
 
 #[test]
 fn applied_before_commit() {
-    is_caught(Rule::AppliedBeforeCommit, &[Isolation], 100);
+    is_caught(Rule::AppliedBeforeCommit, &[Isolation], "flushed by", 0);
 }
 
 #[test]
 fn vote_for_worse_log() {
-    is_caught(Rule::VoteForWorseLog, &[Isolation, Kill], 100);
+    is_caught(Rule::VoteForWorseLog, &[Isolation, Kill], "a write succeeds", 0);
 }
 
 #[test]
 fn read_without_quorum() {
-    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], 100);
+    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], "a stale read", 0);
 }
 
 #[test]
 fn no_doubt() {
-    is_caught(Rule::NoDoubt, &[Wipe, Isolation], 100);
+    is_caught(Rule::NoDoubt, &[Wipe, Isolation], "and another term", 0);
 }
 
 #[test]
 fn progress_outlives_restart() {
-    is_caught(Rule::ProgressOutlivesRestart, &[Wipe], 100);
+    is_caught(Rule::ProgressOutlivesRestart, &[Wipe], "are current", 0);
 }
 
 #[test]
 fn replaced_runs_indexed() {
-    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], 100);
+    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 0);
 }
 
 #[test]
 fn unapplied_cleaned() {
-    is_caught(Rule::UnappliedCleaned, &[Isolation, Cleaning], 100);
+    is_caught(Rule::UnappliedCleaned, &[Isolation, Cleaning], "are damaged", 0);
 }
 
 #[test]
 fn unapplied_forgotten() {
-    is_caught(Rule::UnappliedForgotten, &[PowerCutOfAll], 100);
+    is_caught(Rule::UnappliedForgotten, &[PowerCutOfAll], "and another term", 0);
 }
 
 #[test]
 fn transfer_not_recorded() {
-    is_caught(Rule::TransferNotRecorded, &[Kill, Isolation], 100);
+    is_caught(Rule::TransferNotRecorded, &[Kill, Isolation], "group", 0);
 }
 
 #[test]
 fn removals_not_transferred() {
-    is_caught(Rule::RemovalsNotTransferred, &[Isolation], 100);
+    is_caught(Rule::RemovalsNotTransferred, &[Isolation], "differs at", 0);
 }
 
 #[test]
 fn ids_not_transferred() {
-    is_caught(Rule::IdsNotTransferred, &[Isolation, StepDown], 100);
+    is_caught(Rule::IdsNotTransferred, &[Isolation, StepDown], "the same id", 0);
 }
 
 #[test]
 fn erasure_not_transferred() {
-    is_caught(Rule::ErasureNotTransferred, &[Isolation], 100);
+    is_caught(Rule::ErasureNotTransferred, &[Isolation], "erased messages", 0);
 }
 
 #[test]
 fn damage_replicated() {
-    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], 100);
+    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "group", 0);
 }

@@ -106,6 +106,8 @@ impl World {
         let end = self.shared.now + 10 * SECOND;
         loop {
             let mut process = self.servers[index].process.take().expect("all servers run");
+            // A small cache keeps what was read only until the end of the turn.
+            process.take_outcomes();
             let answer = ask(self, &mut process.store);
             self.servers[index].process = Some(process);
             if let Some(answer) = answer {
@@ -113,7 +115,8 @@ impl World {
             }
             self.servers[index].enter(self.shared.now);
             assert!(self.shared.now < end, "server {index} does not end a read");
-            self.run_for(MS);
+            let until = self.shared.now + MS;
+            while self.step(until) && self.process(index).is_some_and(|process| process.outcomes.is_empty()) {}
         }
     }
 
@@ -171,10 +174,13 @@ impl World {
         self.check_replicas();
     }
 
-    /// An erasure overwrites the place that the stream knows, so messages that were written again are left out.
+    /// An erasure overwrites the place that the stream knows, so messages that were written again are left out. A
+    /// compressed copy cannot be seen.
     fn check_erasures(&mut self) {
         let mut left = Vec::new();
-        for serial in self.histories.iter().filter(|it| !it.is_deleted).flat_map(|history| &history.erased) {
+        for serial in
+            self.histories.iter().filter(|it| !it.is_deleted && !it.compresses).flat_map(|history| &history.erased)
+        {
             let is_single = |index: &usize| self.shared.written.get(serial).is_some_and(|tags| tags[*index] == 2);
             left.extend(self.sound_stores().map(|(index, _)| index).filter(is_single).map(|index| (index, *serial)));
         }

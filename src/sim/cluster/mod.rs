@@ -65,7 +65,6 @@ fn withstands(faults: &[&[Fault]]) {
     let has = |count: fn(&Counts) -> u64| all.iter().any(|counts| count(counts) > 0);
     let is_varied =
         has(|it| it.duplicates) && has(|it| it.confirmed_acks) && has(|it| it.transfers) && has(|it| it.truncations);
-    println!("{all:?}");
     assert!(is_varied || !are_fixed(), "{all:?}");
 }
 

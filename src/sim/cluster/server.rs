@@ -50,7 +50,7 @@ pub(super) struct Process {
     started_at: Time,
     /// When it wants its next turn.
     pub(super) due: Option<Time>,
-    outcomes: Vec<(RequestId, Outcome)>,
+    pub(super) outcomes: Vec<(RequestId, Outcome)>,
     /// By the index of the group.
     pub(super) asks: Vec<(usize, Ask)>,
     pub(super) tenures: BTreeMap<usize, Tenure>,
@@ -218,9 +218,7 @@ impl Server {
         if shared.rng.bool() {
             process.serve(shared, histories);
         }
-        for (id, outcome) in std::mem::take(&mut process.outcomes) {
-            process.store.completed(&process.clock, id, outcome, &mut process.face);
-        }
+        process.take_outcomes();
         let takes_part = process.phase != Phase::Stopping;
         for from in 0..shared.servers {
             while let Some(signal) = network.receive(now, from, index) {
@@ -278,6 +276,12 @@ impl Server {
 }
 
 impl Process {
+    pub(super) fn take_outcomes(&mut self) {
+        for (id, outcome) in std::mem::take(&mut self.outcomes) {
+            self.store.completed(&self.clock, id, outcome, &mut self.face);
+        }
+    }
+
     /// Creates or deletes the replica of a group that this server is a member of.
     pub(super) fn reconcile(&mut self, group: usize, history: &History, birth: Birth) {
         let Self { groups, store, clock, .. } = self;
@@ -322,6 +326,7 @@ impl Process {
                     shared.counts.elections += 1;
                     assert!(self.tenures.insert(group, Tenure::new(of, status.term)).is_none(), "it leads twice");
                     self.leader(group, shared, histories).expect("it leads").begin();
+                    self.asks.push((group, Ask::Write));
                 }
                 Event::Yields(_) => self.tenures.get_mut(&group).expect("only a leader yields").is_yielding = true,
                 Event::Follows(_) => drop(self.tenures.remove(&group).expect("it has led")),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _};
 
-use super::history::History;
+use super::history::{History, tag};
 use super::load::Ask;
 use super::network::Network;
 use super::server::{Phase, Server};
@@ -159,7 +159,9 @@ impl World {
             for _ in 0..self.shared.rng.usize(..3) {
                 let victim = self.victim();
                 self.strike(victim);
-                self.load();
+                if self.shared.rng.u8(..4) > 0 {
+                    self.load();
+                }
             }
             let most = [5 * MS, 200 * MS, 1_500 * MS, 3 * SECOND][self.shared.rng.usize(..4)];
             for _ in 0..3 {
@@ -255,6 +257,13 @@ impl World {
         let now = self.shared.now;
         self.tending_at = now + TENDING_NS;
         self.turns.fill(0);
+        for group in 0..self.histories.len() {
+            let processes = self.servers.iter().filter_map(|server| server.process.as_ref());
+            // One of them has been replaced.
+            if processes.filter(|process| process.tenures.contains_key(&group)).count() > 1 && self.shared.rng.bool() {
+                self.ask(group, Ask::Read);
+            }
+        }
         for (server, mended_at) in self.servers.iter_mut().zip(&self.mended_at) {
             if *mended_at <= now && (server.disk.capacity < u64::MAX || server.disk.faults != Faults::default()) {
                 (server.disk.capacity, server.disk.faults) = (u64::MAX, Faults::default());
@@ -379,7 +388,15 @@ impl World {
                 file.cut(newest.end.saturating_sub(rng.u32(..60_000)) as usize);
                 server.disk.exchange(newest.slot, Some(file));
             }
-            (Fault::FlippedBits, _) => server.disk.rot(rng.u32(1..6)),
+            (Fault::FlippedBits, _) if rng.u8(..3) == 0 => server.disk.rot(rng.u32(1..6)),
+            (Fault::FlippedBits, _) => {
+                let serials = Vec::from_iter(self.histories.iter().flat_map(|history| history.messages.values()));
+                for tag in Vec::from_iter((0..4).filter_map(|_| rng.choice(&serials)).map(|serial| tag(**serial))) {
+                    if server.disk.contains(&tag) {
+                        server.disk.flip(&tag, rng.u8(..4) == 0);
+                    }
+                }
+            }
             _ => server.wipe(&mut self.shared),
         }
     }
