@@ -74,6 +74,24 @@ impl Stream {
         self.deleted.encode(out);
     }
 
+    /// How many messages that have gone are still to be accounted for.
+    pub(crate) fn owed(&self) -> u64 {
+        self.owed.len()
+    }
+
+    /// Appends which those are.
+    pub(crate) fn encode_owed(&self, out: &mut Vec<u8>) {
+        self.owed.encode(out);
+    }
+
+    /// Compares them with what another copy [has written](Stream::encode_owed). `None` if that lacks any of them, else
+    /// whether it has more.
+    pub(crate) fn owes_less_than(&self, other: &[u8]) -> Option<bool> {
+        let other = Seqs::decode(&mut Reader::new(other)).ok()?;
+        let shared = self.owed.ranges().map(|range| other.count(range)).sum::<u64>();
+        (shared == self.owed.len()).then(|| other.len() > shared)
+    }
+
     pub(crate) fn encode_ending(&self, out: &mut Vec<u8>) {
         put(out, self.last);
         put(out, self.last_time.is_some().into());

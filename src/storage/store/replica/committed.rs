@@ -23,6 +23,8 @@ pub(in crate::storage::store) struct Committed {
     pub(super) values: Set,
     /// The index of the last entry that has erased a message.
     pub(super) last_erasure: u64,
+    /// Other replicas may owe accounts that this one does not: a transfer brings no message that has gone.
+    pub(super) may_owe_less: bool,
     /// The keys of values that have changed, if somebody wants to know.
     pub(super) changed: Option<BTreeSet<Vec<u8>>>,
 }
@@ -36,19 +38,21 @@ impl Committed {
             doubtful: Candidates::default(),
             values: Set::new(),
             last_erasure: 0,
+            may_owe_less: false,
             changed: None,
         }
     }
 
     /// Applies a record of an entry that the stream has gone through. `None` if it makes no sense.
     pub(super) fn replay(&mut self, stream: &Stream, Control { kind, content, .. }: Control<'_>) -> Option<()> {
-        let Self { meta, consumers, next_consumer, doubtful, values, changed, .. } = self;
+        let Self { meta, consumers, next_consumer, doubtful, values, changed, may_owe_less, .. } = self;
         match kind {
             Kind::StreamMeta => *meta = decode_meta(content)?.1.into(),
             Kind::Consumer => ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content)?,
             Kind::Face => key_values::apply(values, content, &mut |key| {
                 changed.as_mut().map(|changed| changed.insert(key.to_vec()));
             })?,
+            Kind::RaftMark => *may_owe_less = stream.owes_less_than(content)?,
             _ => {}
         }
         Some(())
@@ -60,6 +64,7 @@ impl Committed {
         let mut part = Vec::new();
         put_bytes(out, &self.meta);
         put(out, self.last_erasure);
+        put(out, (self.may_owe_less || stream.owed() > 0).into());
         put(out, self.next_consumer.into());
         put(out, self.consumers.len() as u64);
         for (number, slot) in &mut self.consumers {
@@ -85,6 +90,7 @@ impl Committed {
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut committed = Self::new(reader.bytes().ok()?);
         committed.last_erasure = reader.number().ok()?;
+        committed.may_owe_less = reader.number().ok()? != 0;
         committed.next_consumer = reader.small().ok()?;
         for _ in 0..reader.count().ok()? {
             let (number, meta) = (reader.small().ok()?, reader.bytes().ok()?);

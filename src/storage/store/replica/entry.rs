@@ -7,8 +7,8 @@
 //! | controls | their bytes; then for each: how many of the messages come before it, its [`Kind`], its content with length |
 //! | rest | the messages, as the records of one run whose time begins at zero |
 //!
-//! Numbers are varints. A control of kind `Mark` holds the number of a message that the entry erases. Data with another
-//! tag, or none, means nothing to the store.
+//! Numbers are varints. A control of kind `Mark` holds the number of a message that the entry erases, and one of kind
+//! `RaftMark` the messages whose accounts a new leader owes. Data with another tag, or none, means nothing to the store.
 
 use std::ops::Range;
 
@@ -132,7 +132,7 @@ impl<'a> Control<'a> {
     fn is_sound(&self) -> bool {
         match self.kind {
             Kind::StreamMeta => decode_meta(self.content).is_some_and(|(config, _)| config.validate().is_ok()),
-            Kind::Removal | Kind::Consumer | Kind::Face | Kind::Mark => true,
+            Kind::Removal | Kind::Consumer | Kind::Face | Kind::Mark | Kind::RaftMark => true,
             _ => false,
         }
     }

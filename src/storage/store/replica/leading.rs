@@ -225,6 +225,15 @@ impl Store {
         (slot.consumers, slot.next_consumer, slot.doubtful) = (copy.consumers, copy.next_consumer, copy.doubtful);
         slot.resume(now);
         slot.admit_consumers(false);
+        if copy.may_owe_less {
+            // A follower that owes other accounts would never get them. It asks for a transfer, which settles its own.
+            let mut owed = Vec::new();
+            slot.stream.encode_owed(&mut owed);
+            let leader = slot.leader_mut().expect("it has just begun to lead");
+            leader.control(Kind::RaftMark, &owed);
+            leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);
+            leader.seal();
+        }
         if slot.stream.has_damage() {
             self.meet_damage(of);
         }
