@@ -37,17 +37,17 @@ fn vote_for_worse_log() {
 
 #[test]
 fn read_without_quorum() {
-    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], "a stale read", 0);
+    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], "a stale read", 6);
 }
 
 #[test]
 fn no_doubt() {
-    is_caught(Rule::NoDoubt, &[Wipe, Isolation], "and another term", 0);
+    is_caught(Rule::NoDoubt, &[Wipe, Isolation], "and another term", 4);
 }
 
 #[test]
 fn progress_outlives_restart() {
-    is_caught(Rule::ProgressOutlivesRestart, &[Wipe], "are current", 0);
+    is_caught(Rule::ProgressOutlivesRestart, &[Wipe], "are current", 2);
 }
 
 #[test]
@@ -72,20 +72,20 @@ fn transfer_not_recorded() {
 
 #[test]
 fn removals_not_transferred() {
-    is_caught(Rule::RemovalsNotTransferred, &[Isolation], "differs at", 0);
+    is_caught(Rule::RemovalsNotTransferred, &[Isolation], "differs at", 3);
 }
 
 #[test]
 fn ids_not_transferred() {
-    is_caught(Rule::IdsNotTransferred, &[Isolation, StepDown], "the same id", 0);
+    is_caught(Rule::IdsNotTransferred, &[Isolation, StepDown], "the same id", 9);
 }
 
 #[test]
 fn erasure_not_transferred() {
-    is_caught(Rule::ErasureNotTransferred, &[Isolation], "erased messages", 0);
+    is_caught(Rule::ErasureNotTransferred, &[Kill], "erased messages", 0);
 }
 
 #[test]
 fn damage_replicated() {
-    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "group", 0);
+    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "has skipped", 4);
 }

@@ -59,12 +59,14 @@ impl World {
     }
 
     fn await_sleep(&mut self) {
-        self.await_that(40, "all replicas are current and sleep", |world| {
+        self.await_that(40, "all replicas are current, owe no accounts, and sleep", |world| {
             let is_current = |group: usize| {
                 let (history, mut applied) = (&world.histories[group], None);
                 history.members.iter().all(|index| {
                     let status = world.process(*index).and_then(|Process { groups, clock, store, .. }| {
-                        groups.status(clock, store, groups.find(history.id)?)
+                        let of =
+                            groups.find(history.id).filter(|of| store.stream(*of).is_some_and(|it| it.owed() == 0));
+                        groups.status(clock, store, of?)
                     });
                     status.is_some_and(|status| {
                         let voters = status.members.iter().filter(|member| member.is_voter).count();

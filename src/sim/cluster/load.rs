@@ -30,6 +30,7 @@ pub(super) struct Tenure {
     pub(super) of: Incarnation,
     pub(super) term: u64,
     pub(super) is_yielding: bool,
+    pub(super) misses_member: bool,
     /// With the time of its request.
     answers: VecDeque<(Pending, Time, Answer)>,
     unacknowledged: Vec<(ConsumerKey, u64)>,
@@ -65,7 +66,15 @@ pub(super) struct Leader<'a> {
 
 impl Tenure {
     pub(super) fn new(of: Incarnation, term: u64) -> Self {
-        Self { of, term, is_yielding: false, answers: VecDeque::new(), unacknowledged: Vec::new(), purge: None }
+        Self {
+            of,
+            term,
+            is_yielding: false,
+            misses_member: false,
+            answers: VecDeque::new(),
+            unacknowledged: Vec::new(),
+            purge: None,
+        }
     }
 }
 
@@ -267,7 +276,8 @@ impl Leader<'_> {
     fn remove(&mut self) {
         let (of, draft) = (self.tenure.of, self.store.draft(self.tenure.of).expect("it leads"));
         let seq = self.shared.rng.u64(draft.first_seq()..=draft.last_seq() + 1);
-        let is_erased = self.shared.rng.u8(..3) == 0;
+        let is_chosen = self.shared.rng.u8(..3) == 0;
+        let is_erased = if self.shared.erases_seldom { self.tenure.misses_member } else { is_chosen };
         let after = match is_erased {
             true => self.store.erase(self.clock, of, seq).ok().flatten(),
             false => self.store.remove(self.clock, of, seq).ok(),
@@ -368,7 +378,6 @@ impl Leader<'_> {
                 }
             }
             Answer::Duplicate { id, seq } => {
-                self.shared.counts.duplicates += 1;
                 history.last_seq = history.last_seq.max(seq);
                 self.note_id(id, seq);
             }
@@ -391,7 +400,6 @@ impl Leader<'_> {
             Answer::Created { consumer } => history.consumers.entry(consumer).or_default().is_created = true,
             Answer::Deleted { consumer } => history.consumers.entry(consumer).or_default().is_deleted = true,
             Answer::Acked { consumer, seq } => {
-                self.shared.counts.confirmed_acks += 1;
                 history.consumers.entry(consumer).or_default().confirmed.entry(seq).or_insert(self.tenure.term);
             }
         }

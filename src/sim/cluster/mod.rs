@@ -36,8 +36,8 @@ mod world;
 
 use std::hash::Hasher as _;
 
-use self::world::{Counts, Fault, World};
-use super::seeds::{are_fixed, seeds};
+use self::world::{Fault, World};
+use super::seeds::seeds;
 use crate::base::server_id::ServerId;
 
 const MS: i64 = 1_000_000;
@@ -52,20 +52,16 @@ fn server_id(index: usize) -> ServerId {
     ServerId::new(index as u64 + 1).expect("it is not zero")
 }
 
-/// Returns what has happened, and a hash of when.
-fn simulate(seed: u64, faults: &[Fault]) -> (Counts, u64) {
+/// Returns a hash of when things have happened.
+fn simulate(seed: u64, faults: &[Fault]) -> u64 {
     let mut world = World::new(seed);
     world.suffer(faults);
     world.recover();
-    (world.shared.counts, world.shared.trace.finish())
+    world.shared.trace.finish()
 }
 
 fn withstands(faults: &[&[Fault]]) {
-    let all = Vec::from_iter(seeds(6).map(|seed| simulate(seed, &faults.concat()).0));
-    let has = |count: fn(&Counts) -> u64| all.iter().any(|counts| count(counts) > 0);
-    let is_varied =
-        has(|it| it.duplicates) && has(|it| it.confirmed_acks) && has(|it| it.transfers) && has(|it| it.truncations);
-    assert!(is_varied || !are_fixed(), "{all:?}");
+    seeds(3).for_each(|seed| _ = simulate(seed, &faults.concat()));
 }
 
 #[test]

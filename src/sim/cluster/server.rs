@@ -323,7 +323,7 @@ impl Process {
             shared.note(format_args!("server {index}, group {group}, term {}: {event:?}", status.term));
             match event {
                 Event::Leads(of) => {
-                    shared.counts.elections += 1;
+                    shared.delicate_moments += 1;
                     assert!(self.tenures.insert(group, Tenure::new(of, status.term)).is_none(), "it leads twice");
                     self.leader(group, shared, histories).expect("it leads").begin();
                     self.asks.push((group, Ask::Write));
@@ -355,7 +355,8 @@ impl Process {
             if status.role == Role::Leader {
                 history.note_leader(status.term, index);
             }
-            if self.tenures.contains_key(&group) {
+            if let Some(tenure) = self.tenures.get_mut(&group) {
+                tenure.misses_member = status.members.iter().any(|member| member.is_offline);
                 let added = history.members[history.founders..].iter().map(|member| server_id(*member));
                 let mut strangers = added.filter(|added| status.members.iter().all(|member| member.id != *added));
                 strangers.next().into_iter().for_each(|stranger| self.groups.add_member(of, stranger));
@@ -364,9 +365,9 @@ impl Process {
             let last = replica.unapplied().next_back().map_or(replica.applied(), |entry| entry.id);
             let before = self.last_entries.insert(group, last).filter(|before| before.index > replica.applied().index);
             let is_replaced = before.is_some_and(|before| replica.unapplied().all(|entry| entry.id != before));
-            shared.counts.truncations += u64::from(is_replaced);
+            shared.delicate_moments += u64::from(is_replaced);
             if replica.is_incomplete() {
-                shared.counts.transfers += u64::from(self.compared.remove(&group).is_some());
+                shared.delicate_moments += u64::from(self.compared.remove(&group).is_some());
                 continue;
             }
             let applied = replica.applied();

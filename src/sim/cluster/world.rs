@@ -44,23 +44,6 @@ pub(super) enum Fault {
     FlippedBits,
 }
 
-/// What has happened, so that tests can tell that their seeds reach it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
-    pub(super) duplicates: u64,
-    pub(super) confirmed_acks: u64,
-    pub(super) elections: u64,
-    pub(super) transfers: u64,
-    /// Times that a leader has replaced entries of another.
-    pub(super) truncations: u64,
-}
-
-impl Counts {
-    fn delicate_moments(self) -> u64 {
-        self.elections + self.transfers + self.truncations
-    }
-}
-
 /// What all servers and clients use.
 pub(super) struct Shared {
     pub(super) rng: fastrand::Rng,
@@ -69,11 +52,14 @@ pub(super) struct Shared {
     pub(super) limits: Limits,
     /// One message in so many has several hundred KiB.
     pub(super) large_one_in: u32,
+    /// Messages are erased only while a member is away, so that no other erasure makes up for a missed one.
+    pub(super) erases_seldom: bool,
     /// Clients acknowledge all that they get.
     pub(super) is_calm: bool,
     /// By serial number: how often its tag was written to the disk of each server.
     pub(super) written: BTreeMap<u64, [u32; 5]>,
-    pub(super) counts: Counts,
+    /// Counts elections, beginnings of transfers, and replacements of entries.
+    pub(super) delicate_moments: u64,
     /// Of everything that was noted.
     pub(super) trace: DefaultHasher,
     prints_trace: bool,
@@ -138,9 +124,10 @@ impl World {
                 servers: count,
                 limits,
                 large_one_in: [30, 150, 1_000][rng.usize(..3)],
+                erases_seldom: seed.is_multiple_of(2),
                 is_calm: false,
                 written: BTreeMap::new(),
-                counts: Counts::default(),
+                delicate_moments: 0,
                 trace: DefaultHasher::new(),
                 prints_trace: std::env::var_os("LEAT_SIM_TRACE").is_some(),
                 serial: 0,
@@ -230,14 +217,14 @@ impl World {
     fn turn(&mut self, index: usize) {
         self.turns[index] += 1;
         assert!(self.turns[index] < TURNS_MAX, "server {index} takes turns for nothing: {}", self.describe());
-        let before = self.shared.counts.delicate_moments();
+        let before = self.shared.delicate_moments;
         self.servers[index].turn(&mut self.shared, &mut self.histories, &mut self.network);
         let process = self.servers[index].process.as_ref().filter(|process| process.phase == Phase::Stopping);
         if process.is_some_and(|process| process.store.is_stopped() || process.store.log().fault().is_some()) {
             self.kill(index);
         }
         let rng = &mut self.shared.rng;
-        if self.shared.counts.delicate_moments() > before && self.ambushes > 0 && rng.u8(..3) == 0 {
+        if self.shared.delicate_moments > before && self.ambushes > 0 && rng.u8(..3) == 0 {
             self.ambush = Some((index, rng.u32(..12)));
         }
         if let Some((_, turns)) = self.ambush.as_mut().filter(|(victim, _)| *victim == index && !self.faults.is_empty())
