@@ -221,10 +221,8 @@ pub(crate) fn healthz(
         Some(Problem::new(CONNECTION, NOT_READY))
     } else if let Some(fault) = faults.first() {
         Some(Problem::new(STORAGE, fault))
-    } else if let Some(conflict) = conflict.filter(|_| !params.only_enabled) {
-        Some(Problem::unavailable(JETSTREAM, conflict))
     } else {
-        None
+        conflict.filter(|_| !params.only_enabled).map(|conflict| Problem::unavailable(JETSTREAM, conflict))
     };
     answer(params, problem.map_or(examined, |problem| vec![problem]))
 }

@@ -145,11 +145,6 @@ impl Groups {
         }
     }
 
-    /// This server, from the start on.
-    pub(crate) fn me(&self) -> Option<ServerId> {
-        self.me
-    }
-
     /// Creates this server's replica of a group, as an empty stream. All founders name the same `members`, of which the
     /// first campaigns at once. For [`Birth::Joining`] they are any servers that may know the members.
     ///
@@ -203,6 +198,7 @@ impl Groups {
     }
 
     /// Whether a replica is between [`Event::Leads`] and [`Event::Follows`].
+    #[cfg(test)]
     pub(crate) fn leads(&self, of: Incarnation) -> bool {
         self.group(of).is_some_and(Group::serves)
     }
