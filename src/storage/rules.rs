@@ -24,8 +24,8 @@ pub(crate) enum Rule {
     UnappliedCleaned,
     /// Recovery drops the entries that are not applied, and takes that for no loss.
     UnappliedForgotten,
-    /// A follower does not record that a transfer has begun.
-    TransferNotRecorded,
+    /// After a restart, a follower with a part of a transfer passes for complete.
+    PartialTransferTrusted,
     /// A transfer does not tell which messages have gone.
     RemovalsNotTransferred,
     /// Nor which ids are remembered.

@@ -32,7 +32,7 @@ fn applied_before_commit() {
 
 #[test]
 fn vote_for_worse_log() {
-    is_caught(Rule::VoteForWorseLog, &[Isolation, Kill], "a write succeeds", 0);
+    is_caught(Rule::VoteForWorseLog, &[Isolation, Kill], "and another term", 3);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn read_without_quorum() {
 
 #[test]
 fn no_doubt() {
-    is_caught(Rule::NoDoubt, &[Wipe, Isolation], "and another term", 4);
+    is_caught(Rule::NoDoubt, &[Wipe, Isolation], "two leaders", 22);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn progress_outlives_restart() {
 
 #[test]
 fn replaced_runs_indexed() {
-    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 0);
+    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 14);
 }
 
 #[test]
@@ -66,8 +66,8 @@ fn unapplied_forgotten() {
 }
 
 #[test]
-fn transfer_not_recorded() {
-    is_caught(Rule::TransferNotRecorded, &[Kill, Isolation], "group", 0);
+fn partial_transfer_trusted() {
+    is_caught(Rule::PartialTransferTrusted, &[Kill], "differs at", 11);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn ids_not_transferred() {
 
 #[test]
 fn erasure_not_transferred() {
-    is_caught(Rule::ErasureNotTransferred, &[Kill], "erased messages", 0);
+    is_caught(Rule::ErasureNotTransferred, &[Kill], "erased messages", 72);
 }
 
 #[test]

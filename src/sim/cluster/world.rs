@@ -124,7 +124,7 @@ impl World {
                 servers: count,
                 limits,
                 large_one_in: [30, 150, 1_000][rng.usize(..3)],
-                erases_seldom: seed.is_multiple_of(2),
+                erases_seldom: matches!(seed % 8, 0 | 2 | 6),
                 is_calm: false,
                 written: BTreeMap::new(),
                 delicate_moments: 0,

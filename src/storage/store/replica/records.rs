@@ -337,5 +337,6 @@ impl StreamSlot {
         replica.may_have_lost = has_loss || placed < replica.unapplied.len() || self.stream.config().is_memory();
         replica.unapplied.truncate(if broken(Rule::UnappliedForgotten) { 0 } else { placed });
         replica.commit = replica.applied.index;
+        replica.awaits_transfer.take_if(|_| broken(Rule::PartialTransferTrusted));
     }
 }

@@ -274,8 +274,7 @@ impl Store {
             require(is_ahead && (start..=last).contains(&has), Unfinished::Invalid)?;
             replica.awaits_transfer = Some(at.index);
             let record = records::transfer(at.index, has);
-            let records = !is_memory && !broken(Rule::TransferNotRecorded);
-            let pending = records.then(|| self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now));
+            let pending = (!is_memory).then(|| self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now));
             *begun = Some((at, pending.unwrap_or(Pending::NONE)));
         }
         // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
