@@ -71,6 +71,10 @@
 //! **Durability.** A change to a store yields a [`storage::log::Pending`], under which its answer waits. Only a
 //! finished flush makes the [`storage::log::Durable`] that releases it, so whatever is acknowledged is on disk.
 //!
+//! **Replication.** In a cluster, a stream with its consumers is one Raft group ([`storage::replication`]). Its leader
+//! decides as a single server does, and its records are applied when a majority has flushed them. One more group says
+//! which streams there are, and on which servers (`jetstream/cluster`).
+//!
 //! **Other servers.** Routes, gateways and leafnode connections are made on a thread of their own ([`topology`]): it
 //! listens, dials, shakes hands and gossips, and hands each finished connection to a shard with the settings that were
 //! agreed on. There the other server is a *neighbour* ([`shard::neighbours`]), a connection with the same buffers and
@@ -95,6 +99,7 @@
 //! | services, relays, file requests | [`shard::service`] |
 //! | interest and messages between servers | [`shard::neighbours`] |
 //! | the format on disk; recovery | [`storage::log`] |
+//! | replicas in the store; elections, doubt, transfers; the meta group | `storage/store/replica`, [`storage::replication`], `jetstream/cluster` |
 //! | logins, accounts, operators | [`auth`] |
 //! | the driver and its pollers; TLS; WebSocket | [`io`], [`io::poller`], [`io::net::tls`], [`io::net`] |
 //! | reload | [`server::control`] |
@@ -107,6 +112,7 @@
 //! | neighbour | a route, gateway or leafnode connection |
 //! | peer, link | a server with which this one replicates streams; the connections that carry their frames |
 //! | sibling | another shard of this server |
+//! | in doubt | of a replica: it may have forgotten votes or entries |
 //! | card | the descriptor of a neighbour that all shards share |
 //! | abroad | remote interest |
 //! | passage | the origin of a message |

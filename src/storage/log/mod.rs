@@ -44,7 +44,7 @@
 //! ## Entry of the index of a batch ([`RunEntry`])
 //! ```text
 //!    0  1  kind                      24  8  first sequence number      72  8  transaction (0: none)
-//!    1  1  flags                     32  8  last sequence number       80 16  group, term (replication): reserved
+//!    1  1  flags                     32  8  last sequence number       80 16  reserved
 //!    2  1  codec                     40  8  first live sequence        96  4  key: reserved
 //!    3  1  cipher: 0                        number of the stream      100  4  checksum of the content
 //!    4  4  records                   48  8  time of the first         104 12  nonce: reserved
@@ -78,7 +78,7 @@
 //! subject, reply, headers, payload
 //! ```
 //! A record of another kind is its bytes and its content, which belongs to whoever appended it (a stream's removals are
-//! described in `storage/stream/change.rs`), but for those of the log itself.
+//! described in `storage/stream/change.rs`, those of a replica in `storage/store/replica/records.rs`), but for those of the log itself.
 //! A seal's is a form and numbers, see [`Seal`].
 //!
 //! ## Note of the newest segment ([`Note`])
