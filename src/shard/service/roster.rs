@@ -9,8 +9,9 @@ pub struct Roster {
     pub cluster_name: String,
     /// This server has a cluster block.
     pub is_routed: bool,
-    /// Every configured route has been connected at least once since the start, or leads to this server itself. The
-    /// server behind a route that has answered is among the peers by then, if it is one.
+    /// Every configured route has been connected at least once since the start, or leads to this server itself and
+    /// another one has been connected. The server behind a route that has answered is among the peers by then, if it is
+    /// one.
     pub all_routes_answered: bool,
     /// Those to which there is a route or a link now, ordered by id, without this server. The link follows the route.
     pub peers: Vec<Peer>,

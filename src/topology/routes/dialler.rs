@@ -111,7 +111,9 @@ impl Routes {
         let connected =
             diallers.iter().filter(|(_, it)| it.is_explicit.get() && members.contains_key(&*it.server.borrow()));
         answered.extend(connected.map(|(address, _)| address.clone()));
-        in_force.cluster.routes.iter().all(|url| answered.contains(&url.address()))
+        // The name of a service means this server alone until the others have started.
+        let has_company = !members.is_empty() || self.node.overview().has_had_members;
+        in_force.cluster.routes.iter().all(|url| has_company && answered.contains(&url.address()))
     }
 
     /// Ends the pauses of the addresses that have never answered: a server that has just dialled may be behind one, and

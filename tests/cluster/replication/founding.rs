@@ -143,6 +143,23 @@ fn servers_that_know_only_a_seed_wait_for_it() {
     assert_each_replica_has(&cluster, "S", &texts(1..=2));
 }
 
+/// As with the one name of a headless service, whose other pods are not there yet.
+#[test]
+fn a_server_whose_routes_lead_only_to_itself_waits() {
+    let mut cluster = Cluster::stopped(&[1, 1]);
+    for server in 0..2 {
+        let settings = cluster.settings(server);
+        settings.routes.truncate(1);
+        settings.routes[0] = settings.routes[0].replace("127.0.0.1", "localhost");
+    }
+    cluster.restart(0);
+    // The first refusal may come before the server has met itself.
+    (0..2).for_each(|_| assert_serves_nothing(&cluster, 0));
+    cluster.restart(1);
+    cluster.await_healthy();
+    create(&mut cluster.caller(0), "S", &json!({"num_replicas": 2}));
+}
+
 #[test]
 fn two_clusters_never_merge() {
     if skip_on_peer("one meta leader takes over both") {
