@@ -126,9 +126,11 @@ impl Leader {
     }
 
     /// Deletes a stream whose restore has failed, unless a client has done that first.
-    pub(super) fn abandon(&mut self, desk: &mut Desk<'_>, peers: &Peers, number: u64) {
+    pub(super) fn abandon(&mut self, desk: &mut Desk<'_>, peers: &Peers, from: ServerId, number: u64) {
         let (catalog, mut session) = self.split(desk, peers);
         let assignment = session.draft.directory.assignment(number);
+        // A leader that was frozen does not know that its successor has completed the restore.
+        let assignment = assignment.filter(|assignment| peers.leaders(assignment).all(|leader| leader == from));
         if let Some(assignment) = assignment.filter(|assignment| assignment.origin == Origin::Restored) {
             catalog.forget(&assignment.account, &assignment.config.name);
             session.delete(number);

@@ -357,7 +357,9 @@ impl Cluster {
                     }
                 }
             }
-            Message::Abandoned(number) => self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, number)),
+            Message::Abandoned(number) => {
+                self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, from, number))
+            }
             Message::Offer(offer) => {
                 let (account, name) = (offer.account.clone(), offer.config.name.clone());
                 if let Some(Err(error)) = self.leader.as_mut().map(|it| it.adopt(desk, &self.peers, from, *offer)) {

@@ -35,7 +35,7 @@ pub(super) struct Replicas {
     /// Tombstones whose streams are gone here, and those of them that the meta leader has not been told of.
     withdrawn: BTreeSet<u64>,
     unconfirmed: Vec<u64>,
-    /// Streams whose restore has failed here, until they are deleted.
+    /// Streams whose restore has failed here, until they are deleted or led elsewhere.
     abandoned: BTreeSet<u64>,
     /// Streams from before the cluster that the meta leader has neither taken nor declined.
     offers: BTreeMap<StreamName, Offer>,
@@ -73,7 +73,6 @@ impl Replicas {
             // A server that was wiped meets its old streams again in the log, and may skip their tombstones.
             (_, Some(record)) | (Some(record @ StreamRecord::Assigned { .. }), None) => {
                 self.missing.remove(&number);
-                self.abandoned.remove(&number);
                 self.set_leading(number, false);
                 let (account, name) = record.name();
                 desk.command(Some(Change::Withdrawal(number)), Command::Withdraw { account, name, number });
@@ -90,6 +89,9 @@ impl Replicas {
     }
 
     pub(super) fn set_leading(&mut self, number: u64, is_leading: bool) {
+        if !is_leading {
+            self.abandoned.remove(&number);
+        }
         let has_changed = if is_leading { self.led.insert(number) } else { self.led.remove(&number) };
         if has_changed {
             self.untold.insert(number);
@@ -124,9 +126,10 @@ impl Replicas {
         self.offers.values().for_each(|offer| peers.send(leader, &Message::Offer(Box::new(offer.clone())), out));
     }
 
-    /// A home has given up the restore of a stream.
+    /// A home has given up the restore of a stream. It repeats that until the stream is deleted.
     pub(super) fn abandon(&mut self, peers: &Peers, directory: &Directory, number: u64, out: &mut Outbox) {
-        if directory.assignment(number).is_some() && self.abandoned.insert(number) {
+        if directory.assignment(number).is_some() {
+            self.abandoned.insert(number);
             peers.tell_meta_leader(&Message::Abandoned(number), out);
         }
     }
