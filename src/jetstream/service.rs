@@ -219,7 +219,7 @@ impl JetStream {
                 let context = context!(self, now, logs[place as usize], out);
                 if tag & COPIES != 0 {
                     home.copied(context, of, mail);
-                } else if source.purpose().is_none_or(|purpose| home.stores_from_server(of, purpose, mail)) {
+                } else if source.purpose_in_cluster().is_none_or(|purpose| home.stores_from_server(of, purpose, mail)) {
                     home.publish(context, of, mail);
                 }
             }
@@ -236,7 +236,7 @@ impl JetStream {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
             if let Some(call) = of_domain.filter(|call| BUCKETS.iter().any(|bucket| call.starts_with(bucket))) {
                 // A value for a bucket is a publish and no request, whatever a mirror's API prefix says.
-                let purpose = source.purpose().unwrap_or(Purpose::Publication);
+                let purpose = source.purpose_in_cluster().unwrap_or(Purpose::Publication);
                 let [header_bytes, payload_bytes] = [headers, payload].map(<[u8]>::len);
                 let letter = Letter { reply, header_bytes, payload_bytes, purpose, ..Letter::to(account, call) };
                 return out.post(&letter, |bytes| bytes.extend([headers, payload].concat()));

@@ -7,6 +7,7 @@
 //! | `RMSG account subject \| queues… size`, `RMSG account subject + reply queues… size` | one for these queue groups too |
 //! | `LS+ origin …`, `LS- origin …`, `LMSG origin …` | on a route: the same of a cluster of leafnodes; always two sizes |
 //! | `A+ account`, `A- account` | on a gateway: whether anything of an account is wanted |
+//! | `PURPOSE [name]` | between Leats that replicate: the server itself sends the messages that follow, and why; without a name, clients do |
 //! | `INFO {…}`, `PING`, `PONG`, `-ERR text` | as for clients |
 //!
 //! A connection for one account leaves its name out. That of a leafnode has `LS+`, `LS-` and `LMSG`, without origin.
@@ -40,6 +41,8 @@ pub(crate) struct Dialect {
     pub(crate) names_accounts: bool,
     pub(crate) has_origins: bool,
     pub(crate) has_origins_in_unsub: bool,
+    /// The other server is told `PURPOSE`.
+    pub(crate) has_purposes: bool,
     pub(crate) payload_max: usize,
 }
 
@@ -49,6 +52,7 @@ impl Dialect {
         names_accounts: true,
         has_origins: false,
         has_origins_in_unsub: false,
+        has_purposes: false,
         payload_max: PAYLOAD_BYTES_MAX,
     };
     pub(crate) const LEAF: Self = Self { is_leaf: true, names_accounts: false, ..Self::GATEWAY };
@@ -90,6 +94,8 @@ pub(crate) enum Command<'a> {
         is_wanted: bool,
     },
     Message(Routed<'a>),
+    /// Of the messages that follow; empty for those of clients.
+    Purpose(&'a [u8]),
 }
 
 /// What a server wants. Origin and account are empty where the line has none.
@@ -176,6 +182,7 @@ pub(crate) fn parse(buf: &[u8], dialect: Dialect) -> Result<Step<'_>, ParseError
         (b"LS-", false) => interest(&arguments(dialect.has_origins_in_unsub)?, false)?,
         (b"A+", false) => Command::Account { name: text.trim_ascii(), is_wanted: true },
         (b"A-", false) => Command::Account { name: text.trim_ascii(), is_wanted: false },
+        (b"PURPOSE", false) => Command::Purpose(text.trim_ascii()),
         (b"PING", _) => Command::Ping,
         (b"PONG", _) => Command::Pong,
         (b"INFO", _) => Command::Info(text.trim_ascii()),

@@ -393,7 +393,7 @@ impl Home {
         self.consumers.get(&key).is_some_and(|entry| entry.is_acknowledged_plainly())
     }
 
-    /// Whether a stream stores a message that this server has sent to one of its subjects. Whoever may read one stream
+    /// Whether a stream stores a message that a server has sent to one of its subjects. Whoever may read one stream
     /// must not be able to write into another by naming its subject as an inbox.
     pub(super) fn stores_from_server(&self, of: Incarnation, purpose: Purpose, mail: &ServiceMessage<'_>) -> bool {
         let Some(config) = self.streams.get(&of).map(|entry| &entry.config) else { return false };
@@ -408,8 +408,8 @@ impl Home {
         if !is_for_backup && !self.leader.restores.has(of) {
             return self.hear_origin(context, of, mail);
         }
-        // Only clients take part in snapshots: what this server sends can be directed to any subject.
-        if mail.source.purpose().is_some() {
+        // Only clients take part in snapshots: what a server sends can be directed to any subject.
+        if mail.source.purpose_in_cluster().is_some() {
             return;
         }
         if is_for_backup {

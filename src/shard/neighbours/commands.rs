@@ -16,6 +16,7 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::deliver::{Publisher, count_publish};
+use crate::shard::service::Purpose;
 use crate::shard::slots::ConnSlot;
 use crate::wire::cluster::{Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
 use crate::wire::errors::{CloseReason, Quoted};
@@ -77,6 +78,7 @@ impl Shard {
         }
         match command {
             Command::Message(routed) => self.unpack(io, slot, routed, block),
+            Command::Purpose(name) => self.local.neighbour(slot).purpose_heard = Purpose::named(name),
             Command::Interest(interest) => self.hear_interest(io, slot, interest),
             Command::Account { name, is_wanted } => self.hear_of_account(slot, name, *is_wanted),
             Command::Info(json) => match ModeSwitch::read(json) {
@@ -177,7 +179,8 @@ impl Shard {
         passage: &Passage<'_>,
     ) {
         count_publish(&mut self.local.conns[slot], &mut self.local.counters, message.size(), self.now);
-        let origin = Origin { shard: self.siblings.shard(), conn: slot, cid: passage.id };
+        let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
+        let origin = Origin { shard: self.siblings.shard(), conn, cid: passage.id };
         let publisher = Publisher { origin, here: Some(slot), echo: true };
         let subject = without_prefix(message.destination());
         // Like a client, the other end of a leafnode connection is not trusted, and knows no mappings of this server.

@@ -17,7 +17,7 @@ use crate::shard::routing::account::Destinations;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
 use crate::shard::rules::{Rule, broken};
-use crate::shard::service::purpose::may_leave;
+use crate::shard::service::purpose::{Purpose, may_leave};
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
 use crate::wire::message::Message;
 
@@ -188,7 +188,7 @@ impl Shard {
         let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == address.id() && conn.closing.is_none());
         // An account has no name on a shard that is yet to get the configuration with it.
         let Some(conn) = conn.filter(|_| !name.is_empty()) else { return };
-        let Some(neighbour) = conn.neighbour.as_deref() else { return };
+        let Some(neighbour) = conn.neighbour.as_deref_mut() else { return };
         let mut envelope = envelope;
         if neighbour.card.side == Side::Gateway {
             let is_refused = is_optimistic(&neighbour.card) && neighbour.heard.refuses(name, message.destination());
@@ -207,6 +207,12 @@ impl Shard {
             return;
         }
         let (pending, dialect) = (conn.out.pending(), neighbour.dialect);
+        let purpose = publisher.origin.purpose_in_cluster().filter(|_| dialect.has_purposes);
+        if std::mem::replace(&mut neighbour.purpose_told, purpose) != purpose {
+            for part in [b"PURPOSE ".as_slice(), purpose.map(Purpose::name).unwrap_or_default(), b"\r\n"] {
+                conn.out.write(&mut local.buffers, part);
+            }
+        }
         if message.header_bytes == 0 || conn.options.headers {
             conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, message);
         } else {

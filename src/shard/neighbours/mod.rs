@@ -53,6 +53,7 @@ use self::handover::{Event, Role, RouteAccounts};
 use self::hearing::Heard;
 use self::replies::Replies;
 use self::telling::Audience;
+use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};
 use crate::auth::AccountNo;
@@ -88,6 +89,9 @@ pub(crate) struct Neighbour {
     compression: Option<&'static str>,
     /// The account of its last message, and how the next one begins if it is of the same.
     last_account: Option<(AccountNo, Arc<[u8]>)>,
+    /// Of the messages that it sends now, and of the last one that it was sent.
+    purpose_heard: Option<Purpose>,
+    purpose_told: Option<Purpose>,
     /// Bytes that had been written when the write deadline passed last.
     written_at_deadline: u64,
     /// This server is leaving, and has asked whether so many messages have arrived: their number, and when.
@@ -104,6 +108,8 @@ impl Neighbour {
             heard: Heard::default(),
             compression: None,
             last_account: None,
+            purpose_heard: None,
+            purpose_told: None,
             written_at_deadline: 0,
             farewell: None,
         }
@@ -150,6 +156,7 @@ fn dialect(role: &Role) -> Dialect {
             names_accounts: !matches!(route.accounts, RouteAccounts::Dedicated(_)),
             has_origins: route.has_origins,
             has_origins_in_unsub: route.has_origins && route.has_origins_in_unsub,
+            has_purposes: route.has_purposes,
             ..Dialect::GATEWAY
         },
         Role::OutboundGateway { .. } | Role::InboundGateway { .. } => Dialect::GATEWAY,

@@ -623,7 +623,7 @@ impl Shard {
         let answer = Owned::renamed(message, back.as_deref());
         let answer = answer.message(message.subject, message.to).redirected(&reply);
         // The requester chose the reply subject, and the responder has no rights in that account.
-        let purpose = publisher.origin.purpose().filter(|purpose| *purpose == Purpose::Reply);
+        let purpose = publisher.origin.purpose_in_cluster().filter(|purpose| *purpose == Purpose::Reply);
         let conn = purpose.unwrap_or(Purpose::Publication).slot();
         let unauthorised = &Publisher { origin: Source { shard: self.id(), conn, cid: 0 }, ..*publisher };
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };

@@ -2,7 +2,8 @@
 //!
 //! Users choose reply subjects, delivery subjects and destinations of republishing, and no publish permission covers
 //! them. So each message of the server carries its [`Purpose`], and services act only on those that are meant for them.
-//! The protocols between servers have no such mark: there, the subject decides ([`ApiSubject`]).
+//! Leats that replicate tell each other the purpose on their routes. The protocols between other servers have no such
+//! mark: there, the subject decides ([`ApiSubject`]).
 
 use super::Source;
 use crate::shard::neighbours::replies::without_prefix;
@@ -21,6 +22,8 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
+    const ALL: [Self; 3] = [Self::Reply, Self::Publication, Self::Request];
+
     /// What stands in place of a connection in the [`Source`] of such a message.
     pub(crate) fn slot(self) -> ConnSlot {
         match self {
@@ -33,7 +36,26 @@ impl Purpose {
     /// `None` for the slot of a connection.
     #[inline]
     pub(crate) fn of(slot: ConnSlot) -> Option<Self> {
-        [Self::Reply, Self::Publication, Self::Request].into_iter().find(|purpose| purpose.slot() == slot)
+        Self::ALL.into_iter().find(|purpose| purpose.slot() == slot)
+    }
+
+    /// What stands in place of the route in the [`Source`] of such a message of another server.
+    #[inline]
+    pub(crate) fn routed_slot(self) -> ConnSlot {
+        ConnSlot(ConnSlot::ROUTED.0 - self as u32)
+    }
+
+    /// As routes have it.
+    pub(crate) fn name(self) -> &'static [u8] {
+        match self {
+            Self::Reply => b"reply",
+            Self::Publication => b"publication",
+            Self::Request => b"request",
+        }
+    }
+
+    pub(crate) fn named(name: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|purpose| purpose.name() == name)
     }
 }
 
@@ -44,10 +66,16 @@ impl Source {
         Purpose::of(self.conn)
     }
 
+    /// The same for this server and those that it replicates with.
+    #[inline]
+    pub(crate) fn purpose_in_cluster(self) -> Option<Purpose> {
+        Purpose::ALL.into_iter().find(|purpose| purpose.slot() == self.conn || purpose.routed_slot() == self.conn)
+    }
+
     /// Whether an API may act on the message.
     #[inline]
     pub(crate) fn may_request(self) -> bool {
-        matches!(self.purpose(), None | Some(Purpose::Request))
+        matches!(self.purpose_in_cluster(), None | Some(Purpose::Request))
     }
 }
 

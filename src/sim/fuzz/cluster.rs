@@ -129,7 +129,9 @@ impl Server {
     }
 
     fn links(&mut self) -> Vec<Link> {
-        let route = |accounts| Role::Route(RouteSettings { accounts, has_origins: true, has_origins_in_unsub: true });
+        let route = |accounts| {
+            Role::Route(RouteSettings { accounts, has_origins: true, has_origins_in_unsub: true, has_purposes: true })
+        };
         let leaf = |cluster: &str, is_spoke| {
             Role::Leafnode(LeafSettings {
                 account: AccountNo(1),

@@ -76,7 +76,12 @@ impl Layout {
             });
             for other in nodes.start..node {
                 for accounts in pool(rng) {
-                    let role = Role::Route(RouteSettings { accounts, has_origins: true, has_origins_in_unsub: true });
+                    let role = Role::Route(RouteSettings {
+                        accounts,
+                        has_origins: true,
+                        has_origins_in_unsub: true,
+                        has_purposes: false,
+                    });
                     self.connections.push([(node, role.clone()), (other, role)]);
                 }
             }

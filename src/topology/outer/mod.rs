@@ -146,7 +146,12 @@ impl Bridge {
         let link_settings = LinkSettings {
             server_id: session.info.server_id.clone(),
             server_name: session.info.server_name.clone(),
-            role: Role::Route(RouteSettings { accounts, has_origins: false, has_origins_in_unsub: false }),
+            role: Role::Route(RouteSettings {
+                accounts,
+                has_origins: false,
+                has_origins_in_unsub: false,
+                has_purposes: false,
+            }),
             has_dialled: true,
             is_configured: true,
             headers: false,

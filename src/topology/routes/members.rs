@@ -269,7 +269,8 @@ impl Routes {
             }
             Slot::Account(name) => RouteAccounts::Dedicated(name.clone()),
         };
-        let apart = services::kept_apart(&Info::on_routes(settings), theirs);
+        let own = Info::on_routes(settings);
+        let apart = services::kept_apart(&own, theirs);
         let rules = |own: &SubjectRules, announced: &Option<Rules>| {
             let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
             all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()
@@ -277,7 +278,12 @@ impl Routes {
         LinkSettings {
             server_id: theirs.server_id.clone(),
             server_name: theirs.server_name.clone(),
-            role: Role::Route(RouteSettings { accounts, has_origins: theirs.lnoc, has_origins_in_unsub: theirs.lnocu }),
+            role: Role::Route(RouteSettings {
+                accounts,
+                has_origins: theirs.lnoc,
+                has_origins_in_unsub: theirs.lnocu,
+                has_purposes: services::replicate(&own, theirs),
+            }),
             has_dialled: basis.dialled.is_some(),
             is_configured: self.is_configured(&theirs.server_id),
             headers: theirs.headers && settings.info.headers,

@@ -10,6 +10,7 @@ mod founding;
 mod manual;
 mod monitoring;
 mod placement;
+mod purposes;
 mod quorum;
 mod recovery;
 
