@@ -67,6 +67,8 @@ struct Backup {
     chunk_bytes: usize,
     /// Chunks that may be under way.
     window: u64,
+    /// What the answer to its request waits for. No chunk may come before that answer.
+    confirmed: Pending,
     /// The messages that are still to be packed.
     messages: Hold,
     /// The stream's last number when it began.
@@ -219,6 +221,7 @@ impl Home {
             acks,
             chunk_bytes,
             window: (request.window_size.clamp(0, 32 << 20) as u64 / chunk_bytes as u64).max(1),
+            confirmed: context.store.confirmation(context.now, of, Pending::NONE),
             messages,
             last_seq,
             archive,
@@ -255,6 +258,11 @@ impl Backups {
         numbers.collect::<Vec<_>>().into_iter().for_each(|number| self.end(context, number, line));
     }
 
+    /// Whether one is yet to send its first chunk.
+    pub(super) fn is_unheard(&self) -> bool {
+        !self.unheard.is_empty()
+    }
+
     /// Whether one waits for the store.
     pub(super) fn is_interrupted(&self) -> bool {
         !self.interrupted.is_empty()
@@ -266,9 +274,10 @@ impl Backups {
         let now = context.now.tick();
         for number in std::mem::take(&mut self.unheard) {
             let Some(backup) = self.by_number.get_mut(&number) else { continue };
-            let is_late = backup.heard_at + LISTENER_NS <= now;
+            let is_answered = context.is_committed(backup.of, backup.confirmed);
+            let is_late = is_answered && backup.heard_at + LISTENER_NS <= now;
             let interest = &mut around.interest;
-            if interest.is_named(backup.account, &backup.to, b"")
+            if is_answered && interest.is_named(backup.account, &backup.to, b"")
                 || is_late && interest.is_wanted(backup.account, &backup.to)
             {
                 backup.heard_at = now;

@@ -432,6 +432,9 @@ impl Home {
             self.remove_if_inactive(context, key);
         }
         self.bind_receivers(context, around);
+        if self.leader.backups.is_unheard() {
+            self.leader.answers.release(context);
+        }
         self.leader.backups.turn(context, &mut self.leader.timers, around);
         while let Some((due, timer)) = self.leader.timers.first().copied().filter(|(due, _)| *due <= context.now.tick())
         {
