@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::nodes::Kind;
 use crate::sites::{Site, cluster, talk};
-use crate::support::{PATIENCE, free_port, side_by_side};
+use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
 
 /// The two use different routes of a pool.
 const ACCOUNTS: &str = r#"accounts {
@@ -110,11 +110,13 @@ fn clients_reach_the_replicated_jetstream_of_the_reference() {
 }
 
 #[test]
-fn a_third_server_refuses_the_second_jetstream_too() {
+fn servers_that_meet_through_one_without_jetstream_replicate() {
     let dir = TempDir::new().expect("a directory");
     let first = Site::start(Kind::Leat(1), &with_streams("first", &dir, &[]));
     let third = joining(Kind::Leat(1), &[&first]);
     let second = Site::start(Kind::Leat(1), &with_streams("second", &dir, &[third.route]));
-    second.server.await_stderr("give each its own domain");
-    assert!(third.routes().iter().all(|route| route["remote_name"] == "first"));
+    wait_until("both know the same meta leader", PATIENCE, || {
+        let [one, other] = [&first, &second].map(|site| site.server.get_json("/jsz")["meta_cluster"]["leader"].take());
+        one.is_string() && one == other
+    });
 }

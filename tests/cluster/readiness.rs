@@ -17,9 +17,8 @@ fn unnamed_replicas_that_refuse_each_other_are_alive_but_not_ready() {
     let text = cluster("no_advertise: true", &ports) + JETSTREAM;
     let sites = [0, 1, 2].map(|number| Site::start_at(Leat(1 + number % 2), ports[number], &text));
     for site in &sites {
-        await_health(site, 503);
+        wait_until("it is not ready", PATIENCE, || site.server.get("/healthz?js-server-only=true").status == 503);
         let readiness = site.server.get("/healthz?js-server-only=true");
-        assert_eq!(readiness.status, 503);
         assert!(readiness.body.contains("requires `server_name` to be set"), "{}", readiness.body);
         assert_eq!(site.server.get("/healthz?js-enabled-only=true").status, 200);
         site.server.await_stderr("Not ready while 127.0.0.1:");
@@ -28,7 +27,7 @@ fn unnamed_replicas_that_refuse_each_other_are_alive_but_not_ready() {
     third.reload(&(cluster("", &[]) + JETSTREAM));
     await_health(&third, 200);
     drop((second, third));
-    let _without_streams = Site::start_at(Leat(1), ports[1], &cluster("", &ports));
+    let _without_streams = [1, 2].map(|number| Site::start_at(Leat(1), ports[number], &cluster("", &ports)));
     await_health(&first, 200);
 }
 

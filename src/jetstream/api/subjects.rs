@@ -339,7 +339,7 @@ mod tests {
             ("$JS.API.CONSUMER.DURABLE.CREATE.A", None),
             ("$JS.API.CONSUMER.INFO.A.C.D", None),
             ("$JS.API.STREAM.MSG.GET.A.B", None),
-            ("$JS.API.STREAM.LEADER.STEPDOWN.A", Some(Call::OfCluster("stream_leader_stepdown_response"))),
+            ("$JS.API.STREAM.LEADER.STEPDOWN.A", Some(Call::StepDown { stream: "A", consumer: None })),
             ("$JS.API.STREAM.BOGUS.A", None),
             ("$JS.API.STREAM.CREATE", None),
             ("$JS.API", None),

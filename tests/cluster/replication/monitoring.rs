@@ -175,7 +175,10 @@ fn a_server_is_healthy_only_with_current_replicas() {
         let error = json!({"type": "STREAM", "account": "A", "stream": "P", "error": text});
         (health.status, health.json()) == (503, json!({"status": "error", "errors": [error]}))
     });
-    assert_eq!(cluster[left].get("/healthz").json(), json!({"status": "unavailable", "error": text}));
+    // The server that is gone may have led the meta group, and that is told first.
+    wait_until("it is the only error", ELECTION, || {
+        cluster[left].get("/healthz").json() == json!({"status": "unavailable", "error": text})
+    });
     for (server, query, status) in [
         (left, "js-meta-only=true", 200),
         (left, "account=A&stream=S&consumer=c", 200),
