@@ -2,13 +2,14 @@
 //!
 //! [`subject`] has the grammar of subjects and the subscription index, [`ring`] the queues between two threads, and
 //! [`clock`] monotonic time and timestamps. The rest are single files: [`compact`] collections, the [`parts`] of a message
-//! in one buffer, the [`server_id`] of a replica's server, safe wrappers of system calls ([`sys`]), [`text`] files as
-//! editors save them, and the [`version`] numbers.
+//! in one buffer, the switch that breaks [`rules`] in tests, the [`server_id`] of a replica's server, safe wrappers of
+//! system calls ([`sys`]), [`text`] files as editors save them, and the [`version`] numbers.
 
 pub mod clock;
 pub(crate) mod compact;
 pub(crate) mod parts;
 pub mod ring;
+pub(crate) mod rules;
 pub mod server_id;
 pub mod subject;
 pub(crate) mod sys;

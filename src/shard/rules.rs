@@ -71,26 +71,4 @@ pub(crate) enum Rule {
     InterestOutlivesLink,
 }
 
-/// Rules are never broken.
-#[cfg(not(test))]
-#[inline(always)]
-pub(crate) const fn broken(_: Rule) -> bool {
-    false
-}
-
-#[cfg(test)]
-thread_local! {
-    static BROKEN: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
-}
-
-/// Whether `rule` is broken on this thread.
-#[cfg(test)]
-pub(crate) fn broken(rule: Rule) -> bool {
-    BROKEN.get() == Some(rule)
-}
-
-/// Breaks `rule` for all shards that run on this thread, or none.
-#[cfg(test)]
-pub(crate) fn break_rule(rule: Option<Rule>) {
-    BROKEN.set(rule);
-}
+crate::base::rules::breakable!(Rule);
