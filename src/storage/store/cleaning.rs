@@ -15,11 +15,11 @@ mod window;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use self::moving::Format;
 use self::pace::{Load, Meter};
 use self::source::Source;
 use self::survey::{Gain, Survey};
 use self::window::Window;
+use super::format_state::FormatState;
 use super::{Stopping, Store};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
@@ -30,6 +30,8 @@ use crate::storage::log::{Durable, Incarnation, Outcome, Pending, PlacedRun, Req
 const RETIRED_AT_ONCE: usize = 16;
 /// Bytes that a step finds room for before it begins.
 const STEP_ROOM_BYTES: u64 = 512 << 10;
+/// After a failure, the format is raised again so much later.
+const RAISE_RETRY_NS: i64 = 10_000_000_000;
 
 /// Cleans one segment after the other, at a bounded rate.
 #[derive(Debug)]
@@ -49,7 +51,8 @@ pub(super) struct Cleaner {
     erased_copies: Vec<(Incarnation, RangeInclusive<u64>)>,
     survey: Survey,
     meter: Meter,
-    format: Format,
+    /// Whether compressed runs are allowed. Earlier versions would take them for damage.
+    format: FormatState,
 }
 
 #[derive(Debug)]
@@ -107,7 +110,7 @@ impl Cleaner {
             erased_copies: Vec::new(),
             survey: Survey::default(),
             meter: Meter::default(),
-            format: Format::Unknown,
+            format: FormatState::Unneeded,
         }
     }
 
@@ -123,7 +126,7 @@ impl Cleaner {
     /// Takes the outcome of a request. Returns whether that was one of its own.
     pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
         let is_read = self.work.as_mut().is_some_and(|work| work.source.completed(id, outcome));
-        let is_own = is_read || self.format.completed(now, id, outcome);
+        let is_own = is_read || self.format.completed(id, outcome, now.tick() + RAISE_RETRY_NS);
         self.awake |= is_own;
         is_own
     }

@@ -44,6 +44,7 @@ mod cleaning;
 mod consumer_replay;
 mod consumers;
 mod delivery;
+mod format_state;
 mod key_values;
 mod memory;
 mod notice;

@@ -6,12 +6,11 @@ use std::task::Poll;
 use super::source::Source;
 use super::window::{Gathered, RUN_MEMORY_BYTES, WINDOW_BYTES, Window};
 use super::{Phase, Work};
-use crate::base::clock::{Clock, Tick};
+use crate::base::clock::Clock;
 use crate::storage::log::format::codec;
 use crate::storage::log::log::Moved;
-use crate::storage::log::{
-    self, Batch, Incarnation, Kind, Message, Outcome, RUN_BYTES, RequestId, Run, SegmentNo, records,
-};
+use crate::storage::log::{self, Batch, Incarnation, Kind, Message, RUN_BYTES, Run, SegmentNo, records};
+use crate::storage::store::format_state::FormatState;
 use crate::storage::store::reads::Fetched;
 use crate::storage::store::{Store, Wake};
 use crate::storage::stream::Stream;
@@ -24,30 +23,6 @@ const SAMPLE_BYTES: usize = 256 << 10;
 /// Nothing is appended while so many bytes are not flushed, as a publish would wait behind them. Cleaning that has to
 /// keep up with a busy log goes on.
 const UNFLUSHED_BYTES_MAX: usize = 2 << 20;
-/// After a failure, the format is raised again so much later.
-const RAISE_RETRY_NS: i64 = 10_000_000_000;
-
-/// Whether the store's format allows compressed runs. Earlier versions would take them for damage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
-    Unknown,
-    Raising(RequestId),
-    Raised,
-    /// It could not be raised; not to be tried again before then.
-    Failed(Tick),
-}
-
-impl Format {
-    /// Takes the outcome of a request. Returns whether that was the one to raise it.
-    pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
-        let is_own = *self == Self::Raising(id);
-        if is_own {
-            let is_done = matches!(outcome, Outcome::Done);
-            *self = if is_done { Self::Raised } else { Self::Failed(now.tick() + RAISE_RETRY_NS) };
-        }
-        is_own
-    }
-}
 
 impl Store {
     /// Gathers runs with messages that are needed, for one step. Returns the bytes that it has been through.
@@ -147,13 +122,13 @@ impl Store {
     /// Whether compressed runs may be written. Cleaning that has to be goes on without, if the format cannot be raised.
     fn may_compress(&mut self, now: &Clock, is_optional: bool) -> Poll<bool> {
         match self.cleaner.format {
-            Format::Raised => return Poll::Ready(true),
-            Format::Raising(_) => {}
-            Format::Failed(retry_at) if now.tick() < retry_at && is_optional => self.cleaner.put_off(retry_at),
-            Format::Failed(retry_at) if now.tick() < retry_at => return Poll::Ready(false),
-            Format::Unknown | Format::Failed(_) => {
+            FormatState::Raised => return Poll::Ready(true),
+            FormatState::Raising(_) => {}
+            FormatState::Due(retry_at) if now.tick() < retry_at && is_optional => self.cleaner.put_off(retry_at),
+            FormatState::Due(retry_at) if now.tick() < retry_at => return Poll::Ready(false),
+            FormatState::Unneeded | FormatState::Due(_) => {
                 self.cleaner.format =
-                    Format::Raising(self.log.raise_format(log::Format::Compressed, &mut self.requests));
+                    FormatState::Raising(self.log.raise_format(log::Format::Compressed, &mut self.requests));
             }
         }
         Poll::Pending

@@ -33,6 +33,7 @@ pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
 use self::transfer::Incoming;
 pub use self::transfer::{Chunk, Outgoing, Received};
+use super::format_state::FormatState;
 use super::{Store, StreamSlot, encode_meta};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::consumer::Consumer;
@@ -109,17 +110,8 @@ pub(super) struct Replicas {
     riding: VecDeque<(Tick, Incarnation)>,
     /// Counts elections and transfers.
     serial: u64,
+    /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
     format: FormatState,
-}
-
-/// Whether the store's format allows replicas. Earlier versions would serve entries that were never committed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum FormatState {
-    #[default]
-    Unneeded,
-    Due(Tick),
-    Raising(RequestId),
-    Raised,
 }
 
 impl Replica {
@@ -272,12 +264,7 @@ impl Replicas {
 
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
     pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
-        let is_own = self.format == FormatState::Raising(id);
-        if is_own {
-            let is_done = matches!(outcome, Outcome::Done);
-            self.format = if is_done { FormatState::Raised } else { FormatState::Due(now.tick() + RAISE_RETRY_NS) };
-        }
-        is_own
+        self.format.completed(id, outcome, now.tick() + RAISE_RETRY_NS)
     }
 
     /// When the format is to be raised, or records that ride along are to be proposed.
