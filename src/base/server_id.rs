@@ -48,9 +48,13 @@ impl fmt::Debug for ServerId {
 
 /// The hash by which nats-server abbreviates names: `N` letters and digits.
 pub(crate) fn name_hash<const N: usize>(name: &str) -> [u8; N] {
-    const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     let digest = Sha256::digest(name);
-    std::array::from_fn(|at| DIGITS[usize::from(digest[at]) % DIGITS.len()])
+    std::array::from_fn(|at| digit(digest[at].into()))
+}
+
+/// A digit to the base of 62.
+pub(crate) fn digit(value: u64) -> u8 {
+    b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"[value as usize % 62]
 }
 
 #[cfg(test)]

@@ -106,6 +106,7 @@ use self::service::signals::Signals;
 use self::slots::{ConnSlot, Slots, SubSlot};
 use self::snapshot::{ConnSnapshot, Counters};
 use crate::auth::{AccessTable, Grant, Looks};
+use crate::base::server_id::digit;
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
 use crate::wire::errors::CloseReason;
@@ -249,7 +250,7 @@ impl ServerState {
     #[must_use]
     pub fn new(shards: usize) -> Self {
         Self {
-            answer_tag: std::array::from_fn(|_| routing::crossing::digit(fastrand::u64(..))),
+            answer_tag: std::array::from_fn(|_| digit(fastrand::u64(..))),
             lame_duck: AtomicBool::new(false),
             next_cid: AtomicU64::new(1),
             accepted: AtomicU64::new(0),

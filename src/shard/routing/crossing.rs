@@ -24,6 +24,7 @@ use super::account::Destinations;
 use super::deliver::{Publisher, Spread, Status, pick};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, ServiceCrossing};
+use crate::base::server_id::digit;
 use crate::config::access::exports::ResponseType;
 use crate::shard::Shard;
 use crate::shard::io::Io;
@@ -158,11 +159,7 @@ impl Awaited {
     }
 }
 
-/// A digit to the base of 62.
-pub(crate) fn digit(value: u64) -> u8 {
-    b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"[value as usize % 62]
-}
-
+/// The inverse of [`digit`].
 fn value(digit: u8) -> Option<u64> {
     Some(u64::from(match digit {
         b'0'..=b'9' => digit - b'0',
