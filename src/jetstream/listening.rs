@@ -87,9 +87,18 @@ impl Scope {
 }
 
 /// A call under the plain prefix, and under that of the server's domain.
-fn requests(server: &Server, call: &str) -> impl Iterator<Item = Pattern> + use<> {
+pub(super) fn api_subjects(server: &Server, call: &str) -> impl Iterator<Item = Vec<u8>> + use<> {
     let of_domain = server.options.domain.as_ref().map(|domain| format!("$JS.{domain}.API.{call}").into_bytes());
-    [[API, call.as_bytes()].concat()].into_iter().chain(of_domain).map(|pattern| (REQUESTS, pattern))
+    [[API, call.as_bytes()].concat()].into_iter().chain(of_domain)
+}
+
+/// The subjects of the direct gets for a stream.
+pub(super) fn direct_gets(server: &Server, stream: &str) -> impl Iterator<Item = Vec<u8>> + use<> {
+    api_subjects(server, &format!("DIRECT.GET.{stream}")).chain(api_subjects(server, &format!("DIRECT.GET.{stream}.>")))
+}
+
+fn requests(server: &Server, call: &str) -> impl Iterator<Item = Pattern> + use<> {
+    api_subjects(server, call).map(|pattern| (REQUESTS, pattern))
 }
 
 /// What the leader of a stream in a cluster takes beside the stream's subjects.
@@ -106,8 +115,7 @@ pub(super) fn of_leader(server: &Server, account: &str, config: &StreamConfig) -
     ];
     patterns.extend(requests(server, &format!("CONSUMER.MSG.NEXT.{stream}.>")));
     if config.allow_direct {
-        patterns.extend(requests(server, &format!("DIRECT.GET.{stream}")));
-        patterns.extend(requests(server, &format!("DIRECT.GET.{stream}.>")));
+        patterns.extend(direct_gets(server, stream).map(|pattern| (REQUESTS, pattern)));
     }
     if let Some(domain) = domain {
         let is_of_bucket = |subject: &&String| BUCKETS.iter().any(|bucket| subject.as_bytes().starts_with(bucket));

@@ -44,7 +44,7 @@ impl ApiError {
 
     /// A leader cannot hand over as it is asked to.
     pub(crate) fn no_successor(why: &str) -> Self {
-        Self::with(10005, 400, format!("no suitable peers for placement, {why}"))
+        Self::placement(format!("no suitable peers for placement, {why}"))
     }
 
     /// A message could not be removed.

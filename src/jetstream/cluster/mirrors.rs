@@ -10,6 +10,7 @@ use super::{Desk, TAG};
 use crate::auth::AccountNo;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::place_key;
+use crate::jetstream::listening::direct_gets;
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::shard::service::{Source, Subscription};
 
@@ -39,8 +40,7 @@ impl Mirrors {
             let mirror = mirror.filter(|(leader, _)| is_absent && *leader == peers.me);
             let new =
                 mirror.and_then(|(_, it)| Some((desk.server.accounts.number_of(&it.account)?, it.config.name.clone())));
-            let patterns =
-                desk.api_subjects(&[format!("DIRECT.GET.{}", origin.1), format!("DIRECT.GET.{}.>", origin.1)]);
+            let patterns = direct_gets(desk.server, &origin.1);
             let listens = new.as_ref().map(|(account, _)| *account);
             let old = match new {
                 Some(new) => self.answering.insert(origin, new),

@@ -64,7 +64,6 @@ pub(crate) use self::snapshot::ClusterSnapshot;
 use self::usage::Reporter;
 use super::api::answers;
 use super::api::errors::ApiError;
-use super::api::subjects::API;
 use super::catalog::{CATALOG, Command};
 use super::home::{Asker, post};
 use super::records::KnownStream;
@@ -150,13 +149,6 @@ impl Desk<'_> {
     fn refuse(&mut self, asker: &Asker, error: &ApiError) {
         self.server.accounts.count_refusal(asker.account);
         post(self.out, asker.account, &asker.reply, 0, &answers::failure(&asker.answer_type, error));
-    }
-
-    /// The subjects of requests, with the server's domain and without.
-    fn api_subjects(&self, calls: &[impl AsRef<str>]) -> Vec<Vec<u8>> {
-        let of_domain = self.server.options.domain.as_ref().map(|domain| format!("$JS.{domain}.API.").into_bytes());
-        let prefixes = [API].into_iter().chain(of_domain.as_deref());
-        prefixes.flat_map(|prefix| calls.iter().map(move |call| [prefix, call.as_ref().as_bytes()].concat())).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the system account may ask of the meta leader, and is told by it.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use super::{Cluster, Desk, TAG};
@@ -12,10 +12,12 @@ use crate::jetstream::api::answers::{self, Done};
 use crate::jetstream::api::config::stream::Placement;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::requests::StepDownRequest;
 use crate::jetstream::api::subjects::API;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::Executive as _;
 use crate::jetstream::home::{Asker, post};
+use crate::jetstream::listening::api_subjects;
 use crate::jetstream::relay::Passed;
 use crate::shard::service::{Letter, Subscription};
 use crate::storage::replication::{MemberStatus, Status};
@@ -32,12 +34,6 @@ const REQUESTS: [(&str, &str); 5] = [
 
 const ELECTED: &[u8] = b"$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED";
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct StepDownRequest {
-    placement: Option<Placement>,
-}
-
 #[derive(Serialize)]
 struct Elected<'a> {
     r#type: &'static str,
@@ -52,7 +48,7 @@ struct Elected<'a> {
 
 /// Begins to listen, in the system account.
 pub(super) fn subscribe(desk: &mut Desk<'_>, account: AccountNo) {
-    for pattern in desk.api_subjects(&REQUESTS.map(|(subject, _)| subject)) {
+    for pattern in REQUESTS.iter().flat_map(|(call, _)| api_subjects(desk.server, call)) {
         desk.out.subscribe(&Subscription { account, pattern, tag: TAG, of_own_shard: false });
     }
 }
