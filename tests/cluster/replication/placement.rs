@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::{config, contents, create, fill, servers_of, texts};
+use super::{assert_each_replica_has, config, contents, create, fill, servers_of, texts};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::js_api::error_of;
-use crate::support::wait_until;
+use crate::support::{wait_for, wait_until};
 
 fn assert_refused(caller: &mut Caller, more: &Value, number: u64, reason: &str) {
     let answer = caller.request("STREAM.CREATE.NO", &config("NO", more));
@@ -56,4 +56,24 @@ fn each_replica_counts_against_the_account() {
     assert_eq!(caller.expect("INFO", &Value::Null)["reserved_storage"], 300_000);
     create(&mut cluster.caller(1), "T", &json!({"num_replicas": 1}));
     assert_refused(&mut cluster.caller(2), &json!({"num_replicas": 1}), 10027, "maximum number of streams");
+}
+
+#[test]
+fn tags_from_a_reload_count_and_streams_go_on() {
+    let mut cluster = Cluster::start(&[1, 2, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    let on_ssd = json!({"num_replicas": 2, "placement": {"tags": ["ssd"]}});
+    assert_refused(&mut caller, &on_ssd, 10005, "tags not matched ['ssd']");
+    for (server, tag) in ["hdd", "ssd", "ssd"].into_iter().enumerate() {
+        cluster.settings(server).top += &format!("\nserver_tags: [{tag}]");
+        let said = cluster.reload(server);
+        assert!(said.contains("Reloaded server configuration"), "{said}");
+        fill(&mut caller, "S", server as u64 + 1..=server as u64 + 1);
+    }
+    let created = wait_for("the meta leader knows the tags", ELECTION, || {
+        Some(caller.request("STREAM.CREATE.T", &config("T", &on_ssd))).filter(|answer| error_of(answer) == 0)
+    });
+    assert_eq!(servers_of(&created), [1, 2]);
+    assert_each_replica_has(&cluster, "S", &texts(1..=3));
 }
