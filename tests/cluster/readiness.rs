@@ -38,6 +38,8 @@ fn only_the_newcomer_is_not_ready_when_a_third_server_refuses_it() {
         let text = cluster("", &[seed.route]) + service;
         let first = Site::start(Leat(1), &text);
         seed.talks_to(&first);
+        // JetStream with routes and an empty store looks for others before it serves alone.
+        await_health(&first, 200);
         let second = Site::start(Leat(1), &text);
         await_health(&second, 503);
         assert_eq!([&seed, &first].map(|site| site.server.get("/healthz").status), [200; 2]);
