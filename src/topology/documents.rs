@@ -36,6 +36,8 @@ pub(super) struct Info {
     pub(super) has_streams: bool,
     /// It can replicate them. Only Leat says so, and only on routes.
     pub(super) replication: Option<Replication>,
+    /// It understands `PURPOSE`. Only Leat says so, and only on routes.
+    pub(super) has_purposes: bool,
     /// The connection is no route, but part of a replication link.
     pub(super) link: Option<LinkRequest>,
     /// The cluster id of its NATS Streaming. Only Leat says so.

@@ -7,7 +7,7 @@
 //! | `RMSG account subject \| queues… size`, `RMSG account subject + reply queues… size` | one for these queue groups too |
 //! | `LS+ origin …`, `LS- origin …`, `LMSG origin …` | on a route: the same of a cluster of leafnodes; always two sizes |
 //! | `A+ account`, `A- account` | on a gateway: whether anything of an account is wanted |
-//! | `PURPOSE [name]` | between Leats that replicate: the server itself sends the messages that follow, and why; without a name, clients do |
+//! | `PURPOSE [name]` | on a route between Leats: the server itself sends the messages that follow, and why; without a name, clients do |
 //! | `INFO {…}`, `PING`, `PONG`, `-ERR text` | as for clients |
 //!
 //! A connection for one account leaves its name out. That of a leafnode has `LS+`, `LS-` and `LMSG`, without origin.

@@ -80,7 +80,7 @@ pub(crate) struct RouteSettings {
     pub(crate) has_origins: bool,
     /// `LS-` names that too (`lnocu`).
     pub(crate) has_origins_in_unsub: bool,
-    /// The other server replicates with this one, and is told [why](crate::shard::service::purpose) a message is sent.
+    /// The other server is a Leat, and is told [why](crate::shard::service::purpose) a message is sent.
     pub(crate) has_purposes: bool,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Users choose reply subjects, delivery subjects and destinations of republishing, and no publish permission covers
 //! them. So each message of the server carries its [`Purpose`], and services act only on those that are meant for them.
-//! Leats that replicate tell each other the purpose on their routes. The protocols between other servers have no such
+//! Leats tell each other the purpose on their routes. Gateways, leafnodes and routes to other servers have no such
 //! mark: there, the subject decides ([`ApiSubject`]).
 
 use super::Source;
@@ -66,7 +66,7 @@ impl Source {
         Purpose::of(self.conn)
     }
 
-    /// The same for this server and those that it replicates with.
+    /// The same for this server and the other Leats of its cluster.
     #[inline]
     pub(crate) fn purpose_in_cluster(self) -> Option<Purpose> {
         Purpose::ALL.into_iter().find(|purpose| purpose.slot() == self.conn || purpose.routed_slot() == self.conn)

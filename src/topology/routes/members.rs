@@ -269,8 +269,7 @@ impl Routes {
             }
             Slot::Account(name) => RouteAccounts::Dedicated(name.clone()),
         };
-        let own = Info::on_routes(settings);
-        let apart = services::kept_apart(&own, theirs);
+        let apart = services::kept_apart(&Info::on_routes(settings), theirs);
         let rules = |own: &SubjectRules, announced: &Option<Rules>| {
             let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
             all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()
@@ -282,7 +281,7 @@ impl Routes {
                 accounts,
                 has_origins: theirs.lnoc,
                 has_origins_in_unsub: theirs.lnocu,
-                has_purposes: services::replicate(&own, theirs),
+                has_purposes: theirs.has_purposes,
             }),
             has_dialled: basis.dialled.is_some(),
             is_configured: self.is_configured(&theirs.server_id),

@@ -151,6 +151,7 @@ impl Routes {
             import: Rules::of(&cluster.permissions.publish),
             export: Rules::of(&cluster.permissions.subscribe),
             replication: Replication::of(settings),
+            has_purposes: true,
             lnoc: true,
             lnocu: true,
             route_pool_size: cluster.pool_size.map_or(0, i64::from),

@@ -44,3 +44,48 @@ fn what_a_server_sends_is_stored_by_another_as_by_itself() {
     caller.store("CLOSED", "last");
     assert_eq!(contents(&mut caller, "CLOSED"), ["1", "2", "last"]);
 }
+
+#[test]
+fn an_answer_is_not_stored_behind_an_import_on_a_server_without_jetstream() {
+    if skip_on_peer("it stores what comes by a route") {
+        return;
+    }
+    let cluster = Cluster::start_with(&[1, 1, 2], |server, settings| {
+        settings.top = "accounts {
+          A { jetstream: enabled, users: [{user: A, password: x}]
+              imports: [{service: {account: B, subject: '$JS.API.INFO'}, to: theirs}] }
+          B { jetstream: enabled, exports: [{service: '$JS.API.INFO'}] }
+          SYS { users: [{user: SYS, password: x}] }
+        }
+        system_account: SYS
+        no_auth_user: A"
+            .to_owned();
+        settings.jetstream.take_if(|_| server == 2);
+    });
+    assert_answer_is_not_stored(&cluster, 2, "theirs");
+}
+
+#[test]
+fn an_answer_from_another_domain_is_not_stored() {
+    if skip_on_peer("it stores what comes by a route") {
+        return;
+    }
+    let mut cluster = Cluster::stopped(&[1, 2]);
+    for server in 0..2 {
+        cluster.settings(server).jetstream = Some(format!("domain: d{server}"));
+        cluster.restart(server);
+    }
+    assert_answer_is_not_stored(&cluster, 0, "$JS.d1.API.INFO");
+}
+
+/// A client of `server` asks with an inbox that is a subject of a stream.
+fn assert_answer_is_not_stored(cluster: &Cluster, server: usize, request: &str) {
+    let mut caller = cluster.caller(server);
+    create(&mut caller, "CLOSED", &json!({"num_replicas": 1}));
+    caller.insist(request, &[], "");
+    caller.client.subscribe("CLOSED.inbox", "inbox");
+    caller.client.send(format!("PUB {request} CLOSED.inbox 0\r\n\r\n"));
+    wait_until("the answer comes", ELECTION, || caller.client.next_msg().subject == "CLOSED.inbox");
+    caller.store("CLOSED", "last");
+    assert_eq!(contents(&mut caller, "CLOSED"), ["last"]);
+}
