@@ -30,12 +30,14 @@ pub(super) struct Assigned {
     pub(super) assignment: Option<Box<Assignment>>,
     /// It was placed since the start.
     is_fresh: bool,
+    /// It was placed before the start, and the store did not have it.
+    is_recreated: bool,
     pub(super) held: Held,
 }
 
 impl Assigned {
     pub(super) fn new(number: u64) -> Self {
-        Self { number, assignment: None, is_fresh: false, held: Held::default() }
+        Self { number, assignment: None, is_fresh: false, is_recreated: false, held: Held::default() }
     }
 }
 
@@ -56,7 +58,7 @@ impl Home {
                 let adopted = self.adopt_own(context, &assignment);
                 let (of, pending) = adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, is_fresh));
                 self.numbers.insert(number, of);
-                self.assigned.insert(of, Assigned { is_fresh, ..Assigned::new(number) });
+                self.assigned.insert(of, Assigned { is_fresh, is_recreated: !is_fresh, ..Assigned::new(number) });
                 (of, pending)
             }
         };
@@ -127,10 +129,12 @@ impl Home {
     /// Serves a stream that is led here, as its latest assignment has it.
     pub(super) fn take_up(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let Assigned { is_fresh, is_recreated, .. } = self.assigned[&of];
         let is_empty_again =
-            entry.charge.is_memory() && !self.assigned[&of].is_fresh && context.draft(of).last_seq() == 0;
+            (is_recreated || entry.charge.is_memory() && !is_fresh) && context.draft(of).last_seq() == 0;
         if entry.is_restoring && is_empty_again && !self.leader.restores.has(of) {
-            // A stream in memory begins as it was created when all its servers have started again.
+            // A stream begins as it was created on an empty store, and in memory when all its servers have started again.
+            // That is no failed restore: deleting it would also take it from a store that was only not mounted.
             entry.is_restoring = false;
             let (config, meta) = (entry.config.engine(None), &entry.record().encode());
             context.store.force(context.now, Operation::UpdateStream { of, config, meta });

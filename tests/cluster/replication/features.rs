@@ -122,3 +122,19 @@ fn a_backup_is_restored_to_all_replicas() {
     assert_each_replica_has(&cluster, "S", &texts(1..=6));
     assert_eq!(consume(&mut caller, "S", "c"), "2");
 }
+
+#[test]
+fn a_restored_stream_outlasts_the_store_of_its_only_server() {
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"num_replicas": 1}));
+    fill(&mut caller, "S", 1..=2);
+    let mut api = JsApi::new(cluster[0].requester());
+    let (request, chunks) = api.backup("S");
+    api.expect("STREAM.DELETE.S", &Value::Null);
+    api.restore("S", &request, &chunks);
+    let server = cluster.await_leader("S");
+    cluster.wipe(server);
+    cluster.restart(server);
+    fill(&mut cluster.caller(server), "S", 1..=1);
+}
