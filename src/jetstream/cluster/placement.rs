@@ -9,6 +9,8 @@ use crate::jetstream::api::errors::{self, ApiError};
 
 /// The tag of a server that takes no replicas.
 const EXCLUDED: &str = "!jetstream";
+/// Of a stream's placement. Every server keeps every stream's configuration in memory.
+const TAG_BYTES_MAX: usize = 4096;
 
 /// A server of the cluster.
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +85,11 @@ pub(super) fn place(
 ) -> Result<Vec<ServerId>, ApiError> {
     let replicas = config.replicas();
     let tags = config.placement.as_ref().map(|placement| &placement.tags[..]).unwrap_or_default();
+    if tags.iter().map(|tag| tag.len() + 1).sum::<usize>() > TAG_BYTES_MAX {
+        return Err(ApiError::placement(format!(
+            "placement tags are too long, maximum allowed is {TAG_BYTES_MAX} bytes"
+        )));
+    }
     let unique_tag = unique_tag.filter(|prefix| !tags.iter().any(|tag| tag.to_lowercase().starts_with(prefix)));
     let (bytes, is_memory) = config.reservation();
     candidates.sort_by_key(|it| {
@@ -177,5 +184,7 @@ mod tests {
         for (config, unique_tag, expected) in cases {
             assert_eq!(placed(config, servers, unique_tag), expected, "{config}");
         }
+        let many = serde_json::json!({"placement": {"tags": vec!["!x"; TAG_BYTES_MAX]}}).to_string();
+        assert_eq!(placed(&many, servers, None), "placement tags are too long, maximum allowed is 4096 bytes");
     }
 }
