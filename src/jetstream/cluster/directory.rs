@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::Assignment;
 use crate::base::server_id::ServerId;
 
+/// Tombstones that wait for servers which are offline.
+const TOMBSTONES_MAX: usize = 50_000;
+
 /// What a value is about. Keys sort as their bytes do, so an older stream comes before its successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
@@ -73,7 +76,7 @@ pub(super) enum StreamRecord {
         /// The boot ids of the servers that were online when it was placed.
         boots: Vec<u64>,
     },
-    /// Kept until all its servers have confirmed the deletion.
+    /// Kept until all its servers have confirmed the deletion, or there are [too many](Directory::spare_tombstone).
     Tombstone { account: String, name: String, servers: Vec<ServerId> },
 }
 
@@ -121,6 +124,7 @@ pub(super) struct Directory {
     pub(super) servers: BTreeMap<ServerId, ServerRecord>,
     streams: BTreeMap<u64, Arc<StreamRecord>>,
     numbers: HashMap<StreamName, u64>,
+    tombstones: BTreeSet<u64>,
     loads: HashMap<ServerId, Load>,
     /// Mirrors that may answer direct gets for their origin, by origin.
     mirrors: HashMap<StreamName, BTreeSet<u64>>,
@@ -130,6 +134,7 @@ impl Directory {
     /// Replaces or removes the record of a stream, and returns the old one.
     pub(super) fn set_stream(&mut self, number: u64, record: Option<Arc<StreamRecord>>) -> Option<Arc<StreamRecord>> {
         let old = self.streams.remove(&number);
+        self.tombstones.remove(&number);
         if let Some(assignment) = old.as_deref().and_then(StreamRecord::assignment) {
             self.count(assignment, -1);
             let name = (assignment.account.clone(), assignment.config.name.clone());
@@ -151,6 +156,8 @@ impl Directory {
                 if let Some(origin) = direct_origin(assignment) {
                     self.mirrors.entry(origin).or_default().insert(number);
                 }
+            } else {
+                self.tombstones.insert(number);
             }
             self.streams.insert(number, record);
         }
@@ -166,6 +173,14 @@ impl Directory {
             load.first += sign * i64::from(place == 0);
             load.reserved[usize::from(is_memory)] += i128::from(sign) * i128::from(bytes);
         }
+    }
+
+    /// The tombstone that makes room for another, if they are too many: that of the oldest stream, unless it `is_awaited`.
+    /// A server that returns deletes the stream all the same, since its assignment is gone. If it crashes just then, it
+    /// keeps the stream and reports it.
+    pub(super) fn spare_tombstone(&self, is_awaited: impl Fn(u64) -> bool) -> Option<u64> {
+        let oldest = self.tombstones.first().copied();
+        oldest.filter(|oldest| self.tombstones.len() >= TOMBSTONES_MAX && !is_awaited(*oldest))
     }
 
     pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {
@@ -197,4 +212,20 @@ impl Directory {
 /// The stream for which a mirror may answer direct gets.
 pub(super) fn direct_origin(assignment: &Assignment) -> Option<StreamName> {
     Some((assignment.account.clone(), assignment.config.direct_origin()?.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_tombstone_is_spared_only_at_the_limit() {
+        let tombstone = StreamRecord::Tombstone { account: "A".into(), name: "S".into(), servers: Vec::new() };
+        let (mut directory, tombstone) = (Directory::default(), Arc::new(tombstone));
+        (1..=TOMBSTONES_MAX as u64).for_each(|number| _ = directory.set_stream(number, Some(tombstone.clone())));
+        assert_eq!(directory.spare_tombstone(|_| false), Some(1));
+        assert_eq!(directory.spare_tombstone(|number| number == 1), None);
+        directory.set_stream(7, None);
+        assert_eq!(directory.spare_tombstone(|_| false), None);
+    }
 }

@@ -227,6 +227,12 @@ impl Session<'_, '_> {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
         self.draft.unborn.remove(&number);
+        let peers = self.peers;
+        let is_awaited = |draft: &Draft, number| draft.unconfirmed(number).any(|server| peers.is_online(server));
+        while let Some(spare) = self.draft.directory.spare_tombstone(|number| is_awaited(self.draft, number)) {
+            self.draft.confirmed.remove(&spare);
+            self.record(spare, None);
+        }
         self.record(number, Some(StreamRecord::Tombstone { account, name, servers }));
     }
 
