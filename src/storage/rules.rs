@@ -26,6 +26,8 @@ pub(crate) enum Rule {
     UnappliedForgotten,
     /// After a restart, a follower with a part of a transfer passes for complete.
     PartialTransferTrusted,
+    /// Followers pass over the removals in entries.
+    RemovalsNotReplayed,
     /// A transfer does not tell which messages have gone.
     RemovalsNotTransferred,
     /// Nor which ids are remembered.

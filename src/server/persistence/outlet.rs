@@ -149,7 +149,9 @@ impl store::Outlet for Outlet<'_> {
                 let name = self.streaming.as_ref().and_then(|streaming| streaming.channel_of(*stream));
                 tracing::error!("STREAM: {notice} (channel {})", name.unwrap_or("none"));
             }
-            Notice::ReadFailed { .. } | Notice::CutShort { .. } => tracing::error!("{label}: {notice}"),
+            Notice::ReadFailed { .. } | Notice::CutShort { .. } | Notice::Diverged { .. } => {
+                tracing::error!("{label}: {notice}")
+            }
         }
     }
 }

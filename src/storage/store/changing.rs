@@ -251,7 +251,7 @@ impl Store {
         let is_memory = stream.config().is_memory();
         let destination = match (replica.as_mut().and_then(|replica| replica.leader_mut()), access) {
             (Some(leader), _) => {
-                leader.seal_if_large(replicas);
+                leader.seal_if_large(draft, replicas);
                 Destination::Group(leader, replicas, (!is_memory).then_some(log))
             }
             _ if is_memory => Destination::Memory(memory, memory_bytes),

@@ -26,6 +26,13 @@ pub enum Notice {
         /// Where and how.
         flaw: Flaw,
     },
+    /// A replica has other messages than its leader, and serves nothing until a transfer has mended that.
+    Diverged {
+        /// The stream.
+        stream: Incarnation,
+        /// The entry after which they were compared.
+        index: u64,
+    },
     /// A file could not be read.
     ReadFailed {
         /// The file.
@@ -70,6 +77,12 @@ impl fmt::Display for Notice {
             Self::Damaged { stream, file, flaw } => {
                 write!(f, "{file}: messages of stream {} are damaged: {flaw}", stream.get())
             }
+            Self::Diverged { stream, index } => write!(
+                f,
+                "the replica of stream {} differs from its leader at entry {index}; unless it becomes current again, \
+                 start this server with an empty store",
+                stream.get()
+            ),
             Self::ReadFailed { file, fault } => write!(f, "{file} cannot be read: {fault}"),
             Self::CutShort { file, end } => write!(f, "{file} ends at byte {end}, what was behind it is lost"),
         }

@@ -1,17 +1,26 @@
 //! Applying the entries that are committed and flushed here.
 //!
 //! A leader has their changes in its draft. Followers replay their records, with the code of recovery.
+//!
+//! Each entry ends with the leader's [`Summary`]. A follower that arrives at another one has *diverged*: it is incomplete,
+//! so it neither leads nor takes entries, until a transfer brings it to the leader's summary. A transfer removes and
+//! appends. It cannot put a message back between others, so a replica that lacks one stays incomplete until the leader has
+//! removed it too; nor take back a number, so one that has given too many stays incomplete for good.
 
 use std::collections::BTreeSet;
 
-use super::entry::{Body, Control};
+use super::entry::{Body, Control, Summary};
 use super::{Committed, Replica, Role, Unapplied, records};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
 use crate::storage::log::{Incarnation, Kind, PlacedRun, Transaction, Urgency};
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::reads::cache::DecodedRun;
-use crate::storage::store::{Store, StreamSlot, Wake, decode_meta};
+use crate::storage::store::{Notice, Store, StreamSlot, Wake, decode_meta};
 use crate::storage::stream::{Config, Gone, Inbound, Observer, Sizes, Stream};
+
+/// No transfer brings a replica to this index.
+pub(super) const UNREACHABLE_INDEX: u64 = 1 << 62;
 
 impl Replica {
     /// Takes out the next entry, if it can be applied.
@@ -28,23 +37,34 @@ impl Replica {
 impl StreamSlot {
     /// Applies what an entry has beside the changes of the stream, which has gone through it. `is_sound` says whether
     /// those made sense. A follower that cannot apply an entry has lost step with its group, and needs a transfer.
-    pub(super) fn finish_entry(&mut self, body: &Body<'_>, mut is_sound: bool) {
+    /// Returns whether it has diverged.
+    pub(super) fn finish_entry(&mut self, body: &Body<'_>, mut is_sound: bool) -> bool {
         let replica = self.replica.as_mut().expect("only replicas have entries");
         let Replica { committed, role, awaits_transfer, applied, .. } = replica.as_mut();
+        let (own, mut leaders) = (Summary::of(&self.stream), None);
         for control in body.controls() {
             is_sound &= Committed::replay(committed, &self.stream, control).is_some();
-            if control.kind == Kind::Mark {
-                committed.last_erasure = applied.index;
+            match control.kind {
+                Kind::Mark => committed.last_erasure = applied.index,
+                Kind::Seal => leaders = Summary::decode(control.content),
+                _ => {}
             }
         }
-        if matches!(role, Role::Follower) {
-            if body.controls().any(|control| control.kind == Kind::StreamMeta) {
-                self.meta.clone_from(&committed.meta);
-            }
-            if !is_sound {
-                *awaits_transfer = Some(applied.index);
-            }
+        // One with damage is known to lack messages. It counts for the majority, and resigns when it is elected.
+        let other = leaders.filter(|leaders| *leaders != own && !self.stream.has_damage());
+        if !matches!(role, Role::Follower) {
+            debug_assert!(other.is_none(), "the leader has decided {other:?}, and applied {own:?}");
+            return false;
         }
+        if body.controls().any(|control| control.kind == Kind::StreamMeta) {
+            self.meta.clone_from(&committed.meta);
+        }
+        if other.is_some_and(|leaders| leaders.last < own.last) {
+            *awaits_transfer = Some(UNREACHABLE_INDEX);
+        } else if other.is_some() || !is_sound {
+            *awaits_transfer = Some(applied.index);
+        }
+        other.is_some()
     }
 }
 
@@ -57,6 +77,7 @@ pub(super) fn replay_changes(stream: &mut Stream, body: &Body<'_>, observer: &mu
         }
         done = after;
         match kind {
+            Kind::Removal if broken(Rule::RemovalsNotReplayed) => {}
             Kind::Removal => is_sound &= stream.replay_changes(content, Sizes::Recorded, observer).is_ok(),
             Kind::StreamMeta => match decode_meta(content) {
                 Some((config, _)) => configure(stream, config, observer),
@@ -155,13 +176,22 @@ impl Store {
             self.replicas.unpin(run);
             self.place(run);
         }
-        self.streams.get_mut(&of).expect("a group has its replica").finish_entry(&body, is_sound);
+        if self.streams.get_mut(&of).expect("a group has its replica").finish_entry(&body, is_sound) {
+            self.report_divergence(of, entry.id.index);
+        }
         if let Some(proof) = &proof {
             self.wake(Wake::Stream(of));
             while let Some(key) = self.replica_mut(of).leader_mut().and_then(|leader| leader.pop_proven()) {
                 self.consumer_proven(key, proof);
             }
             self.has_found = true;
+        }
+    }
+
+    /// Tells the operator, once until a transfer succeeds.
+    pub(super) fn report_divergence(&mut self, of: Incarnation, index: u64) {
+        if !std::mem::replace(&mut self.replica_mut(of).is_divergence_reported, true) {
+            self.notices.push(Notice::Diverged { stream: of, index });
         }
     }
 

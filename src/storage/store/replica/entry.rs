@@ -7,8 +7,9 @@
 //! | controls | their bytes; then for each: how many of the messages come before it, its [`Kind`], its content with length |
 //! | rest | the messages, as the records of one run whose time begins at zero |
 //!
-//! Numbers are varints. A control of kind `Mark` holds the number of a message that the entry erases, and one of kind
-//! `RaftMark` the messages whose accounts a new leader owes. Data with another tag, or none, means nothing to the store.
+//! Numbers are varints. A control of kind `Mark` holds the number of a message that the entry erases, one of kind
+//! `RaftMark` the messages whose accounts a new leader owes, and one of kind `Seal` the stream's [`Summary`] after the
+//! entry. Data with another tag, or none, means nothing to the store.
 
 use std::ops::Range;
 
@@ -18,7 +19,7 @@ use crate::storage::log::format::record::{self, Before, Record};
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{AlignedBuf, Kind, Message};
 use crate::storage::store::decode_meta;
-use crate::storage::stream::Stream;
+use crate::storage::stream::{Draft, Stream};
 
 /// The first byte of data that holds records of the stream.
 pub const RECORDS: u8 = 1;
@@ -39,6 +40,34 @@ pub struct RaftEntry {
     pub id: EntryId,
     /// See the module.
     pub data: Bytes,
+}
+
+/// What replicas compare to notice that they have diverged: first number, last number, and count of messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Summary {
+    pub(super) first: u64,
+    pub(super) last: u64,
+    pub(super) messages: u64,
+}
+
+impl Summary {
+    pub(super) fn of(stream: &Stream) -> Self {
+        Self { first: stream.first_seq(), last: stream.last_seq(), messages: stream.messages() }
+    }
+
+    /// That of a stream when all of its draft is committed.
+    pub(super) fn after(draft: &Draft) -> Self {
+        Self { first: draft.first_seq(), last: draft.last_seq(), messages: draft.messages() }
+    }
+
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        [self.first, self.last, self.messages].into_iter().for_each(|number| put(out, number));
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        Some(Self { first: reader.number().ok()?, last: reader.number().ok()?, messages: reader.number().ok()? })
+    }
 }
 
 impl RaftEntry {
@@ -132,6 +161,7 @@ impl<'a> Control<'a> {
     fn is_sound(&self) -> bool {
         match self.kind {
             Kind::StreamMeta => decode_meta(self.content).is_some_and(|(config, _)| config.validate().is_ok()),
+            Kind::Seal => Summary::decode(self.content).is_some(),
             Kind::Removal | Kind::Consumer | Kind::Face | Kind::Mark | Kind::RaftMark => true,
             _ => false,
         }
@@ -173,6 +203,15 @@ impl BodyBuilder {
         put(&mut self.controls, self.count.into());
         self.controls.push(kind as u8);
         put_bytes(&mut self.controls, content);
+    }
+
+    /// The last control of an entry.
+    pub(super) fn seal(&mut self, summary: Summary) {
+        self.control(Kind::Seal, &[]);
+        // Three varints are shorter than 128 bytes, so their length takes the one byte that is there.
+        let start = self.controls.len();
+        summary.encode(&mut self.controls);
+        self.controls[start - 1] = (self.controls.len() - start) as u8;
     }
 
     pub(super) fn count(&self) -> u32 {

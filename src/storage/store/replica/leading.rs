@@ -12,14 +12,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::entry::{Body, BodyBuilder, EntryId};
+use super::entry::{Body, BodyBuilder, EntryId, Summary};
 use super::{Replicas, Role};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Durable, Incarnation, Kind, Message, Pending, RIDE_ALONG_NS, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::key_values::Set;
-use crate::storage::store::{ConsumerKey, DELTA, Store, head};
+use crate::storage::store::{ConsumerKey, DELTA, Store, StreamSlot, head};
 use crate::storage::stream::Draft;
 
 /// An entry of so many bytes is sealed before the next decision.
@@ -108,20 +108,21 @@ impl Leadership {
 
     /// Comes before each decision, as the records of one stay together.
     #[inline]
-    pub(in crate::storage::store) fn seal_if_large(&mut self, all: &mut Replicas) {
+    pub(in crate::storage::store) fn seal_if_large(&mut self, draft: &Draft, all: &mut Replicas) {
         if self.open.bytes() >= ENTRY_BYTES {
-            self.seal();
+            self.seal(draft);
             all.urgent.insert(self.of);
         }
     }
 
-    fn seal(&mut self) {
+    fn seal(&mut self, draft: &Draft) {
         if self.has_met_damage || self.open_since.take().is_none() {
             return;
         }
         let (proposal, outstanding) = if self.open.bytes() == 0 {
             (Proposal::Read(self.of), Outstanding::Read { is_confirmed: false })
         } else {
+            self.open.seal(Summary::after(draft));
             let data = self.open.finish();
             self.sealed_bytes += data.len();
             (Proposal::Entry(self.of, data), Outstanding::Proposed)
@@ -229,10 +230,10 @@ impl Store {
             // A follower that owes other accounts would never get them. It asks for a transfer, which settles its own.
             let mut owed = Vec::new();
             slot.stream.encode_owed(&mut owed);
-            let leader = slot.leader_mut().expect("it has just begun to lead");
+            let leader = slot.replica.as_mut().and_then(|it| it.leader_mut()).expect("it has just begun to lead");
             leader.control(Kind::RaftMark, &owed);
             leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);
-            leader.seal();
+            leader.seal(&slot.draft);
         }
         if slot.stream.has_damage() {
             self.meet_damage(of);
@@ -277,7 +278,7 @@ impl Store {
             leader.control(Kind::Consumer, &content);
             leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);
         }
-        leader.seal();
+        leader.seal(&slot.draft);
         self.replicas.urgent.insert(of);
     }
 
@@ -299,11 +300,11 @@ impl Store {
         self.replicas.urgent.retain(|of| {
             let Some(slot) = self.streams.get_mut(of) else { return false };
             let needs_log = !slot.stream.config().is_memory();
-            let Some(leader) = slot.leader_mut() else { return false };
+            let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return false };
             let is_urgent = leader.open_since.is_some_and(|(_, urgency)| urgency == Urgency::Now);
             let waits = is_urgent && is_writing && needs_log && leader.open.bytes() > 0 && !leader.has_met_damage;
             if is_urgent && !waits {
-                leader.seal();
+                leader.seal(&slot.draft);
             }
             proposals.append(&mut leader.proposals);
             waits
@@ -370,11 +371,11 @@ impl Store {
         content: &[u8],
         urgency: Urgency,
     ) -> Pending {
-        let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else {
+        let Some(StreamSlot { replica: Some(replica), draft, .. }) = self.streams.get_mut(&of).map(Box::as_mut) else {
             return self.log.control(now, Some(of), kind, content, urgency);
         };
         let leader = replica.leader_mut().expect("only the leader of a group changes its stream");
-        leader.seal_if_large(&mut self.replicas);
+        leader.seal_if_large(draft, &mut self.replicas);
         leader.control(kind, content);
         leader.recorded(now.tick(), urgency, &mut self.replicas)
     }

@@ -61,7 +61,10 @@ pub struct Replica {
     /// While it [is incomplete](Replica::is_incomplete): the lowest index that a transfer may bring it to.
     awaits_transfer: Option<u64>,
     incoming: Option<Box<Incoming>>,
+    is_divergence_reported: bool,
     may_have_lost: bool,
+    /// The latest entry that opening the store has found a commit of, whether or not the entry was there.
+    recorded_commit: EntryId,
     /// Of a replica in memory: the configuration that it begins with after a start, as in a record.
     base: Box<[u8]>,
 }
@@ -125,7 +128,9 @@ impl Replica {
             role: Role::Follower,
             awaits_transfer: None,
             incoming: None,
+            is_divergence_reported: false,
             may_have_lost: false,
+            recorded_commit: EntryId::default(),
             base: if config.is_memory() { encode_meta(config, meta).into() } else { Box::default() },
         })
     }
@@ -158,6 +163,13 @@ impl Replica {
     #[must_use]
     pub fn may_have_lost(&self) -> bool {
         self.may_have_lost
+    }
+
+    /// The latest entry that it had applied before the store was opened, as far as the log tells. Behind damage that is
+    /// later than the entries that it has.
+    #[must_use]
+    pub fn recorded_commit(&self) -> EntryId {
+        self.recorded_commit
     }
 
     /// Whether it decides: between [`Store::lead`] and [`Store::follow`].

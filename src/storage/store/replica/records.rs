@@ -9,7 +9,7 @@
 //! | 3 entry | id, term of the entry before, the data up to its messages, which are the rest of the transaction |
 //! | 4 commit | id: the entries up to this one are applied |
 //! | 5 transfer | index, the last message so far: from here on messages and removals come as for a stream without a group |
-//! | 6 transferred | id; configuration, the stream's ending, and what is [committed](Committed) beside it |
+//! | 6 transferred | id; configuration, the stream's ending, what is [committed](Committed) beside it, and its summary |
 //!
 //! An entry counts only if it follows the one before, and a commit only if the entry with its id is there. So behind
 //! damage a replica stays in an earlier state of its group, from which it catches up.
@@ -218,7 +218,11 @@ impl Recovery {
         match form {
             CREATION => {}
             STATE => replica.state = rest.into(),
-            COMMIT => slot.replay_commit(EntryId::decode(reader)?),
+            COMMIT => {
+                let id = EntryId::decode(reader)?;
+                replica.recorded_commit = replica.recorded_commit.max(id);
+                slot.replay_commit(id);
+            }
             TRANSFER => {
                 let (index, start) = (reader.number().ok()?, reader.number().ok()?);
                 if index > replica.applied.index || replica.is_incomplete() {
@@ -234,7 +238,7 @@ impl Recovery {
             TRANSFERRED => {
                 let id = EntryId::decode(reader)?;
                 if replica.awaits_transfer == Some(id.index) && !self.distrusted.contains(&of) {
-                    slot.end_transfer(id, reader.rest(), &mut Unobserved)?;
+                    slot.end_transfer(id, reader.rest(), &mut Unobserved).ok()?;
                 }
             }
             _ => return None,

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 1 beginning | the applied entry, the number after which messages are sent, the last entry that has erased any, and which have gone |
 //! | 2 messages | as the data of an entry |
-//! | 3 end | configuration, the stream's last number and remembered ids, consumers and values |
+//! | 3 end | configuration, the stream's last number and remembered ids, consumers and values, and its summary |
 //!
 //! The follower removes and stores as a stream without a group does. In between it is in no state of its group, which it
 //! records first. One last record switches it over. A transfer that breaks off leaves less to do for the next one.
@@ -17,8 +17,8 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use super::applying::configure;
-use super::entry::{Body, BodyBuilder, EntryId};
+use super::applying::{UNREACHABLE_INDEX, configure};
+use super::entry::{Body, BodyBuilder, EntryId, Summary};
 use super::{Committed, Role, Unapplied, records};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
@@ -94,6 +94,13 @@ enum Unfinished {
     Invalid,
 }
 
+/// Why the end of a transfer is not taken.
+pub(super) enum Misfit {
+    Senseless,
+    /// The replica has other messages than the leader.
+    Diverged,
+}
+
 impl Outgoing {
     /// The entry that it brings the follower to.
     #[must_use]
@@ -115,19 +122,29 @@ impl StreamSlot {
         at: EntryId,
         end: &[u8],
         observer: &mut impl Observer,
-    ) -> Option<std::collections::VecDeque<Unapplied>> {
+    ) -> Result<std::collections::VecDeque<Unapplied>, Misfit> {
         let reader = &mut Reader::new(end);
-        let (config, _) = decode_meta(reader.bytes().ok()?).filter(|(config, _)| config.validate().is_ok())?;
-        let ending = Ending::decode(reader).ok().filter(|ending| ending.last_seq() >= self.stream.last_seq())?;
-        let committed = Committed::decode(reader)?;
-        let replica = self.replica.as_mut()?;
+        let mut decode = || {
+            let (config, _) = decode_meta(reader.bytes().ok()?).filter(|(config, _)| config.validate().is_ok())?;
+            let ending = Ending::decode(reader).ok().filter(|ending| ending.last_seq() >= self.stream.last_seq())?;
+            Some((config, ending, Committed::decode(reader)?))
+        };
+        let (config, ending, committed) = decode().ok_or(Misfit::Senseless)?;
+        self.stream.end_entry(observer);
+        // Numbers without a message at the end come with the ending.
+        let own = Summary::of(&self.stream);
+        let differs = |other: Summary| own.messages != other.messages || own.messages > 0 && own.first != other.first;
+        if Summary::decode(reader.rest()).is_some_and(differs) && !self.stream.has_damage() {
+            return Err(Misfit::Diverged);
+        }
+        let replica = self.replica.as_mut().ok_or(Misfit::Senseless)?;
         configure(&mut self.stream, config, observer);
         self.stream.adopt(ending, observer);
         self.meta.clone_from(&committed.meta);
         replica.committed.replace(committed);
         (replica.applied, replica.commit, replica.awaits_transfer) = (at, at.index, None);
-        replica.role = Role::Follower;
-        Some(std::mem::take(&mut replica.unapplied))
+        (replica.role, replica.is_divergence_reported) = (Role::Follower, false);
+        Ok(std::mem::take(&mut replica.unapplied))
     }
 }
 
@@ -153,6 +170,7 @@ impl Store {
         put_bytes(&mut end, &encode_meta(stream.config(), &[]));
         stream.encode_ending(&mut end);
         replica.committed.encode(stream, &mut end);
+        Summary::of(stream).encode(&mut end);
         let mut outgoing = Outgoing {
             at: replica.applied,
             number: self.replicas.serial,
@@ -258,7 +276,8 @@ impl Store {
         begun: &mut Option<(EntryId, Pending)>,
     ) -> Result<(), Unfinished> {
         let reader = &mut Reader::new(item);
-        let is_possible = |at: &EntryId| [at.term, at.index].iter().all(|number| (1..1 << 62).contains(number));
+        let is_possible =
+            |at: &EntryId| [at.term, at.index].iter().all(|number| (1..UNREACHABLE_INDEX).contains(number));
         let at = EntryId::decode(reader).filter(is_possible).ok_or(Unfinished::Invalid)?;
         let [Ok(start), Ok(last), Ok(last_erasure)] = [(); 3].map(|()| reader.number()) else {
             return Err(Unfinished::Invalid);
@@ -270,6 +289,10 @@ impl Store {
         let is_memory = slot.stream.config().is_memory();
         if begun.is_none() {
             let has = if is_receiving { slot.draft.last_seq() } else { slot.stream.last_seq() };
+            if replica.awaits_transfer == Some(UNREACHABLE_INDEX) {
+                self.report_divergence(of, at.index);
+                return Err(Unfinished::Invalid);
+            }
             let is_ahead = replica.awaits_transfer.map_or(at.index > replica.applied.index, |index| at.index >= index);
             require(is_ahead && (start..=last).contains(&has), Unfinished::Invalid)?;
             replica.awaits_transfer = Some(at.index);
@@ -323,7 +346,10 @@ impl Store {
         let is_memory = slot.stream.config().is_memory();
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
         let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
-        self.discard(dropped.ok_or(Unfinished::Invalid)?);
+        if matches!(dropped, Err(Misfit::Diverged)) {
+            self.report_divergence(of, at.index);
+        }
+        self.discard(dropped.map_err(|_| Unfinished::Invalid)?);
         self.has_found = true;
         self.note_resized(of);
         if is_memory {
