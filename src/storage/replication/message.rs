@@ -76,10 +76,12 @@ pub(super) enum Body {
     Hello,
     /// The sender has started, and asks what it may have forgotten.
     Inquiry,
-    /// Answers the inquiry of a `boot`. `matched` is what the sender, as leader, knew of the asker's log.
+    /// Answers the inquiry of a `boot`. The sender knows that entry `committed` is, and may not have it. `matched` is what
+    /// the sender, as leader, knew of the asker's log.
     Report {
         boot: u64,
         last: EntryId,
+        committed: EntryId,
         matched: u64,
         members: Box<Members>,
     },
@@ -173,8 +175,8 @@ impl Message {
             }
             Body::Hello => numbers(out, &[HELLO]),
             Body::Inquiry => numbers(out, &[INQUIRY]),
-            Body::Report { boot, last, matched, members } => {
-                numbers(out, &[REPORT, boot, last.term, last.index, matched]);
+            Body::Report { boot, last, committed, matched, members } => {
+                numbers(out, &[REPORT, boot, last.term, last.index, committed.term, committed.index, matched]);
                 members.put(out);
             }
             Body::Transfer(transfer, Step::Offer) => numbers(out, &[OFFER, transfer]),
@@ -233,6 +235,7 @@ impl Message {
             REPORT => Body::Report {
                 boot: number(reader)?,
                 last: entry_id(reader)?,
+                committed: entry_id(reader)?,
                 matched: take_counter(reader)?,
                 members: Box::new(Members::take(reader)?),
             },

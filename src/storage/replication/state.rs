@@ -5,7 +5,7 @@
 //! ```text
 //! members           index of their entry | count | voters, ascending | count | learners, ascending
 //! membership entry  MEMBERS | count | voters | count | learners
-//! state             VERSION | place | number | server | term | vote or 0 | in doubt | transfer: term, index | members
+//! state             VERSION | place | number | server | term | vote or 0 | in doubt | committed: term, index | members
 //! ```
 
 use bytes::Bytes;
@@ -45,8 +45,9 @@ pub(super) struct State {
     pub(super) term: u64,
     pub(super) vote: Option<ServerId>,
     pub(super) is_in_doubt: bool,
-    /// The entry that the latest transfer was to end at. It is committed, whether or not the log has it.
-    pub(super) transfer: EntryId,
+    /// An entry that is committed, whether or not the log has it: the end of the latest transfer, or the last one that was
+    /// applied before damage took it.
+    pub(super) committed: EntryId,
     /// The latest members that are known to be committed.
     pub(super) members: Members,
 }
@@ -137,7 +138,7 @@ impl State {
         varint::put(&mut out, self.term);
         put_server(&mut out, self.vote);
         out.push(self.is_in_doubt.into());
-        put_entry_id(&mut out, self.transfer);
+        put_entry_id(&mut out, self.committed);
         self.members.put(&mut out);
         out
     }
@@ -150,7 +151,7 @@ impl State {
             term: take_term(reader)?,
             vote: take_server(reader)?,
             is_in_doubt: take_flag(reader)?,
-            transfer: take_entry_id(reader)?,
+            committed: take_entry_id(reader)?,
             members: Members::take(reader)?,
         };
         reader.end().ok().map(|()| state)

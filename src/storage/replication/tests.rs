@@ -84,9 +84,13 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         11..17 => Body::Vote { is_pre_vote: random.bool(), is_granted: random.u8(..8) > 0 },
         17 | 18 => Body::Resign { successor: ServerId::new(random.u64(..3)) },
         19 => [Body::Hello, Body::Inquiry][random.usize(..2)].clone(),
-        20 => {
-            Body::Report { boot: 0, last: id(random), matched: index(random), members: Box::new(any_members(random)) }
-        }
+        20 => Body::Report {
+            boot: 0,
+            last: id(random),
+            committed: id(random),
+            matched: index(random),
+            members: Box::new(any_members(random)),
+        },
         _ => Body::Transfer(
             1,
             match random.u8(..7) {
@@ -142,9 +146,9 @@ fn appends_that_would_break_the_log_are_refused() {
 
 #[test]
 fn the_state_comes_back_as_it_was() {
-    let (members, transfer) = (any_members(&mut Rng::with_seed(2)), EntryId { term: 3, index: 400 });
+    let (members, committed) = (any_members(&mut Rng::with_seed(2)), EntryId { term: 3, index: 400 });
     let state =
-        State { id: GROUP, me: server(1), term: 7, vote: Some(server(2)), is_in_doubt: true, transfer, members };
+        State { id: GROUP, me: server(1), term: 7, vote: Some(server(2)), is_in_doubt: true, committed, members };
     let bytes = state.encode();
     assert_eq!(State::decode(&bytes), Some(state));
     assert!((0..bytes.len()).all(|end| State::decode(&bytes[..end]).is_none()));

@@ -14,12 +14,17 @@
 //! A replica that no report names as a voter needs only a majority of reports: had it ever been promoted, one of these
 //! would have the entry. The report of a server that restarts is replaced by a new one, so that replicas in memory go
 //! on empty when all of them have restarted.
+//!
+//! **If nobody has an entry that is known to be committed, the group stops.** That takes losses on a majority. A replica
+//! knows of such an entry by a commit record behind damage, or as the end of a transfer that broke off. It records and
+//! reports that entry, and all who are in doubt hold logs against it as against the best one, so nobody is elected. A
+//! loss that has left no such trace cannot be told from a write that a power cut has torn, and the group goes on.
 
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::message::{Body, Message};
-use crate::storage::replication::state::{MEMBERS_MAX, is_as_good};
+use crate::storage::replication::state::{MEMBERS_MAX, ORIGIN, is_as_good};
 use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::EntryId;
@@ -32,6 +37,8 @@ pub(super) struct Doubt {
     is_waiting: bool,
     /// Somebody knows this replica as a voter.
     is_voter: bool,
+    /// What this replica itself knows to be committed.
+    committed: EntryId,
     /// The end of all caution, unless the replica is in doubt.
     until: Tick,
     ask_at: Tick,
@@ -52,6 +59,7 @@ struct Report {
     boot: u64,
     term: u64,
     last: EntryId,
+    committed: EntryId,
 }
 
 impl Doubt {
@@ -86,18 +94,43 @@ impl Doubt {
     }
 
     fn is_met_by(&self, last: EntryId) -> bool {
-        self.reports().all(|report| is_as_good(last, report.last))
+        is_as_good(last, self.latest_commit()) && self.reports().all(|report| is_as_good(last, report.last))
+    }
+
+    fn latest_commit(&self) -> EntryId {
+        self.reports().map(|report| report.committed).fold(self.committed, EntryId::max)
     }
 }
 
 impl Group {
     /// Asks the voters, and `others`, who may know them.
-    pub(super) fn begin_doubt(&mut self, now: Tick, others: &[ServerId]) {
-        let until = now + CAUTION_NS;
-        let mut doubt = Doubt { servers: Vec::new(), is_waiting: true, is_voter: false, until, ask_at: now };
+    pub(super) fn begin_doubt(&mut self, cx: &Context<'_>, others: &[ServerId]) {
+        let (committed, until) = (self.known_commit(cx), cx.now + CAUTION_NS);
+        let mut doubt =
+            Doubt { servers: Vec::new(), is_waiting: true, is_voter: false, committed, until, ask_at: cx.now };
         doubt.learn_voters(self.state.me, &self.node.members().voters);
         others.iter().filter(|other| **other != self.state.me).for_each(|other| _ = doubt.server(*other));
         self.doubt = Some(Box::new(doubt));
+    }
+
+    /// A group in memory goes on without what all have lost.
+    fn known_commit(&self, cx: &Context<'_>) -> EntryId {
+        if self.is_memory(cx) { ORIGIN } else { self.state.committed }
+    }
+
+    /// Tells the operator if the group has stopped for want of a committed entry.
+    pub(super) fn report_lost_commit(&self, cx: &Context<'_>) {
+        let Some(doubt) = self.doubt.as_ref().filter(|doubt| doubt.has_enough_reports()) else { return };
+        let best = doubt.reports().map(|report| report.last).fold(self.node.entries().last(), EntryId::max);
+        if !is_as_good(best, doubt.latest_commit()) {
+            tracing::error!(
+                "JetStream: log {}: stream {} stops: entry {} was committed, and the best replica ends at entry {}",
+                cx.store.log().id().0,
+                self.of.get(),
+                doubt.latest_commit().index,
+                best.index
+            );
+        }
     }
 
     pub(super) fn record_doubt(&mut self) {
@@ -127,7 +160,7 @@ impl Group {
     /// `matched` is from before the asker's progress was forgotten.
     pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, matched: u64) {
         let (last, members) = (self.node.entries().last(), Box::new(self.node.members().clone()));
-        self.send(cx, from, Body::Report { boot, last, matched, members });
+        self.send(cx, from, Body::Report { boot, last, committed: self.known_commit(cx), matched, members });
         let Some(asked) = self.doubt.as_mut().and_then(|doubt| doubt.server(from)) else { return };
         if asked.report.is_none_or(|report| report.boot != boot) {
             asked.is_outdated = true;
@@ -136,12 +169,12 @@ impl Group {
     }
 
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
-        let Body::Report { boot: asker, last, matched, members } = message.body else { return };
+        let Body::Report { boot: asker, last, committed, matched, members } = message.body else { return };
         let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
         doubt.learn_voters(self.state.me, &members.voters);
         // A later report of the same boot would only move the goal.
         if let Some(asked) = doubt.server(from).filter(|asked| asked.report.is_none_or(|report| report.boot != boot)) {
-            (asked.report, asked.is_outdated) = (Some(Report { boot, term: message.term, last }), false);
+            (asked.report, asked.is_outdated) = (Some(Report { boot, term: message.term, last, committed }), false);
         }
         if doubt.is_waiting && message.term >= self.node.term() && matched > self.node.entries().last().index {
             self.record_doubt();

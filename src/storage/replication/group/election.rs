@@ -253,6 +253,10 @@ impl Group {
         } else {
             // A leader may be asleep, and take this replica for gone.
             self.send_to_members(cx, &Body::Hello);
+            // Not at once: of reports that came at different times, the earlier ones may be behind a leader.
+            if self.following.attempts == DOUBLINGS_MAX {
+                self.report_lost_commit(cx);
+            }
         }
     }
 }

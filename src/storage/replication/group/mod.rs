@@ -24,7 +24,7 @@ use super::frame::Sender;
 use super::links::{Change, ChangeKind, Links};
 use super::message::{Body, Message, Step};
 use super::raft::{Beginning, Node};
-use super::state::{Members, ORIGIN, State};
+use super::state::{Members, ORIGIN, State, is_as_good};
 use super::timing::HEARTBEAT_NS;
 use super::{Birth, Event, GroupId, Limits, MemberStatus, Role, Status};
 use crate::base::clock::{Clock, Tick, Time};
@@ -133,7 +133,7 @@ impl Group {
     /// The state of a replica that is about to be created.
     pub(super) fn first_state(id: GroupId, me: ServerId, members: &[ServerId], birth: Birth) -> State {
         let members = if birth == Birth::Joining { Members::default() } else { Members::founders(members) };
-        State { id, me, term: 1, vote: None, is_in_doubt: birth != Birth::Fresh, transfer: ORIGIN, members }
+        State { id, me, term: 1, vote: None, is_in_doubt: birth != Birth::Fresh, committed: ORIGIN, members }
     }
 
     /// A new replica, whose record waits for `pending`.
@@ -146,7 +146,7 @@ impl Group {
         let mut group = Self::new(cx.now, of, state, Entries::new(ORIGIN, []));
         group.await_flush(cx, pending, None);
         if group.state.is_in_doubt {
-            group.begin_doubt(cx.now, members);
+            group.begin_doubt(cx, members);
         } else if let Some(first) = members.first() {
             group.await_first_election(cx, *first);
         }
@@ -160,8 +160,13 @@ impl Group {
         if replica.may_have_lost() {
             group.record_doubt();
         }
+        if !is_as_good(group.node.entries().last().max(group.state.committed), replica.recorded_commit()) {
+            // The next checkpoint would make an end of the records that tell this.
+            (group.state.committed, group.is_state_changed) = (replica.recorded_commit(), true);
+            group.record_doubt();
+        }
         group.is_incomplete = replica.is_incomplete();
-        group.begin_doubt(cx.now, &[]);
+        group.begin_doubt(cx, &[]);
         Some(group)
     }
 
@@ -335,6 +340,10 @@ impl Group {
             None => self.following.leader_commit.is_some_and(|commit| commit <= entries.last().index),
         };
         is_term_committed && is_whole && keeps_up && node.members().is_voter(self.state.me)
+    }
+
+    fn is_memory(&self, cx: &Context<'_>) -> bool {
+        cx.store.stream(self.of).is_some_and(|stream| stream.config().is_memory())
     }
 
     fn log_of(&self, server: ServerId) -> Option<LogId> {
@@ -522,8 +531,8 @@ impl Group {
                 }
                 // The leader notices the gap at its next append, and sends them again.
                 let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-                let is_memory = cx.store.stream(self.of).is_some_and(|stream| stream.config().is_memory());
-                if !(bytes == 0 || is_memory || cx.store.has_room_for_entries(bytes)) || !entries.iter().all(is_sound) {
+                let has_room = bytes == 0 || self.is_memory(cx) || cx.store.has_room_for_entries(bytes);
+                if !has_room || !entries.iter().all(is_sound) {
                     return;
                 }
             }

@@ -64,7 +64,7 @@ impl Group {
             return self.confirm(leader, at.index);
         }
         self.node.learn_members(members);
-        (self.state.transfer, self.is_state_changed) = (at, true);
+        (self.state.committed, self.is_state_changed) = (at, true);
         self.write(cx);
     }
 
@@ -86,8 +86,8 @@ impl Group {
             Phase::Running => {}
             Phase::Offered if self.is_incomplete || entries.applied() == self.told => {
                 receiving.phase = Phase::Accepted;
-                let known = entries.id(self.node.commit()).filter(|commit| commit.index > self.state.transfer.index);
-                let (start, commit) = (cx.store.transfer_start(self.of), known.unwrap_or(self.state.transfer));
+                let known = entries.id(self.node.commit()).filter(|commit| commit.index > self.state.committed.index);
+                let (start, commit) = (cx.store.transfer_start(self.of), known.unwrap_or(self.state.committed));
                 return self.send(cx, leader, Body::Transfer(number, Step::Accept { start, commit }));
             }
             Phase::Offered | Phase::Accepted => return,
