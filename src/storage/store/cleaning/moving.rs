@@ -27,6 +27,7 @@ const UNFLUSHED_BYTES_MAX: usize = 2 << 20;
 impl Store {
     /// Gathers runs with messages that are needed, for one step. Returns the bytes that it has been through.
     pub(super) fn gather_runs(&mut self, work: &mut Work) -> usize {
+        debug_assert!(!self.replicas.pins(work.segment), "{:?} has messages that no stream knows of", work.segment);
         let is_sample = work.phase == Phase::Sample;
         let full = (work.window.bytes() + GATHER_BYTES).min(if is_sample { SAMPLE_BYTES } else { WINDOW_BYTES });
         let (before, mut passed) = (work.window.bytes(), 0);

@@ -124,7 +124,9 @@ impl Store {
                 self.cleaner.put_off(now.tick() + PERIOD_NS);
                 return None;
             }
-            let mut found = survey.found.iter().filter(|(segment, _)| !self.leases.keep(**segment));
+            // The messages of entries that are not applied would be passed over, and keep their segment for good.
+            let is_held = |segment: SegmentNo| self.leases.keep(segment) || self.replicas.pins(segment);
+            let mut found = survey.found.iter().filter(|(segment, _)| !is_held(**segment));
             if let Some(next) = found.find_map(|(segment, gain)| Some((self.log.optional_candidate(*segment)?, *gain)))
             {
                 survey.found.remove(&next.0.segment);
