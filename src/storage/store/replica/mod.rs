@@ -111,7 +111,7 @@ pub(super) struct Replicas {
     urgent: BTreeSet<Incarnation>,
     /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
     riding: VecDeque<(Tick, Incarnation)>,
-    /// Counts elections and transfers.
+    /// Counts elections.
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
     format: FormatState,

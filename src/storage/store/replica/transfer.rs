@@ -12,8 +12,7 @@
 //! The follower removes and stores as a stream without a group does. In between it is in no state of its group, which it
 //! records first. One last record switches it over. A transfer that breaks off leaves less to do for the next one.
 //!
-//! The items are cut into *chunks*. Each begins with the leader's term, the number of the transfer, and how many bytes
-//! came before.
+//! The items are cut into *chunks*. Each begins with the number of the transfer, and how many bytes came before.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
@@ -80,8 +79,7 @@ pub enum Received {
 /// A transfer on the follower's side.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
-    /// The leader's term, and its number for the transfer.
-    id: (u64, u64),
+    number: u64,
     received: u64,
     items: BytesMut,
     /// The entry that it leads to, and what flushes the record of its beginning.
@@ -156,8 +154,8 @@ impl Store {
     }
 
     /// Begins a transfer of what a leader has applied, to a follower with this [start](Store::transfer_start).
-    pub fn begin_transfer(&mut self, of: Incarnation, start: u64) -> Outgoing {
-        self.replicas.serial += 1;
+    /// `number` tells it from all other transfers to that follower, also those of other leaders.
+    pub fn begin_transfer(&mut self, of: Incarnation, number: u64, start: u64) -> Outgoing {
         let hold = self.hold_after(of, start).expect("a group has its replica");
         let StreamSlot { stream, replica, .. } = self.streams.get_mut(&of).expect("a group has its replica").as_mut();
         let replica = replica.as_mut().expect("a group has its replica");
@@ -173,7 +171,7 @@ impl Store {
         Summary::of(stream).encode(&mut end);
         let mut outgoing = Outgoing {
             at: replica.applied,
-            number: self.replicas.serial,
+            number,
             sent: 0,
             ready: BytesMut::new(),
             rest: Some((hold, end)),
@@ -212,9 +210,8 @@ impl Store {
             return Chunk::End;
         }
         let (mut chunk, bytes) = (Vec::new(), outgoing.ready.len().min(CHUNK_BYTES));
-        for number in [outgoing.at.term, outgoing.number, outgoing.sent] {
-            put(&mut chunk, number);
-        }
+        put(&mut chunk, outgoing.number);
+        put(&mut chunk, outgoing.sent);
         chunk.extend_from_slice(&outgoing.ready[..bytes]);
         outgoing.ready.advance(bytes);
         outgoing.sent += bytes as u64;
@@ -224,10 +221,10 @@ impl Store {
     /// Takes the next chunk of a transfer, or the first of another one.
     pub fn receive_chunk(&mut self, now: &Clock, of: Incarnation, chunk: &[u8]) -> Received {
         let reader = &mut Reader::new(chunk);
-        let [Ok(term), Ok(number), Ok(offset)] = [(); 3].map(|()| reader.number()) else { return Received::Invalid };
+        let [Ok(number), Ok(offset)] = [(); 2].map(|()| reader.number()) else { return Received::Invalid };
         let replica = self.replica_mut(of);
-        let known = replica.incoming.take().filter(|incoming| incoming.id == (term, number));
-        let mut incoming = known.unwrap_or_else(|| Box::new(Incoming { id: (term, number), ..Incoming::default() }));
+        let known = replica.incoming.take().filter(|incoming| incoming.number == number);
+        let mut incoming = known.unwrap_or_else(|| Box::new(Incoming { number, ..Incoming::default() }));
         if offset > incoming.received || replica.is_leading() {
             return Received::Invalid;
         }
