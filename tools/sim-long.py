@@ -29,12 +29,18 @@ NOT_SEEDED = (
     "sim::storage::store::erased_messages_leave_the_disk",
     "sim::cluster::a_seed_repeats_exactly",
 )
-BROKEN_RULES = "sim::cluster::broken::"
+NOT_SEEDED_MODULES = ("sim::cluster::broken::", "sim::cluster::stopping::")
+# The tests are built as usual, with assertions and overflow checks, but these packages are optimised. A profile of its
+# own would build all other dependencies a second time.
+OPTIMISED = ("leat", "minlz", "raft")
+# Simulated servers come and go all the time, and glibc would hand their memory back to the kernel each time.
+MALLOC = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432:glibc.malloc.tcache_count=1000"
 
 
 def build() -> str:
     """Builds the tests and returns the path of the executable."""
     command = ["cargo", "test", "--locked", "--lib", "--no-run", "--message-format=json"]
+    command += [f"--config=profile.dev.package.{package}.opt-level=2" for package in OPTIMISED]
     output = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True, text=True).stdout
     for line in output.splitlines():
         message = json.loads(line)
@@ -47,12 +53,13 @@ def scenarios(executable: str) -> list[str]:
     command = [executable, "--list", *MODULES]
     listed = subprocess.run(command, stdout=subprocess.PIPE, check=True, text=True).stdout
     names = [line.removesuffix(": test") for line in listed.splitlines() if line.endswith(": test")]
-    return [name for name in names if name not in NOT_SEEDED and not name.startswith(BROKEN_RULES)]
+    return [name for name in names if name not in NOT_SEEDED and not name.startswith(NOT_SEEDED_MODULES)]
 
 
 def run(executable: str, scenario: str, seed: int, count: int) -> tuple[bool, str]:
     """Whether those seeds pass, and what the test says."""
     environment = os.environ | {"LEAT_SIM_SEED": str(seed), "LEAT_SIM_SEEDS": str(count), "RUST_BACKTRACE": "0"}
+    environment.setdefault("GLIBC_TUNABLES", MALLOC)
     command = [executable, "--exact", scenario, "--nocapture"]
     done = subprocess.run(
         command, env=environment, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False

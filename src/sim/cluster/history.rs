@@ -121,11 +121,14 @@ pub(super) fn serial_of(bytes: &[u8]) -> Option<u64> {
 
 /// It has the tag at both ends, as a message in pieces may be cut in one. One in four cannot be compressed.
 pub(super) fn payload(serial: u64, bytes: usize) -> Vec<u8> {
-    let mut filling = vec![serial as u8; bytes];
+    let tag = tag(serial);
+    let mut payload = vec![serial as u8; bytes + 2 * tag.len()];
     if serial.is_multiple_of(4) {
-        fastrand::Rng::with_seed(serial).fill(&mut filling[..bytes.min(20_000)]);
+        fastrand::Rng::with_seed(serial).fill(&mut payload[tag.len()..][..bytes.min(20_000)]);
     }
-    [tag(serial), filling, tag(serial)].concat()
+    payload[..tag.len()].copy_from_slice(&tag);
+    payload[tag.len() + bytes..].copy_from_slice(&tag);
+    payload
 }
 
 /// Limits of all kinds, for a stream that is otherwise like `base`.
@@ -223,6 +226,10 @@ impl History {
         self.terms.last_key_value().map_or(0, |(index, _)| *index)
     }
 
+    pub(super) fn terms_led(&self) -> usize {
+        self.leaders.len()
+    }
+
     /// Whether each committed entry is still somewhere if this server loses its own.
     pub(super) fn can_spare(&self, server: usize) -> bool {
         let others = self.forgetful.keys().filter(|other| **other != server).count();
@@ -247,8 +254,8 @@ impl History {
         let (id, group) = (replica.applied(), self.id.number);
         let term = *self.terms.entry(id.index).or_insert(id.term);
         self.require(term == id.term, format_args!("server {server} has applied {id:?}, and another term {term}"));
-        if is_damaged && stream.has_damage() {
-            return;
+        if stream.has_damage() {
+            return assert!(is_damaged, "group {group}: server {server} has the damage of another");
         }
         let consumers = store.committed_consumers(of).map(|(meta, consumer)| {
             // Replicas forget the messages that have gone at different times, which raises the floor.

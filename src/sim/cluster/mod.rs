@@ -10,6 +10,7 @@
 //! - a term has one leader, and an index one entry;
 //! - what is acknowledged was given to the disks of a majority, as seen in the bytes of their commits;
 //! - replicas that have applied the same entry have the same messages, accounts, consumers and values;
+//! - no replica finds that it has diverged, and none has damage but from its own disk;
 //! - no number has two payloads, no id two messages, and no delivery of a consumer comes twice;
 //! - no answer shows less than one that was given before its request, and a version of a key is replaced once;
 //! - a message whose ack was confirmed is not delivered again.
@@ -24,7 +25,8 @@
 //! to read what it has applied. A group in memory promises nothing once a majority has restarted.
 //!
 //! A seed decides everything (see [`super::seeds`]), and `LEAT_SIM_TRACE=1` prints what happens. `broken` shows that the
-//! checks notice a broken rule. For 100,000 seeds: `tools/sim-long.py --count 25000 sim::cluster`.
+//! checks notice a broken rule, and `stopping` what happens beyond the promise. For 100,000 seeds:
+//! `tools/sim-long.py --count 25000 sim::cluster`.
 
 mod broken;
 mod healing;
@@ -32,6 +34,7 @@ mod history;
 mod load;
 mod network;
 mod server;
+mod stopping;
 mod world;
 
 use std::hash::Hasher as _;

@@ -13,6 +13,7 @@ use crate::storage::consumer::{self, Delivery, Target};
 use crate::storage::log::segments::Sizes;
 use crate::storage::log::{self, Durable, LogId, Message, Outcome, Request, RequestId, StoreId};
 use crate::storage::replication::{Birth, Event, Groups, Role};
+use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{ConsumerKey, EntryId, Indexing, Notice, Options, Outlet, Store};
 
 const LOG: LogId = LogId(0);
@@ -254,6 +255,10 @@ impl Server {
             shared.note(format_args!("server {index}: {notice}"));
             let is_damage = matches!(notice, Notice::Damaged { .. } | Notice::CutShort { .. });
             assert!(is_damaged || !is_damage, "server {index}: {notice}");
+            if matches!(notice, Notice::Diverged { .. }) {
+                shared.divergences += 1;
+                assert!(broken(Rule::RemovalsNotReplayed), "server {index}: {notice}");
+            }
         }
         process.observe(index, is_damaged, shared, histories);
         if matches!(process.phase, Phase::LameDuck(until) if until <= now || !process.groups.is_handing_over()) {

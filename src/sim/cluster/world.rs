@@ -41,6 +41,7 @@ pub(super) enum Fault {
     Wipe,
     /// The newest segment is cut short.
     CutLog,
+    /// While the server runs, or while it is off.
     FlippedBits,
 }
 
@@ -60,6 +61,8 @@ pub(super) struct Shared {
     pub(super) written: BTreeMap<u64, [u32; 5]>,
     /// Counts elections, beginnings of transfers, and replacements of entries.
     pub(super) delicate_moments: u64,
+    /// How often a replica has noticed that it differs from its leader.
+    pub(super) divergences: u64,
     /// Of everything that was noted.
     pub(super) trace: DefaultHasher,
     prints_trace: bool,
@@ -128,6 +131,7 @@ impl World {
                 is_calm: false,
                 written: BTreeMap::new(),
                 delicate_moments: 0,
+                divergences: 0,
                 trace: DefaultHasher::new(),
                 prints_trace: std::env::var_os("LEAT_SIM_TRACE").is_some(),
                 serial: 0,
@@ -365,10 +369,16 @@ impl World {
             return;
         }
         let newest = self.servers[index].process.as_ref().and_then(|process| process.store.log().segments().last());
-        self.cut_power(index);
+        if fault == Fault::FlippedBits && self.shared.rng.bool() {
+            // It goes on, and reads from its disk next.
+            self.servers[index].process.iter_mut().for_each(|process| process.store.clear_cache());
+        } else {
+            self.cut_power(index);
+            self.servers[index].runs_from = until;
+        }
         self.histories.iter_mut().for_each(|history| history.note_loss(index));
         let (server, rng) = (&mut self.servers[index], &mut self.shared.rng);
-        (server.runs_from, server.is_damaged) = (until, true);
+        server.is_damaged = true;
         match (fault, newest) {
             (Fault::CutLog, Some(newest)) => {
                 let Some(mut file) = server.disk.exchange(newest.slot, None) else { return };
@@ -424,7 +434,9 @@ impl World {
                 let status = self.servers[*index].process.as_ref().and_then(|process| {
                     process.groups.status(&process.clock, &process.store, process.groups.find(history.id)?)
                 });
-                lines += &format!("\n  server {index}: {status:?}");
+                let Some(mut status) = status else { continue };
+                let members = Vec::from_iter(status.members.drain(..).map(|it| (it.id, it.is_voter, it.matched)));
+                lines += &format!("\n  server {index}: {status:?}, each with vote and index: {members:?}");
             }
         }
         for (index, process) in self.servers.iter().enumerate().filter_map(|(at, it)| Some((at, it.process.as_ref()?)))

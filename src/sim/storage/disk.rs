@@ -21,7 +21,9 @@ const SECTOR: usize = 512;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::sim) struct File {
+    /// What is flushed: these bytes, and then zeros up to `flushed_len`. Most of most files is never written.
     flushed: Vec<u8>,
+    flushed_len: usize,
     written: BTreeMap<usize, [u8; SECTOR]>,
 }
 
@@ -38,23 +40,25 @@ impl File {
         }
     }
 
-    fn put(&mut self, sector: usize, bytes: &[u8; SECTOR]) {
-        let end = (sector + 1) * SECTOR;
-        if self.flushed.len() < end {
-            self.flushed.resize(end, 0);
+    /// Writes whole sectors, from this one on, and flushes them alone.
+    fn put(&mut self, sector: usize, bytes: &[u8]) {
+        let (start, bytes) = (sector * SECTOR, &bytes[..bytes.len() / SECTOR * SECTOR]);
+        if self.flushed.len() < start {
+            self.flushed.resize(start, 0);
         }
-        self.flushed[end - SECTOR..end].copy_from_slice(bytes);
+        let (within, beyond) = bytes.split_at(bytes.len().min(self.flushed.len() - start));
+        self.flushed[start..start + within.len()].copy_from_slice(within);
+        self.flushed.extend_from_slice(beyond);
+        self.flushed_len = self.flushed_len.max(self.flushed.len());
     }
 
     fn read(&self, offset: usize, bytes: usize) -> AlignedBuf {
-        let len = self.len();
-        let end = len.min(offset + bytes);
-        let mut out = AlignedBuf::new();
+        let end = self.len().min(offset + bytes);
         if offset >= end {
-            return out;
+            return AlignedBuf::new();
         }
-        out.extend_from_slice(&self.flushed[offset.min(self.flushed.len())..end.min(self.flushed.len())]);
-        out.pad_to(end - offset);
+        let flushed = &self.flushed[offset.min(self.flushed.len())..end.min(self.flushed.len())];
+        let mut out = AlignedBuf::padded(flushed, end - offset);
         for (sector, bytes) in self.written.range(offset / SECTOR..end.div_ceil(SECTOR)) {
             let at = sector * SECTOR - offset;
             out[at..at + SECTOR].copy_from_slice(bytes);
@@ -62,15 +66,23 @@ impl File {
         out
     }
 
+    fn contains(&self, wanted: &[u8]) -> bool {
+        let has = |bytes: &[u8]| memchr::memmem::find(bytes, wanted).is_some();
+        // What is wanted may end in zeros.
+        let is_plain = self.written.is_empty() && self.flushed.ends_with(&vec![0; wanted.len()]);
+        if is_plain { has(&self.flushed) } else { has(&self.read(0, self.len())) }
+    }
+
     /// Cuts it off there.
     pub(in crate::sim) fn cut(&mut self, bytes: usize) {
         self.flush();
         self.flushed.truncate(bytes);
+        self.flushed_len = self.flushed_len.min(bytes);
     }
 
     fn len(&self) -> usize {
         let written = self.written.last_key_value().map_or(0, |(sector, _)| (sector + 1) * SECTOR);
-        self.flushed.len().max(written)
+        self.flushed_len.max(written)
     }
 }
 
@@ -157,8 +169,7 @@ impl Disk {
 
     /// Whether these bytes are in any file.
     pub(in crate::sim) fn contains(&self, wanted: &[u8]) -> bool {
-        let has = |bytes: &[u8]| memchr::memmem::find(bytes, wanted).is_some();
-        self.files.values().any(|file| has(&file.read(0, file.len())))
+        self.files.values().any(|file| file.contains(wanted))
     }
 
     pub(in crate::sim) fn an_index_contains(&self, wanted: &[u8]) -> bool {
@@ -201,7 +212,11 @@ impl Disk {
                 if self.fails(self.faults.prepares) {
                     return (id, Outcome::Failed(DiskFault::Io(libc::EIO)));
                 }
-                let file = File { flushed: vec![0; bytes as usize], written: BTreeMap::new() };
+                let file = File {
+                    flushed: Vec::with_capacity(bytes as usize),
+                    flushed_len: bytes as usize,
+                    written: BTreeMap::new(),
+                };
                 self.files.insert(slot, file);
                 self.indexes.remove(&slot);
                 (id, Outcome::Done)
@@ -216,14 +231,14 @@ impl Disk {
                     return (id, Outcome::Failed(DiskFault::Missing));
                 };
                 let mut at = offset as usize;
-                for (index, part) in data.iter().enumerate() {
-                    if fails && self.rng.u8(..2) == 0 && index > 0 {
-                        break;
-                    }
-                    file.write(at, part);
-                    at += part.len();
-                }
                 if fails {
+                    for (index, part) in data.iter().enumerate() {
+                        if self.rng.u8(..2) == 0 && index > 0 {
+                            break;
+                        }
+                        file.write(at, part);
+                        at += part.len();
+                    }
                     // Some of it is on disk, the kernel has forgotten the rest, and says nothing of which.
                     let rng = &mut self.rng;
                     for (sector, bytes) in std::mem::take(&mut file.written) {
@@ -234,6 +249,10 @@ impl Disk {
                     return (id, Outcome::Failed(DiskFault::Io(libc::EIO)));
                 }
                 file.flush();
+                for part in data {
+                    file.put(at / SECTOR, &part);
+                    at += part.len();
+                }
                 self.flushes += 1;
                 (id, Outcome::Done)
             }
@@ -319,10 +338,10 @@ impl Disk {
         self.silent += 1;
         let bytes = data.iter().map(|part| part.len()).sum::<usize>();
         let index = self.rng.usize(..=self.files.len());
-        let Some(file) = self.files.values_mut().nth(index).filter(|file| file.flushed.len() >= bytes) else { return };
+        let Some(file) = self.files.values_mut().nth(index).filter(|file| file.flushed_len >= bytes) else { return };
         // Mostly where something is.
         let used = file.flushed.iter().rposition(|byte| *byte != 0).map_or(0, |last| last / BLOCK_BYTES + 1);
-        let blocks = (file.flushed.len() - bytes) / BLOCK_BYTES;
+        let blocks = (file.flushed_len - bytes) / BLOCK_BYTES;
         let mut at = self.rng.usize(..=blocks.min(used)) * BLOCK_BYTES;
         for part in data {
             file.write(at, part);
@@ -343,7 +362,9 @@ impl Disk {
             self.silent += 1;
             let at = self.rng.usize(..used) * SECTOR;
             for _ in 0..self.rng.usize(1..9) {
-                file.flushed[at + self.rng.usize(..SECTOR)] ^= 1 << self.rng.u8(..8);
+                let (bit, at) = (1 << self.rng.u8(..8), at + self.rng.usize(..SECTOR));
+                // The file may have been cut within the sector.
+                file.flushed.get_mut(at).into_iter().for_each(|byte| *byte ^= bit);
             }
         }
     }
@@ -396,9 +417,7 @@ impl Disk {
                             let file = self.files.entry(slot).or_default();
                             let zeros = share.min(file.flushed.len());
                             file.flushed[..zeros].fill(0);
-                            if file.flushed.len() < share {
-                                file.flushed.resize(share, 0);
-                            }
+                            file.flushed_len = file.flushed_len.max(share);
                         }
                     }
                 }

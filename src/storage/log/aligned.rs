@@ -47,6 +47,22 @@ impl AlignedBuf {
         buffer
     }
 
+    /// `content`, and then zeros up to a length of `bytes`. Each byte is written once: simulations read a lot.
+    #[cfg(test)]
+    pub(crate) fn padded(content: &[u8], bytes: usize) -> Self {
+        assert!(content.len() <= bytes, "{} bytes are padded to {bytes}", content.len());
+        let count = bytes.div_ceil(BLOCK_BYTES);
+        let mut blocks = Vec::<Block>::with_capacity(count);
+        let memory = blocks.as_mut_ptr().cast::<u8>();
+        // SAFETY: the new allocation has `count` blocks, which hold `content`; the two writes initialise all of them.
+        unsafe {
+            memory.copy_from_nonoverlapping(content.as_ptr(), content.len());
+            memory.add(content.len()).write_bytes(0, count * BLOCK_BYTES - content.len());
+            blocks.set_len(count);
+        }
+        Self { blocks, len: bytes }
+    }
+
     /// Makes it `bytes` long. Beyond its former length there is old content, or zeros: for whoever overwrites it.
     pub(crate) fn set_len(&mut self, bytes: usize) {
         self.reserve(bytes.saturating_sub(self.len));
