@@ -260,7 +260,7 @@ pub(super) fn audit(
         r#type: "io.nats.jetstream.advisory.v1.api_audit",
         id: new_id(),
         timestamp: WireTime(Some(now.time())),
-        server: &server.id,
+        server: &server.name,
     };
     let tail = AuditTail { audit, domain: server.options.domain.as_deref() };
     let [mut head, tail] = [serde_json::to_vec(&head), serde_json::to_vec(&tail)]

@@ -95,9 +95,7 @@ pub(crate) const API_LEVEL: u32 = 5;
 #[derive(Debug)]
 struct Server {
     options: Arc<Options>,
-    /// The server's name, and its id.
     name: String,
-    id: String,
     /// The largest message that clients may publish.
     max_payload: usize,
     accounts: Accounts,

@@ -187,7 +187,6 @@ impl<'a> Instances<'a> {
         let server = Server {
             options: self.options.clone(),
             name: String::new(),
-            id: String::new(),
             max_payload: 0,
             budget: Arc::default(),
             accounts: Accounts::new(self.ledger.clone()),
