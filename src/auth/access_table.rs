@@ -371,6 +371,13 @@ impl AccessTable {
         ServiceCrossing::of_system(system, self.account(account), subject)
     }
 
+    /// Whether `importer` imports the service that `exporter` exports under this subject.
+    pub(crate) fn has_service_import(&self, importer: AccountNo, exporter: AccountNo, exported: &str) -> bool {
+        let crossings = self.accounts.get(importer.index()).and_then(|facts| facts.crossings.as_ref());
+        let mut services = crossings.into_iter().flat_map(|crossings| crossings.services.values());
+        services.any(|service| service.to == exporter && *service.exported == *exported)
+    }
+
     /// Tells tables that follow each other apart.
     #[must_use]
     pub(crate) fn version(&self) -> u64 {

@@ -22,6 +22,7 @@ impl Shard {
         self.now = io.now();
         self.tell_neighbours();
         let before = std::mem::replace(&mut self.config, config.clone()).access;
+        self.awaited.forget_revoked(&before, &config.access);
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
         for (number, facts) in config.access.accounts().iter().enumerate() {

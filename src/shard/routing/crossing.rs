@@ -22,8 +22,8 @@ use smallvec::{SmallVec, smallvec};
 
 use super::account::Destinations;
 use super::deliver::{Publisher, Spread, Status, pick};
-use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, ServiceCrossing};
+use crate::auth::{AccessTable, AccountNo};
 use crate::base::server_id::digit;
 use crate::config::access::exports::ResponseType;
 use crate::shard::Shard;
@@ -123,6 +123,16 @@ impl Awaited {
             rest /= 62;
         }
         subject
+    }
+
+    /// Forgets the requests with streamed answers whose import a reload has removed. Each answer renews such a request, and
+    /// a responder on another server cannot know that it should stop.
+    pub(crate) fn forget_revoked(&mut self, before: &AccessTable, now: &AccessTable) {
+        self.by_id.retain(|_, PendingRequest { asking, answering, response, service, .. }| {
+            let has_import = |access: &AccessTable| access.has_service_import(*asking, *answering, &service.exported);
+            // Built-in services are in neither table.
+            *response == ResponseType::Single || has_import(now) || !has_import(before)
+        });
     }
 
     /// Where answers on `reply` end; `None` unless this shard has issued that subject.

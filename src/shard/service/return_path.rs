@@ -33,10 +33,6 @@ pub(crate) struct UsedImport {
 impl ReturnPath {
     /// Whether a configuration still has all its imports.
     pub(crate) fn is_allowed_by(&self, access: &AccessTable) -> bool {
-        self.imports.iter().all(|used| {
-            let crossings = access.accounts().get(used.importer.index()).and_then(|facts| facts.crossings.as_ref());
-            let mut services = crossings.into_iter().flat_map(|crossings| crossings.services.values());
-            services.any(|service| service.to == used.exporter && *service.exported == *used.exported)
-        })
+        self.imports.iter().all(|used| access.has_service_import(used.importer, used.exporter, &used.exported))
     }
 }

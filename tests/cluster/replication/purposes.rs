@@ -1,11 +1,11 @@
 //! Users choose where the server sends replies and deliveries. That lets them write no more on another server than on
-//! their own.
+//! their own, and read no longer.
 
 use serde_json::{Value, json};
 
-use super::{contents, create, create_consumer, fill};
+use super::{MOMENT, contents, create, create_consumer, fill};
 use crate::support::cluster::{Cluster, ELECTION};
-use crate::support::{skip_on_peer, wait_until};
+use crate::support::{skip_on_peer, wait_for, wait_until};
 
 #[test]
 fn what_a_server_sends_is_stored_by_another_as_by_itself() {
@@ -88,4 +88,43 @@ fn assert_answer_is_not_stored(cluster: &Cluster, server: usize, request: &str) 
     wait_until("the answer comes", ELECTION, || caller.client.next_msg().subject == "CLOSED.inbox");
     caller.store("CLOSED", "last");
     assert_eq!(contents(&mut caller, "CLOSED"), ["last"]);
+}
+
+#[test]
+fn a_waiting_pull_gets_nothing_after_its_import_is_removed() {
+    if skip_on_peer("it goes on delivering") {
+        return;
+    }
+    const IMPORT: &str = r#"{service: {account: A, subject: "$JS.API.>"}, to: "far.>"}"#;
+    let mut cluster = Cluster::start_with(&[1, 2], |_, settings| {
+        let exports = r#"exports: [{service: "$JS.API.>", response_type: stream}, {stream: fence}]"#;
+        let imports = format!("imports: [{{stream: {{account: A, subject: fence}}}}\n{IMPORT}]");
+        let accounts = format!("B {{ users: [{{user: B, password: x}}], {imports} }}\nA {{ {exports},");
+        settings.top = settings.top.replace("A {", &accounts);
+    });
+    let (mut owner, mut guest) = (cluster.caller(0), cluster[1].user("B"));
+    create(&mut owner, "S", &json!({"num_replicas": 2}));
+    create_consumer(&mut owner, "S", "c");
+    cluster.make_leader("S", 0);
+    fill(&mut owner, "S", 1..=1);
+    guest.send("SUB fence 1\r\nSUB inbox 2\r\n");
+    let first = wait_for("the guest's server knows the leader", ELECTION, || {
+        guest.send("PUB far.CONSUMER.MSG.NEXT.S.c inbox 3\r\n100\r\n");
+        guest.next_msg_within(MOMENT)
+    });
+    assert_eq!(first.text(), "1");
+
+    for server in 0..2 {
+        cluster.settings(server).top = cluster.settings(server).top.replace(IMPORT, "");
+        let said = cluster.reload(server);
+        assert!(said.contains("Reloaded server configuration"), "{said}");
+    }
+    fill(&mut owner, "S", 2..=2);
+    wait_until("the leader has sent it", ELECTION, || {
+        owner.expect("CONSUMER.INFO.S.c", &Value::Null)["delivered"]["stream_seq"] == 2
+    });
+    // It takes the same route. The first message may have come again before the reload.
+    owner.client.publish("fence", "fence");
+    let next = std::iter::repeat_with(|| guest.next_msg()).find(|message| message.text() != "1");
+    assert_eq!(next.expect("the search ends with one").text(), "fence");
 }
