@@ -73,19 +73,25 @@ impl Charge {
         i64::try_from(bytes).unwrap_or(i64::MAX) - self.bytes
     }
 
+    /// # Errors
+    /// The account has lost the tier of the stream.
     #[inline]
-    pub(super) fn quota<'a>(&self, server: &'a Server) -> Option<Quota<'a>> {
-        let (account, is_memory) = (server.accounts.get(self.account?)?, self.is_memory);
+    pub(super) fn quota<'a>(&self, server: &'a Server) -> Result<Option<Quota<'a>>, ApiError> {
+        let Some(account) = self.account.and_then(|account| server.accounts.get(account)) else { return Ok(None) };
+        let (is_memory, replicas, is_of_tier) = (self.is_memory, self.replicas, !account.tiers.is_empty());
+        let limits = account.limits_for(replicas);
+        if is_of_tier && limits.is_none() {
+            return Err(errors::NO_TIER);
+        }
         let server_bytes_max = if is_memory { server.options.max_memory } else { server.options.max_storage };
-        let of_account = account
-            .limits_for(self.replicas)
-            .map(|limits| if is_memory { limits.max_memory } else { limits.max_storage });
+        let of_account = limits.map(|limits| if is_memory { limits.max_memory } else { limits.max_storage });
         let account_bytes_max = of_account.filter(|max| *max >= 0);
-        server_bytes_max.or(account_bytes_max)?;
-        let (replicas, is_of_tier) = (self.replicas, !account.tiers.is_empty());
+        if server_bytes_max.or(account_bytes_max).is_none() {
+            return Ok(None);
+        }
         let account_bytes_max =
             account_bytes_max.map(|max| if is_of_tier { max.saturating_mul(replicas as i64) } else { max });
-        Some(Quota { usage: &account.usage, is_memory, server_bytes_max, account_bytes_max, replicas, is_of_tier })
+        Ok(Some(Quota { usage: &account.usage, is_memory, server_bytes_max, account_bytes_max, replicas, is_of_tier }))
     }
 }
 

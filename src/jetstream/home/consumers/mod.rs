@@ -239,6 +239,7 @@ impl Home {
         if config.num_replicas > entry.config.num_replicas.max(1) {
             return Err(errors::REPLICAS_EXCEED_STREAM);
         }
+        context.server.accounts.limits_for(asker.account, entry.config.replicas()).ok_or(errors::NO_TIER)?;
         if config.copies() {
             copiers::adapt(&mut config, entry, headers, context.random)?;
         }

@@ -72,7 +72,9 @@ impl Home {
         if !context.server.budget.has_room_to_grow() && grows_indexes(context, of, all) {
             return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
         }
-        if let Some(quota) = entry.charge.quota(context.server).filter(|_| !matches!(origin, Origin::Gap)) {
+        if !matches!(origin, Origin::Gap)
+            && let Some(quota) = entry.charge.quota(context.server).map_err(Rejection::Quota)?
+        {
             self.check_quota(context, of, &quota, all).map_err(Rejection::Quota)?;
             entry = self.streams.get_mut(&of).expect("checking deletes nothing");
         }
