@@ -131,6 +131,8 @@ pub(crate) struct Config {
     domain: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     compress_ok: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unique_tag: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     strict: bool,
 }
@@ -142,6 +144,8 @@ pub(crate) struct Limits {
     max_request_batch: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_ack_pending: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_ha_assets: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_duplicate_window: Option<i64>,
     default_max_consumers: i64,
@@ -267,6 +271,7 @@ impl Config {
             sync_always: true,
             domain: options.domain.clone(),
             compress_ok: true,
+            unique_tag: options.unique_tag.clone(),
             strict: !options.is_lenient,
         }
     }
@@ -278,6 +283,7 @@ impl Limits {
         Some(Self {
             max_request_batch: options.max_request_batch,
             max_ack_pending: options.max_ack_pending,
+            max_ha_assets: options.max_ha_assets,
             max_duplicate_window: options.duplicate_window,
             default_max_consumers: options.default_max_consumers(),
         })
