@@ -101,6 +101,10 @@ impl Store {
     pub(super) fn next_optional(&mut self, now: &Clock, load: Load) -> Option<(Candidate, Gain)> {
         let sealed = self.log.newest_sealed();
         let survey = &mut self.cleaner.survey;
+        // Streams know nothing of messages that a replica has yet to apply, so their segment is looked at again afterwards.
+        if let Some(unpinned) = self.replicas.unpinned.take_if(|_| survey.pass.is_none()) {
+            survey.upto = survey.upto.min(Some(SegmentNo(unpinned.0 - 1)));
+        }
         survey.knows_open &= self.log.is_tidying_up();
         let wants_open = self.log.is_tidying_up() && !survey.knows_open;
         let has_work = survey.pass.is_some() || sealed > survey.upto || !survey.found.is_empty() || wants_open;

@@ -105,6 +105,8 @@ struct Unapplied {
 pub(super) struct Replicas {
     /// Segments with messages of entries that are not applied, and how many runs those are.
     pinned: BTreeMap<SegmentNo, u32>,
+    /// The oldest segment that has ceased to be pinned since cleaning has last looked.
+    pub(super) unpinned: Option<SegmentNo>,
     /// Bytes of such entries in the last checkpoint, or in the one under way.
     pub(super) checkpointed_bytes: u64,
     /// Leaders with something to propose at once, or as soon as the log is free.
@@ -261,6 +263,7 @@ impl Replicas {
         *count -= 1;
         if *count == 0 {
             self.pinned.remove(&segment);
+            self.unpinned = Some(self.unpinned.map_or(segment, |oldest| oldest.min(segment)));
         }
     }
 
