@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::copies;
 use crate::support::{PATIENCE, shard_suite, wait_until};
 use crate::worker::{HOUR, Worker, request};
 
@@ -55,7 +56,8 @@ pub(crate) fn restore(api: &mut JsApi, config: &Value, entries: &[Vec<u8>]) -> V
 }
 
 fn flaws_are_named_and_leave_nothing(shards: usize) {
-    let server = Config::new(CONFIG).server().shards(shards).start();
+    let server =
+        Config::new(&CONFIG.replace("500KB", &format!("{}KB", 500 * copies()))).server().shards(shards).start();
     let mut api = JsApi::new(server.requester());
     let messages = |count, bytes| (1..=count).map(|seq| entry("a", seq, 1, &"x".repeat(bytes))).collect::<Vec<_>>();
     let with_groups = |count| {
@@ -84,7 +86,8 @@ fn flaws_are_named_and_leave_nothing(shards: usize) {
             [&info["streams"], &info["storage"], &info["consumers"]] == [0, 0, 0]
         });
     }
-    let bytes = restore(&mut api, &json!({}), &messages(45, 10_000))["state"]["bytes"].take();
+    let bytes = restore(&mut api, &json!({}), &messages(45, 10_000))["state"]["bytes"].as_u64();
+    let bytes = bytes.expect("the stream is restored") * copies();
     wait_until("the account is charged once", PATIENCE, || api.expect("INFO", &Value::Null)["storage"] == bytes);
 }
 

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::{LEAF_PORT, lead_here};
 use crate::support::{Client, PATIENCE, Server, free_port, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
@@ -32,7 +33,7 @@ impl Setup {
         let leaf_port = free_port();
         let config = Config::new(&format!(
             r#"jetstream {{ store_dir: js, domain: hub }}
-            leafnodes {{ listen: "127.0.0.1:{leaf_port}", compression: off }}
+            leafnodes {{ host: "127.0.0.1", port: ${LEAF_PORT}, compression: off }}
             accounts {{
                 A {{ jetstream: enabled, imports: [{{service: {{account: B, subject: echo}}}}]
                      users: [{{user: a, password: x}}
@@ -40,7 +41,7 @@ impl Setup {
                 B {{ users: [{{user: b, password: x}}], exports: [{{service: echo}}] }}
             }}"#
         ));
-        let server = config.server().shards(shards).start();
+        let server = config.server().shards(shards).env(LEAF_PORT, &leaf_port.to_string()).start();
         let mut api = JsApi::new(server.user("a"));
         for (name, subject) in [("S", "s.*"), ("T", "t.*")] {
             assert_eq!(error_of(&api.create_stream(name, &json!({"subjects": [subject], "allow_direct": true}))), 0);
@@ -64,6 +65,8 @@ impl Setup {
 
 fn what_the_server_sends_is_no_request(shards: usize) {
     let Setup { server, mut api, .. } = Setup::new(shards);
+    // Such messages do not cross a route, not even for the witness.
+    lead_here(server.user("a"), "S");
     api.ask("s.empty", "");
     for (round, target) in [DELETE, "$JS.hub.API.STREAM.DELETE.T"].into_iter().enumerate() {
         let mut witness = server.user("a");
@@ -75,6 +78,7 @@ fn what_the_server_sends_is_no_request(shards: usize) {
         api.create_consumer("S", &format!("push{round}"), &json!({"deliver_subject": target}));
         let name = format!("R{round}");
         api.create_stream(&name, &json!({"republish": {"src": name, "dest": target}}));
+        lead_here(server.user("a"), &name);
         api.ask(&name, "");
         witness.next_msgs(4);
         assert_eq!(api.messages("T"), 0);
@@ -128,6 +132,7 @@ fn a_leafnode_acts_on_the_subject_that_it_may_publish(shards: usize) {
 
 fn what_would_be_a_request_does_not_leave_for_another_server(shards: usize) {
     let mut setup = Setup::new(shards);
+    lead_here(setup.server.user("a"), "S");
     let mut leaf = setup.leafnode("$JS.edge.API.>");
     let (client, target) = (&mut setup.api.0, "$JS.edge.API.STREAM.DELETE.X");
     client.send(format!("SUB $JS.*.*.*.*.X 1\r\nPUB $JS.API.DIRECT.GET.S.s.none {target} 0\r\n\r\n"));

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::answers::{differences, shown};
 use crate::cases::{Case, Cases, Message, Part};
 use crate::support::config::Config;
-use crate::support::replicated::cases_left_out;
+use crate::support::replicated::{cases_left_out, replicas};
 use crate::support::{Client, Msg, PATIENCE, Server, shard_suite};
 
 /// Cases and refusals that there must be at least, lest unreadable files pass.
@@ -149,7 +149,11 @@ fn check(name: &str, shards: usize) {
                     continue;
                 }
                 let expected = case.expected(server.is_leat());
-                let actual = user.ask(case, expected.len());
+                let mut actual = user.ask(case, expected.len());
+                // No server of a cluster listens to requests that none of them knows: "no responders" is as good as silence.
+                if replicas().is_some() && expected.is_empty() && case.subject().starts_with("$JS.API.") {
+                    actual.retain(|answer| !answer.starts_with("[NATS/1.0 503]"));
+                }
                 let differences = differences(expected, &actual);
                 if is_recording && !differences.is_empty() {
                     case.note(actual);

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::lead_here;
 use crate::support::{PATIENCE, Server, wait_until};
 
 const CONFIG: &str = "write_deadline: 60s, jetstream { store_dir: jetstream }, leat { memory_limit: 64MB }";
@@ -20,8 +21,14 @@ fn start(more: &[&str]) -> (Server, JsApi, Config) {
     (server, api, config)
 }
 
+/// The highest figure of any process: in a cluster, any of them may lead.
+fn figure(server: &Server, pointer: &str) -> u64 {
+    let of = |process: &Server| process.get_json("/varz").pointer(pointer).and_then(Value::as_u64).expect("a figure");
+    server.processes().map(of).max().expect("there is a process")
+}
+
 fn used(server: &Server, used_for: &str) -> u64 {
-    server.get_json("/varz")["leat"]["memory"][used_for].as_u64().expect("a figure")
+    figure(server, &format!("/leat/memory/{used_for}"))
 }
 
 /// Commits are delayed so that the disk is slower than the publishers, which are on both shards.
@@ -30,6 +37,8 @@ fn publishers_that_do_not_wait_are_suspended_and_lose_nothing() {
     const EACH: u64 = 80;
     let (server, mut api, _config) = start(&["--commit_delay_us", "50000"]);
     api.expect("STREAM.CREATE.S", &json!({"name": "S", "subjects": ["s"]}));
+    // A route is not suspended.
+    lead_here(server.requester(), "S");
     let publishers: Vec<_> = (0..4).map(|number| server.client_on(number % 2)).collect();
     let all = EACH * publishers.len() as u64;
     std::thread::scope(|scope| {
@@ -44,7 +53,7 @@ fn publishers_that_do_not_wait_are_suspended_and_lose_nothing() {
             api.messages("S") == all
         });
     });
-    assert!(server.get_json("/varz")["stalled_clients"].as_u64() > Some(0));
+    assert!(figure(&server, "/stalled_clients") > 0);
 }
 
 #[test]
@@ -60,7 +69,7 @@ fn memory_streams_are_refused_at_their_share_and_file_streams_go_on() {
     api.expect("STREAM.PURGE.M", &Value::Null);
     assert_eq!(api.ask("m", &payload)["error"], Value::Null);
     api.expect("STREAM.DELETE.M", &Value::Null);
-    assert_eq!(used(&server, "streams"), 0);
+    wait_until("the memory is free", PATIENCE, || used(&server, "streams") == 0);
 }
 
 /// The log with the cache may be on a shard that is idle.
@@ -82,8 +91,7 @@ fn caches_make_room_for_memory_streams() {
     for name in ["A", "B"] {
         assert_eq!(api.expect(&format!("STREAM.MSG.GET.{name}"), &json!({"seq": 1}))["message"]["seq"], 1);
     }
-    let store = server.get_json("/varz")["leat"]["store"].take();
-    assert!(store["cache_hits"].as_u64() > Some(0) && store["cache_misses"].as_u64() > Some(0), "{store}");
+    assert!(figure(&server, "/leat/store/cache_hits") > 0 && figure(&server, "/leat/store/cache_misses") > 0);
 }
 
 #[test]
@@ -337,7 +345,7 @@ fn a_client_with_very_many_waiting_gets_is_suspended_and_gets_all_answers() {
     wait_until("it is suspended", PATIENCE, || {
         api.0.send(&commands);
         assert!(api.0.next_msgs(GETS).iter().all(|one| one.payload == b"x"));
-        server.get_json("/varz")["stalled_clients"] != 0
+        figure(&server, "/stalled_clients") > 0
     });
     api.0.fence();
 }

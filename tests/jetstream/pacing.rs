@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
+use crate::support::replicated::lead_here;
 use crate::support::{Client, Msg, PATIENCE, Server, free_port, wait_until};
 use crate::worker::status;
 
@@ -22,6 +23,7 @@ fn start() -> (Server, JsApi, Config) {
     let mut api = JsApi::new(server.requester());
     let stream = json!({"name": "S", "subjects": ["s"], "allow_direct": true, "storage": "memory"});
     api.expect("STREAM.CREATE.S", &stream);
+    lead_here(server.requester(), "S");
     (0..MESSAGES).for_each(|_| api.0.publish("s", vec![b'x'; PAYLOAD_BYTES]));
     assert_eq!(api.messages("S"), MESSAGES as u64);
     (server, api, config)

@@ -8,20 +8,26 @@ use serde_json::{Value, json};
 use crate::archives::{entry, restore};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::copies;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     copies_wait_for_room_and_skip_nothing, a_schedule_waits_for_room, pipelined_publishes_stop_at_the_limit
 });
 
-const CONFIG: &str = "
-    jetstream { store_dir: jetstream }
-    accounts { A { jetstream { max_mem: 100000 }, users: [{ user: a, password: x }] } }
-    no_auth_user: a
-";
+/// The account has memory for 100,000 bytes of messages.
+fn start(shards: usize) -> Server {
+    let config = format!(
+        "jetstream {{ store_dir: jetstream }}
+        accounts {{ A {{ jetstream {{ max_mem: {} }}, users: [{{ user: a, password: x }}] }} }}
+        no_auth_user: a",
+        100_000 * copies()
+    );
+    Config::new(&config).server().shards(shards).start()
+}
 
 fn copies_wait_for_room_and_skip_nothing(shards: usize) {
-    let server = Config::new(CONFIG).server().shards(shards).start();
+    let server = start(shards);
     let mut api = JsApi::new(server.requester());
     api.create_stream("O", &json!({}));
     (0..15).for_each(|_| drop(api.ask("O", &"x".repeat(10_000))));
@@ -39,7 +45,7 @@ fn copies_wait_for_room_and_skip_nothing(shards: usize) {
 }
 
 fn a_schedule_waits_for_room(shards: usize) {
-    let server = Config::new(CONFIG).server().shards(shards).start();
+    let server = start(shards);
     let mut api = JsApi::new(server.requester());
     let config =
         json!({"subjects": ["s.*"], "storage": "memory", "allow_msg_schedules": true, "allow_rollup_hdrs": true});
@@ -59,7 +65,7 @@ fn a_schedule_waits_for_room(shards: usize) {
 }
 
 fn pipelined_publishes_stop_at_the_limit(shards: usize) {
-    let server = Config::new(CONFIG).server().shards(shards).start();
+    let server = start(shards);
     let mut api = JsApi::new(server.requester());
     api.create_stream("A", &json!({"storage": "memory"}));
     api.0.send(format!("PUB A 1000\r\n{}\r\n", "x".repeat(1000)).repeat(200));

@@ -11,20 +11,28 @@ use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
 
 const MIB: u64 = 1 << 20;
 
-fn start(store: &Path, more: &str) -> (Server, JsApi) {
-    let server = Config::new(&format!("jetstream {{ store_dir: {store:?}, {more} }}")).server().shards(2).start();
+fn start(more: &str) -> (Server, JsApi, Config) {
+    let config = Config::new(&format!("jetstream {{ store_dir: store, {more} }}"));
+    let server = config.server().shards(2).start();
     let api = JsApi::new(server.requester());
-    (server, api)
+    (server, api, config)
 }
 
-/// The files of all logs. Any of them may be removed before it is looked at.
-fn files(store: &Path) -> impl Iterator<Item = PathBuf> {
+/// The files of all logs of one process. Any of them may be removed before it is looked at.
+fn files(process: &Server) -> impl Iterator<Item = PathBuf> {
     let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    entries(store).flat_map(move |log| entries(&log))
+    entries(&process.dir().join("store")).flat_map(move |log| entries(&log))
 }
 
-fn file_bytes(store: &Path) -> u64 {
-    files(store).filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+/// The size of the largest store.
+fn file_bytes(server: &Server) -> u64 {
+    let bytes = |process| files(process).filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+    server.processes().map(bytes).max().expect("there is a process")
+}
+
+fn is_on_disk(server: &Server, text: &str) -> bool {
+    let mut contents = server.processes().flat_map(files).filter_map(|file| fs::read(file).ok());
+    contents.any(|content| memchr::memmem::find(&content, text.as_bytes()).is_some())
 }
 
 #[test]
@@ -32,8 +40,7 @@ fn an_idle_server_gives_the_space_of_deleted_streams_back() {
     if skip_on_peer("the files are Leat's") {
         return;
     }
-    let store = tempfile::tempdir().unwrap();
-    let (_server, mut api) = start(store.path(), "");
+    let (server, mut api, _config) = start("");
     let (names, payload) = (["A", "B", "C", "D"], "x".repeat(200_000));
     for name in names {
         api.create_stream(name, &json!({}));
@@ -41,11 +48,11 @@ fn an_idle_server_gives_the_space_of_deleted_streams_back() {
     }
     api.create_stream("KEPT", &json!({}));
     api.store("KEPT", 3);
-    assert!(file_bytes(store.path()) > 30 * MIB);
+    assert!(file_bytes(&server) > 30 * MIB);
     for name in names {
         api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
     }
-    wait_until("the files shrink", PATIENCE, || file_bytes(store.path()) <= 16 * MIB);
+    wait_until("the files shrink", PATIENCE, || file_bytes(&server) <= 16 * MIB);
     assert_eq!(api.expect("STREAM.MSG.GET.KEPT", &json!({"seq": 3}))["message"]["data"], "eA==");
 }
 
@@ -54,13 +61,12 @@ fn files_stay_near_the_limit_while_keys_are_overwritten() {
     if skip_on_peer("the files are Leat's") {
         return;
     }
-    let store = tempfile::tempdir().unwrap();
-    let (_server, mut api) = start(store.path(), "max_file_store: 20MB");
+    let (server, mut api, _config) = start("max_file_store: 20MB");
     api.create_stream("KEYS", &json!({"subjects": ["key.*"], "max_msgs_per_subject": 1}));
     let (mut rng, payload) = (fastrand::Rng::with_seed(1), "x".repeat(100_000));
     for _ in 0..600 {
         assert_eq!(error_of(&api.ask(&format!("key.{}", rng.u8(..180)), &payload)), 0);
-        let bytes = file_bytes(store.path());
+        let bytes = file_bytes(&server);
         assert!(bytes <= 44 * MIB, "{bytes} bytes");
     }
 }
@@ -70,18 +76,13 @@ fn compression_leaves_no_original() {
     if skip_on_peer("the files are Leat's") {
         return;
     }
-    let store = tempfile::tempdir().unwrap();
-    let (_server, mut api) = start(store.path(), "");
+    let (server, mut api, _config) = start("");
     api.create_stream("A", &json!({"compression": "s2"}));
     let payload = "a secret ".repeat(5000);
     // The last few may stay as they are.
     let (later, secrets) = ("nothing  ".repeat(5000), std::iter::repeat_n(&payload, 100));
     secrets.chain([&later; 50]).for_each(|payload| assert_eq!(error_of(&api.ask("A", payload)), 0));
-    let originals = || {
-        let contents = files(store.path()).filter_map(|file| fs::read(file).ok());
-        contents.map(|content| memchr::memmem::find_iter(&content, &payload).count()).sum::<usize>()
-    };
-    wait_until("the originals leave the disk", PATIENCE, || originals() == 0);
+    wait_until("the originals leave the disk", PATIENCE, || !is_on_disk(&server, &payload));
     assert_eq!(api.messages("A"), 150);
 }
 
@@ -90,23 +91,18 @@ fn erased_messages_leave_the_disk_also_after_a_kill() {
     if skip_on_peer("the files are Leat's") {
         return;
     }
-    let store = tempfile::tempdir().unwrap();
-    let (mut server, mut api) = start(store.path(), "");
+    let (mut server, mut api, _config) = start("");
     api.create_stream("A", &json!({}));
-    let has_secret = || {
-        let mut contents = files(store.path()).filter_map(|file| fs::read(file).ok());
-        contents.any(|content| memchr::memmem::find(&content, b"a secret").is_some())
-    };
     for is_killed in [false, true] {
         let seqs = [(); 5].map(|()| api.ask("A", "a secret")["seq"].clone());
-        assert!(has_secret());
+        assert!(is_on_disk(&server, "a secret"));
         for seq in seqs {
             api.expect("STREAM.MSG.DELETE.A", &json!({"seq": seq}));
         }
         if is_killed {
-            server.kill();
-            (server, api) = start(store.path(), "");
+            server.restart_same_port();
+            api = JsApi::new(server.requester());
         }
-        wait_until("the secret leaves the disk", PATIENCE, || !has_secret());
+        wait_until("the secret leaves the disk", PATIENCE, || !is_on_disk(&server, "a secret"));
     }
 }

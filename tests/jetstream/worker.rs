@@ -42,11 +42,14 @@ impl Worker {
         }
     }
 
-    /// Processor time that the server has used, in ticks of the kernel's clock.
+    /// Processor time that the server and its companions have used, in ticks of the kernel's clock.
     pub(crate) fn cpu_ticks(&self) -> u64 {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.server.pid())).expect("the server runs");
-        let (_, fields) = stat.rsplit_once(')').expect("its name ends");
-        fields.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum()
+        let of = |process: &Server| {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid())).expect("the server runs");
+            let (_, fields) = stat.rsplit_once(')').expect("its name ends");
+            fields.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum::<u64>()
+        };
+        self.server.processes().map(of).sum()
     }
 
     /// Creates or updates a consumer.

@@ -39,7 +39,7 @@ impl JsApi {
 
     fn answer(&mut self, subject: &str) -> Value {
         let answer = self.0.next_msg();
-        serde_json::from_str(answer.text()).unwrap_or_else(|error| panic!("{subject}: {error}: {}", answer.text()))
+        serde_json::from_str(answer.text()).unwrap_or_else(|error| panic!("{subject}: {error}: {answer:?}"))
     }
 
     /// A request, by what stands behind `$JS.API.`; no body if it is `null`.

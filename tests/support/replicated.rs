@@ -9,17 +9,48 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
+use std::time::Duration;
 
 use memchr::memmem;
 use serde_json::{Value, json};
 
-use super::cluster::{ELECTION, await_health};
-use super::{Server, ServerBuilder, free_port, wait_until};
+use super::cluster::{Caller, ELECTION, await_health, preferring};
+use super::{Client, Server, ServerBuilder, free_port, wait_until};
+
+/// The variable by which a configuration names its port for leafnodes. Companions get other ports.
+pub(crate) const LEAF_PORT: &str = "LEAF_PORT";
+
+/// What the proxy reads at once.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The number of replicas that streams get, if the switch is on.
 pub(crate) fn replicas() -> Option<usize> {
     let count = std::env::var("LEAT_TEST_REPLICAS").ok()?;
     Some(count.parse().ok().filter(|count| (1..=5).contains(count)).expect("LEAT_TEST_REPLICAS should be 1 to 5"))
+}
+
+/// How often a stored byte counts against its account.
+pub(crate) fn copies() -> u64 {
+    replicas().unwrap_or(1) as u64
+}
+
+/// Makes the server that the test sees the leader of a stream, for what a leader does only for its own clients or shows
+/// only in its own figures. `client` is of the stream's account.
+pub(crate) fn lead_here(client: Client, stream: &str) {
+    if replicas().is_none() {
+        return;
+    }
+    let mut caller = Caller::new(client);
+    let mut ask = |call: &str, body: &str| {
+        caller.attempt(&format!("$JS.API.STREAM.{call}.{stream}"), &[], body, Duration::from_secs(1))
+    };
+    wait_until(&format!("the first server leads {stream}"), ELECTION, || {
+        let leads = ask("INFO", "").is_some_and(|info| info["cluster"]["leader"] == "n0");
+        if !leads {
+            ask("LEADER.STEPDOWN", &preferring(0).to_string());
+        }
+        leads
+    });
 }
 
 /// Parts of the requests and scenarios in a file of `tests/jetstream/cases` whose answers differ in a cluster; none
@@ -38,7 +69,8 @@ pub(super) fn members(settings: &ServerBuilder, replicas: usize) -> Vec<ServerBu
         let (name, routes) = (format!("n{number}"), urls.join(","));
         // Clients that heard of the other servers would reconnect around the proxy.
         let args = ["-n", &name, "--cluster_name", "C", "--cluster", url, "--routes", &routes, "--no_advertise"];
-        settings.clone().monitor().args(&args)
+        let member = settings.clone().monitor().args(&args);
+        if number == 0 { member } else { member.env(LEAF_PORT, &free_port().to_string()) }
     };
     urls.iter().enumerate().map(member).collect()
 }
@@ -77,6 +109,10 @@ impl Proxy {
                 let Ok(server) = TcpStream::connect(server) else { continue };
                 let [from_client, to_server] = [&client, &server].map(|socket| {
                     socket.set_nodelay(true).expect("TCP_NODELAY should be settable");
+                    // Buffers that grow would hide a client that does not read.
+                    let options = socket2::SockRef::from(socket);
+                    options.set_recv_buffer_size(CHUNK_BYTES).expect("SO_RCVBUF should be settable");
+                    options.set_send_buffer_size(CHUNK_BYTES).expect("SO_SNDBUF should be settable");
                     socket.try_clone().expect("a descriptor should be free")
                 });
                 thread::spawn(move || pump(from_client, to_server, |subject, body| request(subject, body, replicas)));
@@ -101,7 +137,7 @@ impl Drop for Proxy {
 
 /// Copies one direction of a connection. `change` gets subject and payload of each message, and may give another payload.
 fn pump(mut from: TcpStream, mut to: TcpStream, change: impl Fn(&str, &[u8]) -> Option<Vec<u8>>) {
-    let (mut chunk, mut input, mut output) = (vec![0; 256 << 10], Vec::new(), Vec::new());
+    let (mut chunk, mut input, mut output) = (vec![0; CHUNK_BYTES], Vec::new(), Vec::new());
     while let Ok(count @ 1..) = from.read(&mut chunk) {
         input.extend_from_slice(&chunk[..count]);
         let mut taken = 0;
@@ -169,6 +205,11 @@ fn request(subject: &str, body: &[u8], replicas: usize) -> Option<Vec<u8>> {
         }
         _ => None,
     }
+}
+
+/// An answer of the API as the proxy would pass it on, for one that is quoted in another message.
+pub(crate) fn as_proxied(text: &str) -> Vec<u8> {
+    replicas().and_then(|replicas| answer(text.as_bytes(), replicas)).unwrap_or_else(|| text.into())
 }
 
 /// An answer of the API as one server would give it.

@@ -428,7 +428,7 @@ impl Server {
     }
 
     /// This server and its companions.
-    pub(super) fn processes(&self) -> impl Iterator<Item = &Server> {
+    pub(crate) fn processes(&self) -> impl Iterator<Item = &Server> {
         std::iter::once(self).chain(&self.companions)
     }
 
