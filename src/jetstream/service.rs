@@ -178,7 +178,7 @@ impl JetStream {
             self.last_ack = None;
             self.serve_accounts(now, logs, out);
             if self.server.membership.mode == Mode::Clustered {
-                known_streams(&self.server.options, logs).iter().for_each(|known| cluster::offer(out, &known.stream));
+                cluster::offer(out, known_streams(&self.server.options, logs).iter().map(|known| &known.stream));
             }
         }
     }

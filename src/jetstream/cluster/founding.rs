@@ -123,6 +123,11 @@ impl Founding {
         &self.others
     }
 
+    /// Whether the server is outside, and may have or get streams of its own.
+    pub(super) fn may_serve_alone(&self) -> bool {
+        matches!(self.standing, Standing::Outside { may_serve_alone: true, .. })
+    }
+
     /// When [`Founding::review`] is due although nothing happens.
     pub(super) fn deadline(&self) -> Option<Tick> {
         self.settles

@@ -12,6 +12,7 @@ use super::messages::Offer;
 use super::peers::Peers;
 use super::placement::{self, Candidate};
 use super::{Assignment, Desk, Origin};
+use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::api::answers;
@@ -28,12 +29,16 @@ use crate::storage::store::Store;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// What each thing that waits counts as, beside its answer.
 const WAITING_BYTES: usize = 512;
+/// How long requests wait for the streams that one server has to offer. Its disk may have stalled.
+const OFFERS_NS: i64 = 10_000_000_000;
 
 /// What a server has while it leads the meta group.
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) catalog: Catalog,
     pub(super) draft: Draft,
+    /// Since when requests have waited for the offers of each server.
+    offers_awaited: HashMap<ServerId, Tick>,
 }
 
 /// The directory as it will be when all is committed, and what waits for that.
@@ -76,7 +81,15 @@ impl Leader {
         Self {
             catalog,
             draft: Draft { of, directory, last: Pending::NONE, waiting, waiting_bytes: 0, confirmed, unborn, errands },
+            offers_awaited: HashMap::new(),
         }
+    }
+
+    /// Whether a server may still bring streams along. Until then no name is known to be free: an application that
+    /// creates its streams when it connects would get empty ones in their place.
+    pub(super) fn awaits_offers(&mut self, now: Tick, peers: &Peers) -> bool {
+        let mut offering = peers.hellos().filter(|(id, hello)| hello.has_offers && !peers.is_foreign(*id));
+        offering.any(|(id, _)| now < *self.offers_awaited.entry(id).or_insert(now) + OFFERS_NS)
     }
 
     /// The catalog, and what carries out its decisions.

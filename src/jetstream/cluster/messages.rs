@@ -57,6 +57,8 @@ pub(super) struct Hello {
     pub(super) is_full: bool,
     /// It is in lame duck mode.
     pub(super) is_leaving: bool,
+    /// It may have streams from before the cluster that the meta leader has neither taken nor declined.
+    pub(super) has_offers: bool,
 }
 
 /// What the meta leader wants of a stream's leader. All but the last name the reply subject of a client.

@@ -90,6 +90,7 @@ pub(super) enum HomeReport {
     Leads { number: u64, is_leading: bool },
     Abandoned { number: u64 },
     Offer(Box<Offer>),
+    AllOffered,
     UsageChanged,
 }
 
@@ -103,11 +104,10 @@ pub(super) fn abandon(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Abandoned { number });
 }
 
-/// Offers the cluster a stream, if it is one from before.
-pub(super) fn offer(out: &mut Outbox, stream: &KnownStream) {
-    if let Some(offer) = offer_of(stream) {
-        report(out, HomeReport::Offer(Box::new(offer)));
-    }
+/// Offers the cluster those of a shard's streams that are from before.
+pub(super) fn offer<'a>(out: &mut Outbox, streams: impl Iterator<Item = &'a KnownStream>) {
+    streams.filter_map(offer_of).for_each(|offer| report(out, HomeReport::Offer(Box::new(offer))));
+    report(out, HomeReport::AllOffered);
 }
 
 fn offer_of(stream: &KnownStream) -> Option<Offer> {
@@ -396,6 +396,7 @@ impl Cluster {
             HomeReport::Leads { number, is_leading } => self.replicas.set_leading(number, is_leading),
             HomeReport::Abandoned { number } => self.replicas.abandon(&self.peers, &self.directory, number, desk.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
+            HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
         }
     }
@@ -429,8 +430,8 @@ impl Cluster {
             return None;
         }
         self.follow_directory(desk);
-        let condition = (is_full(desk), desk.log.groups.is_leaving());
-        let is_outdated = self.hello.as_ref().is_some_and(|hello| (hello.is_full, hello.is_leaving) != condition);
+        let condition = (is_full(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
+        let is_outdated = self.hello.as_ref().is_some_and(|it| (it.is_full, it.is_leaving, it.has_offers) != condition);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
         if self.is_stirred || is_outdated || has_settled {
             self.review(desk);
@@ -527,6 +528,9 @@ impl Cluster {
 
     /// Draws the conclusions from what this server and the others are now, and tells them.
     fn review(&mut self, desk: &mut Desk<'_>) {
+        if self.founding.may_serve_alone() {
+            self.replicas.shards_to_offer = desk.places.shards();
+        }
         let (now, SharedLog { store, groups, .. }) = (desk.now, &mut *desk.log);
         let mut entered = None;
         self.founding.review(now, store, (&self.peers, self.boot), |store, Entry { cluster, servers, is_founding }| {
@@ -588,7 +592,8 @@ impl Cluster {
         let record = ServerRecord { name, tags, limits, max_ha_assets: options.max_ha_assets };
         let is_meta_leader = self.leader.is_some();
         let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
-        let hello = Hello { boot: self.boot, standing, record, is_meta_leader, is_full, is_leaving };
+        let has_offers = self.replicas.has_offers();
+        let hello = Hello { boot: self.boot, standing, record, is_meta_leader, is_full, is_leaving, has_offers };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
         let hello = Message::Hello(hello);
         if is_new {

@@ -39,6 +39,8 @@ pub(super) struct Replicas {
     abandoned: BTreeSet<u64>,
     /// Streams from before the cluster that the meta leader has neither taken nor declined.
     offers: BTreeMap<StreamName, Offer>,
+    /// Shards that have yet to tell which such streams they have. They do when the server has entered the cluster.
+    pub(super) shards_to_offer: u16,
     /// Who has asked, and under which ticket.
     questions: BTreeMap<u64, (ServerId, u64)>,
     last_question: u64,
@@ -141,6 +143,11 @@ impl Replicas {
             peers.tell_meta_leader(&Message::Offer(Box::new(offer.clone())), out);
             self.offers.insert((offer.account.clone(), offer.config.name.clone()), offer);
         }
+    }
+
+    /// See [`Hello::has_offers`](super::messages::Hello::has_offers).
+    pub(super) fn has_offers(&self) -> bool {
+        self.shards_to_offer > 0 || !self.offers.is_empty()
     }
 
     /// The stream is offered again after the next start.

@@ -7,6 +7,8 @@
 //! | about a stream that has a leader | that leader, so nobody here |
 //! | any other, while the meta group has a leader | the meta leader |
 //! | any other | the server with the lowest id among those that reach each other, with error 10008 |
+//!
+//! While a server is bringing streams along, the meta leader puts off what is for its catalog, and calls no stream absent.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +51,8 @@ struct Refusal {
     source: Source,
     /// The servers that had a route and no link when it came.
     unheard: Vec<ServerId>,
+    /// It is not refused when it is due, but tried again.
+    is_put_off: bool,
 }
 
 impl Refusal {
@@ -86,7 +90,7 @@ impl Delayed {
         while let Some(first) = self.refusals.first_entry().filter(|it| is_alone || it.key().0 <= desk.now.tick()) {
             let refusal = first.remove();
             self.bytes -= refusal.bytes();
-            if is_alone {
+            if is_alone || refusal.is_put_off {
                 desk.out.relay(Some(CATALOG), refusal.source, |bytes| bytes.extend_from_slice(&refusal.request));
             } else {
                 refusal.send(desk);
@@ -118,12 +122,15 @@ impl Cluster {
         // Who looks for a stream while another client creates it is to go on and create it too, and not to give up.
         let number = stream.map(|stream| stream.number);
         let is_absent = |leader: &&mut Leader| number.is_none_or(|number| leader.draft.unborn.contains(&number));
-        let Some(leader) = self.leader.as_mut().filter(is_absent) else {
+        let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
+        let Some(leader) = self.leader.as_mut().filter(|leader| is_absent(leader) && !awaits_offers) else {
             let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
-            RelayMessage::Request(passed).encode(&mut request);
+            // The server that will lead a stream has dropped the requests about it.
+            let is_put_off = awaits_offers && call.at_home_of().is_none();
+            if is_put_off { RelayMessage::Unled(passed) } else { RelayMessage::Request(passed) }.encode(&mut request);
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
-            return self.delayed.push(desk, Refusal { asker, error, request, source, unheard });
+            return self.delayed.push(desk, Refusal { asker, error, request, source, unheard, is_put_off });
         };
         desk.count(&asker);
         if !leader.draft.has_room() || !self.errands.has_room() {

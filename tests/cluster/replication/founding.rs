@@ -1,5 +1,7 @@
 //! Servers become one JetStream in any order of starting, never several, and bring their streams along.
 
+use std::time::Instant;
+
 use serde_json::{Value, json};
 
 use super::{MOMENT, assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, texts};
@@ -90,6 +92,41 @@ fn a_server_brings_the_streams_of_its_store_along() {
         assert_eq!(caller.expect("CONSUMER.INFO.OLD.c", &Value::Null)["ack_floor"]["stream_seq"], 1);
         assert_eq!(caller.expect("STREAM.NAMES", &Value::Null)["streams"], json!(["OLD"]));
     }
+}
+
+/// Applications create their streams whenever they connect.
+#[test]
+fn a_stream_that_is_brought_along_is_not_created_anew() {
+    if skip_on_peer("it deletes streams that its cluster does not know") {
+        return;
+    }
+    let mut cluster = Cluster::stopped(&[2, 1, 1]);
+    cluster.settings(0).cluster = None;
+    cluster.restart(0);
+    let names: Vec<_> = (0..50).map(|number| format!("S{number}")).collect();
+    let (single, mut caller) = (json!({"num_replicas": 1}), cluster.caller(0));
+    for name in &names {
+        create(&mut caller, name, &single);
+        fill(&mut caller, name, 1..=1);
+    }
+    cluster.settings(0).cluster = Some(String::new());
+    cluster.kill(0);
+    [1, 2].into_iter().for_each(|server| cluster.restart(server));
+    let mut caller = cluster.caller(1);
+    cluster.restart(0);
+    let deadline = Instant::now() + ELECTION;
+    for name in names.iter().cycle() {
+        caller.send(&format!("$JS.API.STREAM.CREATE.{name}"), &[], &config(name, &single).to_string());
+        // The status for a request that nobody takes sets the pace: refusals come late.
+        let end = caller.send("nobody", &[], "");
+        let answers = std::iter::from_fn(|| caller.client.next_msg_within(MOMENT)).take_while(|it| it.subject != end);
+        let mut answers = answers.filter_map(|answer| serde_json::from_slice::<Value>(&answer.payload).ok());
+        if answers.any(|answer| answer["cluster"].is_object()) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the cluster should be founded");
+    }
+    names.iter().for_each(|name| assert_eq!(contents(&mut cluster.caller(2), name), texts(1..=1), "{name}"));
 }
 
 #[test]
