@@ -29,6 +29,7 @@ use super::uncommitted::{Change, Uncommitted, tells_of_streams};
 use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
+use crate::base::server_id::ServerId;
 use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::{Options, REPLICAS_MAX, StorageLimits};
@@ -126,6 +127,13 @@ pub(super) enum Command {
         name: String,
         number: u64,
     },
+    /// In a cluster: another server is to lead the stream with this number.
+    HandOver {
+        account: String,
+        name: String,
+        number: u64,
+        successor: ServerId,
+    },
 }
 
 impl Command {
@@ -138,7 +146,7 @@ impl Command {
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
             Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
-            Self::Assign { .. } | Self::Withdraw { .. } => return None,
+            Self::Assign { .. } | Self::Withdraw { .. } | Self::HandOver { .. } => return None,
         })
     }
 
@@ -146,7 +154,7 @@ impl Command {
     pub(super) fn place_key(&self, server: &Server) -> Vec<u8> {
         let (account, name) = match self {
             Self::Assign { assignment, .. } => (&*assignment.account, &*assignment.config.name),
-            Self::Withdraw { account, name, .. } => (&**account, &**name),
+            Self::Withdraw { account, name, .. } | Self::HandOver { account, name, .. } => (&**account, &**name),
             _ => {
                 let (account, name) = self.stream().expect("all others have the number of an account");
                 (server.accounts.get(account).map(|account| &*account.name).unwrap_or_default(), name)

@@ -126,6 +126,8 @@ pub(super) struct Directory {
     numbers: HashMap<StreamName, u64>,
     tombstones: BTreeSet<u64>,
     loads: HashMap<ServerId, Load>,
+    /// How many streams with several replicas each account has, if any.
+    replicating: HashMap<String, i64>,
     /// Mirrors that may answer direct gets for their origin, by origin.
     mirrors: HashMap<StreamName, BTreeSet<u64>>,
 }
@@ -165,6 +167,13 @@ impl Directory {
     }
 
     fn count(&mut self, assignment: &Assignment, sign: i64) {
+        if assignment.servers.len() > 1 {
+            let count = self.replicating.entry(assignment.account.clone()).or_default();
+            *count += sign;
+            if *count == 0 {
+                self.replicating.remove(&assignment.account);
+            }
+        }
         let (bytes, is_memory) = assignment.config.reservation();
         for (place, server) in assignment.servers.iter().enumerate() {
             let load = self.loads.entry(*server).or_default();
@@ -197,6 +206,11 @@ impl Directory {
 
     pub(super) fn find(&self, account: &str, name: &str) -> Option<&Assignment> {
         self.assignment(*self.numbers.get(&(account.to_owned(), name.to_owned()))?)
+    }
+
+    /// The accounts that have streams with several replicas.
+    pub(super) fn replicating(&self) -> impl Iterator<Item = &str> {
+        self.replicating.keys().map(String::as_str)
     }
 
     pub(super) fn load(&self, server: ServerId) -> Load {

@@ -1,5 +1,7 @@
 //! What the catalog's shards of two servers tell each other: JSON, in as many frames as it takes.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::Assignment;
@@ -59,6 +61,8 @@ pub(super) struct Hello {
     pub(super) is_leaving: bool,
     /// It may have streams from before the cluster that the meta leader has neither taken nor declined.
     pub(super) has_offers: bool,
+    /// Accounts that have replicated streams, and no JetStream in its configuration.
+    pub(super) unserved: BTreeSet<String>,
 }
 
 /// What the meta leader wants of a stream's leader. All but the last name the reply subject of a client.

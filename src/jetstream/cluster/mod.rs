@@ -21,6 +21,7 @@
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
 //! | `replicas.rs` | this server's share of the directory |
+//! | `unserved.rs` | the streams that this server must not go on leading |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 
@@ -39,6 +40,7 @@ mod replicas;
 mod requests;
 mod snapshot;
 mod system;
+mod unserved;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -48,7 +50,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
-use self::directory::{Directory, Key, Limit, ServerRecord, StreamName};
+use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
 use self::errands::{Errands, Part};
 use self::founding::{Entry, Founding, Standing};
 use self::leader::Leader;
@@ -61,6 +63,7 @@ use self::replicas::Replicas;
 pub(super) use self::replicas::is_question;
 use self::requests::Delayed;
 pub(crate) use self::snapshot::ClusterSnapshot;
+use self::unserved::Unserved;
 use self::usage::Reporter;
 use super::api::answers;
 use super::api::errors::ApiError;
@@ -183,6 +186,7 @@ pub(super) struct Cluster {
     leader: Option<Leader>,
     errands: Errands,
     replicas: Replicas,
+    unserved: Unserved,
     mirrors: Mirrors,
     delayed: Delayed,
     reporter: Reporter,
@@ -220,6 +224,7 @@ impl Cluster {
             errands: Errands::new(),
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }),
+            unserved: Unserved::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
             reporter: Reporter::default(),
@@ -393,7 +398,10 @@ impl Cluster {
     /// Takes what a shard of this server tells.
     pub(super) fn reported(&mut self, desk: &mut Desk<'_>, report: HomeReport) {
         match report {
-            HomeReport::Leads { number, is_leading } => self.replicas.set_leading(number, is_leading),
+            HomeReport::Leads { number, is_leading } => {
+                self.replicas.set_leading(number, is_leading);
+                self.unserved.plan(desk.now);
+            }
             HomeReport::Abandoned { number } => self.replicas.abandon(&self.peers, &self.directory, number, desk.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
@@ -457,7 +465,8 @@ impl Cluster {
         self.mirrors.review(desk, &self.directory, &self.peers);
         self.report_unknown_streams(desk);
         let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
-        deadlines.into_iter().chain([self.founding.deadline()]).flatten().min()
+        let handover = self.unserved.turn(desk, &self.directory, &self.peers);
+        deadlines.into_iter().chain([handover, self.founding.deadline()]).flatten().min()
     }
 
     /// Whether there is something to do at once, after what log 0 has done in this turn.
@@ -504,6 +513,9 @@ impl Cluster {
                 let new = serde_json::from_slice::<Option<_>>(value)?.map(Arc::new);
                 let old = self.directory.set_stream(number, new.clone());
                 self.replicas.follow(desk, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
+                let is_unserved =
+                    |record: &Arc<StreamRecord>| desk.server.accounts.with_streams(&record.name().0).is_none();
+                self.is_stirred |= old.iter().chain(&new).any(is_unserved);
                 alternates::follow(old.as_deref(), new.as_deref(), desk.out);
                 [old, new].iter().flatten().for_each(|record| self.mirrors.touch(&self.directory, record));
             }
@@ -557,6 +569,7 @@ impl Cluster {
         if let Some(leader) = &mut self.leader {
             leader.split(desk, &self.peers).1.enrol();
         }
+        self.unserved.review(desk.now, &desk.server.accounts, &self.directory);
         let standing = self.founding.standing(&desk.log.store).cloned();
         self.is_stirred = standing.is_none();
         standing.into_iter().for_each(|standing| self.tell_peers(desk, standing));
@@ -592,8 +605,9 @@ impl Cluster {
         let record = ServerRecord { name, tags, limits, max_ha_assets: options.max_ha_assets };
         let is_meta_leader = self.leader.is_some();
         let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
-        let has_offers = self.replicas.has_offers();
-        let hello = Hello { boot: self.boot, standing, record, is_meta_leader, is_full, is_leaving, has_offers };
+        let (has_offers, unserved) = (self.replicas.has_offers(), self.unserved.accounts.clone());
+        let hello =
+            Hello { boot: self.boot, standing, record, is_meta_leader, is_full, is_leaving, has_offers, unserved };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
         let hello = Message::Hello(hello);
         if is_new {

@@ -98,6 +98,13 @@ impl Home {
         self.end_throttle(context, of);
     }
 
+    /// Has another server lead a stream, if that is possible now. The cluster repeats its wish.
+    pub(super) fn hand_over(&self, context: &mut Context<'_>, number: u64, successor: ServerId) {
+        if let Some(of) = self.numbers.get(&number) {
+            _ = context.groups.step_down(context.now, *of, Some(successor));
+        }
+    }
+
     /// A request that another replica lead a stream. Its consumers are led with it.
     pub(in crate::jetstream) fn asked_to_step_down(
         &mut self,

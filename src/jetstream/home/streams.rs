@@ -126,6 +126,10 @@ impl Home {
             return match command {
                 Command::Assign { assignment, is_fresh, asker } => self.assign(context, assignment, is_fresh, asker),
                 Command::Withdraw { number, .. } => self.withdraw(context, number),
+                Command::HandOver { number, successor, .. } => {
+                    self.hand_over(context, number, successor);
+                    Pending::NONE
+                }
                 other => unreachable!("{other:?} names the number of an account"),
             };
         };
@@ -147,7 +151,9 @@ impl Home {
                 None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { asker, config, creation } => self.begin_restore(context, asker, config, creation),
-            Command::Assign { .. } | Command::Withdraw { .. } => unreachable!("they name no number of an account"),
+            Command::Assign { .. } | Command::Withdraw { .. } | Command::HandOver { .. } => {
+                unreachable!("they name no number of an account")
+            }
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
             Command::Describe { account, gather, index, name } => match self.find(account, name.as_bytes()) {
                 Some(of) => self.describe(context, gather, index, of, Barrier::default()),

@@ -138,6 +138,25 @@ fn a_leader_in_lame_duck_mode_hands_over_and_serves_its_clients() {
 }
 
 #[test]
+fn a_leader_without_the_account_hands_over_to_the_server_that_has_it() {
+    let (mut cluster, leader, _) = start(&[1, 2, 1]);
+    let (accounts, others) = (cluster.settings(0).top.clone(), cluster.others(leader));
+    let without = accounts.replace("jetstream: enabled", "jetstream: disabled");
+    assert_ne!(without, accounts);
+    for (server, top) in [(others[0], &without), (leader, &without)] {
+        cluster.settings(server).top.clone_from(top);
+        cluster.reload(server);
+    }
+    fill(&mut cluster.caller(others[1]), "S", 4..=4);
+    for (server, top) in [(others[1], &without), (others[0], &accounts)] {
+        cluster.settings(server).top.clone_from(top);
+        cluster.reload(server);
+    }
+    fill(&mut cluster.caller(others[0]), "S", 5..=5);
+    assert_eq!(contents(&mut cluster.caller(others[0]), "S"), texts(1..=5));
+}
+
+#[test]
 fn all_servers_can_be_killed_at_once() {
     if skip_on_peer("it acknowledges what it has not written") {
         return;

@@ -1,0 +1,62 @@
+//! Accounts that have replicated streams, and no JetStream in this server's configuration.
+//!
+//! Their replicas here go on following and voting, and may be elected. Such a leader serves nothing, so it hands over to
+//! a server that has the account. If there is none it stays, and the group sleeps.
+
+use std::collections::{BTreeSet, HashSet};
+
+use super::Desk;
+use super::directory::Directory;
+use super::peers::Peers;
+use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
+use crate::jetstream::accounts::Accounts;
+use crate::jetstream::catalog::Command;
+
+/// The time between a change and a handover, and between two tries: a new leader has no successor at once.
+const DELAY_NS: i64 = 250_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Unserved {
+    pub(super) accounts: BTreeSet<String>,
+    /// When the streams that this server leads are looked through.
+    due: Option<Tick>,
+}
+
+impl Unserved {
+    /// The configuration, the directory or what other servers say may have changed.
+    pub(super) fn review(&mut self, now: &Clock, accounts: &Accounts, directory: &Directory) {
+        let served = accounts.all().iter().filter(|account| account.limits.is_some());
+        let served: HashSet<&str> = served.map(|account| &*account.name).collect();
+        self.accounts = directory.replicating().filter(|name| !served.contains(name)).map(str::to_owned).collect();
+        self.plan(now);
+    }
+
+    /// This server may lead a stream that another one can serve.
+    pub(super) fn plan(&mut self, now: &Clock) {
+        if !self.accounts.is_empty() {
+            self.due.get_or_insert(now.tick() + DELAY_NS);
+        }
+    }
+
+    /// Hands over what is due, and returns when there is more.
+    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) -> Option<Tick> {
+        if self.due.take_if(|due| *due <= desk.now.tick()).is_none() {
+            return self.due;
+        }
+        let led = peers.member(peers.me).into_iter().flat_map(|me| &me.leads);
+        let led = led.filter_map(|number| directory.assignment(*number));
+        for assignment in led.filter(|assignment| self.accounts.contains(&assignment.account)) {
+            let serves = |id: &ServerId| {
+                let hello = peers.member(*id).and_then(|peer| peer.hello.as_ref());
+                hello.is_some_and(|it| !it.is_full && !it.is_leaving && !it.unserved.contains(&assignment.account))
+            };
+            if let Some(successor) = assignment.servers.iter().copied().filter(|id| *id != peers.me).find(serves) {
+                let (account, name) = (assignment.account.clone(), assignment.config.name.clone());
+                desk.command(None, Command::HandOver { account, name, number: assignment.number, successor });
+                self.due = Some(desk.now.tick() + DELAY_NS);
+            }
+        }
+        self.due
+    }
+}
