@@ -64,7 +64,6 @@ impl Home {
         self.drop_work(context, of);
         for key in self.consumers_of(of) {
             let consumer = self.forget_consumer(context, key).expect("the stream has named it");
-            self.forget_end_of_pause(key, &consumer);
             for inbox in consumer.requests.values() {
                 status(context.out, consumer.account, &inbox.reply, LEADERSHIP_CHANGE, "");
             }

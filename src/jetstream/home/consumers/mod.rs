@@ -71,6 +71,8 @@ pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) requests: BTreeMap<u64, PullInbox>,
     /// The client that gets all messages.
     pub(super) pin: Option<Pin>,
+    /// When the timer for the end of its pause is due, and that end.
+    end_of_pause: Option<(Tick, Time)>,
 }
 
 /// A request to create or update a consumer, which may have to wait.
@@ -111,6 +113,7 @@ impl ConsumerEntry {
             push,
             requests: BTreeMap::new(),
             pin: None,
+            end_of_pause: None,
         })
     }
 }
@@ -514,7 +517,8 @@ impl Home {
         key: ConsumerKey,
     ) -> Option<Box<ConsumerEntry>> {
         self.unbind(context, key);
-        let entry = self.consumers.remove(&key)?;
+        let mut entry = self.consumers.remove(&key)?;
+        entry.set_end_of_pause(&mut self.leader.timers, key, None);
         self.leader.flows.remove(&entry.flow);
         if let Some(stream) = self.streams.get_mut(&key.stream) {
             stream.consumers.remove(entry.name.as_bytes());

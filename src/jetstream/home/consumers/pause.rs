@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::ConsumerEntry;
-use crate::base::clock::Time;
+use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
 use crate::jetstream::api::document;
@@ -12,13 +12,24 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
-use crate::jetstream::home::{Asker, Context, Home, Timer};
+use crate::jetstream::home::{Asker, Context, Home, Timer, Timers};
 use crate::jetstream::records::ConsumerRecord;
 use crate::storage::store::ConsumerKey;
 
 /// How long a pause still lasts, nanoseconds; zero if there is none.
 pub(in crate::jetstream::home) fn remaining(until: WireTime, now: Time) -> i64 {
     until.0.map_or(0, |until| until.saturating_sub(now).max(0))
+}
+
+impl ConsumerEntry {
+    /// Replaces or removes its [`Timer::EndOfPause`], which may be years away.
+    pub(super) fn set_end_of_pause(&mut self, timers: &mut Timers, key: ConsumerKey, new: Option<(Tick, Time)>) {
+        let timer = |(due, until)| (due, Timer::EndOfPause(key, until));
+        if let Some(old) = std::mem::replace(&mut self.end_of_pause, new) {
+            timers.remove(&timer(old));
+        }
+        timers.extend(new.map(timer));
+    }
 }
 
 impl Home {
@@ -59,8 +70,6 @@ impl Home {
         let changes = entry.config.pause_until != pause_until;
         entry.config = Arc::new(config);
         if changes {
-            // The end of the former pause may be years away.
-            self.leader.timers.retain(|(_, timer)| !matches!(timer, Timer::EndOfPause(paused, _) if *paused == key));
             self.tell_pause(context, key);
         }
         let pause_remaining = remaining(pause_until, context.now.time());
@@ -87,17 +96,10 @@ impl Home {
 
     /// If a consumer is paused, the end of that is to be told, too.
     pub(in crate::jetstream::home) fn await_end_of_pause(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let until = self.consumers.get(&key).and_then(|entry| entry.config.pause_until.0);
-        if let Some(until) = until.filter(|until| *until > context.now.time()) {
-            self.leader.timers.insert((context.now.appointment(until), Timer::EndOfPause(key, until)));
-        }
-    }
-
-    /// The end of a consumer's pause is for another server to tell.
-    pub(in crate::jetstream::home) fn forget_end_of_pause(&mut self, key: ConsumerKey, entry: &ConsumerEntry) {
-        if entry.config.pause_until.0.is_some() {
-            self.leader.timers.retain(|(_, timer)| !matches!(timer, Timer::EndOfPause(paused, _) if *paused == key));
-        }
+        let Some(entry) = self.consumers.get_mut(&key) else { return };
+        let until = entry.config.pause_until.0.filter(|until| *until > context.now.time());
+        let timer = until.map(|until| (context.now.appointment(until), until));
+        entry.set_end_of_pause(&mut self.leader.timers, key, timer);
     }
 
     /// A pause until that time has run out, unless it was changed.
