@@ -107,6 +107,24 @@ fn the_next_leader_expires_fires_and_copies() {
 }
 
 #[test]
+fn a_marker_that_is_larger_than_its_message_is_charged() {
+    let cluster = Cluster::start(&[1, 1]);
+    let mut caller = cluster.caller(0);
+    create(
+        &mut caller,
+        "S",
+        &json!({"num_replicas": 2, "max_msgs_per_subject": 1, "allow_msg_ttl": true,
+        "allow_rollup_hdrs": true, "subject_delete_marker_ttl": 3_600_000_000_000_u64}),
+    );
+    assert_eq!(caller.insist("S", &["Nats-TTL: 1s"], "")["seq"], 1);
+    wait_until("the account is charged for both replicas of the marker", ELECTION, || {
+        let state = info(&mut caller, "S")["state"].take();
+        let charged = caller.expect("INFO", &Value::Null)["storage"].as_u64();
+        state["last_seq"] == 2 && charged == state["bytes"].as_u64().map(|bytes| 2 * bytes)
+    });
+}
+
+#[test]
 fn a_backup_is_restored_to_all_replicas() {
     let cluster = Cluster::start(&[1, 1, 1]);
     let mut caller = cluster.caller(0);

@@ -40,6 +40,7 @@ impl Outlet<'_> {
 
     /// A marker has been stored.
     pub(crate) fn marked(&mut self, stream: crate::storage::log::Incarnation, marked: &Marked) {
+        self.home.note_growth(stream);
         if self.home.streams.get(&stream).is_some_and(|entry| entry.republisher.is_some()) {
             self.home.leader.marked.push((stream, marked.clone()));
         }
