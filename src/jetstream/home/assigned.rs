@@ -55,10 +55,12 @@ impl Home {
         let (of, pending) = match self.numbers.get(&number) {
             Some(of) => (*of, Pending::NONE),
             None => {
+                let is_recreated = !is_fresh && !self.interrupted.remove(&number);
                 let adopted = self.adopt_own(context, &assignment);
-                let (of, pending) = adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, is_fresh));
+                let (of, pending) =
+                    adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, is_fresh, is_recreated));
                 self.numbers.insert(number, of);
-                self.assigned.insert(of, Assigned { is_fresh, is_recreated: !is_fresh, ..Assigned::new(number) });
+                self.assigned.insert(of, Assigned { is_fresh, is_recreated, ..Assigned::new(number) });
                 (of, pending)
             }
         };
@@ -96,9 +98,11 @@ impl Home {
         context: &mut Context<'_>,
         assignment: &Assignment,
         is_fresh: bool,
+        is_recreated: bool,
     ) -> (Incarnation, Pending) {
         let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
-        let is_restoring = origin == Origin::Restored;
+        // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
+        let is_restoring = origin == Origin::Restored && (servers.len() > 1 || !is_recreated);
         let record = StreamRecord { number: Some(number), is_restoring, ..StreamRecord::new(account, created, config) };
         let (meta, engine) =
             (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });

@@ -320,6 +320,8 @@ pub(crate) struct Home {
     positions: Positions,
     /// Streams that had not come in completely when the server ended.
     unfinished: Vec<Incarnation>,
+    /// The numbers of those that are of the cluster, until they are assigned again: the cluster is to delete them too.
+    interrupted: BTreeSet<u64>,
     /// Streams that have changed in size.
     grown: Vec<Incarnation>,
     leader: Leader,

@@ -156,3 +156,13 @@ fn a_restored_stream_outlasts_the_store_of_its_only_server() {
     cluster.restart(server);
     fill(&mut cluster.caller(server), "S", 1..=1);
 }
+
+#[test]
+fn a_restore_that_a_crash_has_interrupted_leaves_no_stream() {
+    let mut cluster = Cluster::start(&[1, 1]);
+    let request = json!({"config": {"name": "S", "num_replicas": 1}, "state": {}});
+    cluster.caller(0).expect("STREAM.RESTORE.S", &request);
+    (0..2).for_each(|server| cluster.restart(server));
+    let mut caller = cluster.caller(0);
+    wait_until("the name is free again", ELECTION, || caller.expect("STREAM.NAMES", &Value::Null)["total"] == 0);
+}
