@@ -181,7 +181,8 @@ impl Home {
             }
             "stream_restore_response" => errors::NAME_IN_USE_FOR_RESTORE,
             _ if entry.account.is_some() => return self.show(context, asker, of),
-            _ if !entry.is_restoring => errors::NOT_ENABLED_FOR_ACCOUNT,
+            // This server lacks the account. The change is recorded, so it must not be refused: the next leader is asked.
+            _ if !entry.is_restoring => return,
             "stream_create_response" => errors::STREAM_NAME_IN_USE,
             _ => errors::STREAM_NOT_FOUND,
         };

@@ -157,6 +157,21 @@ fn a_leader_without_the_account_hands_over_to_the_server_that_has_it() {
 }
 
 #[test]
+fn a_new_stream_is_confirmed_although_its_first_leader_lacks_the_account() {
+    let mut cluster = Cluster::start(&[1, 2, 1]);
+    let meta_leader = cluster.await_meta_leader();
+    for server in cluster.others(meta_leader) {
+        let top = &mut cluster.settings(server).top;
+        *top = top.replace("jetstream: enabled", "jetstream: disabled");
+        cluster.reload(server);
+    }
+    // Each server is the first leader of one of them.
+    for name in ["S", "T", "U"] {
+        create(&mut cluster.caller(meta_leader), name, &json!({}));
+    }
+}
+
+#[test]
 fn all_servers_can_be_killed_at_once() {
     if skip_on_peer("it acknowledges what it has not written") {
         return;
