@@ -11,7 +11,7 @@ use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::report::{
     ConsumerSnapshot, Found, JetStreamSnapshot, LAGGING_MAX, ListWant, PLACES_AT_ONCE, Place, Sought, StreamSnapshot,
 };
-use crate::storage::consumer::Pair;
+use crate::storage::consumer::{Consumer, Pair};
 use crate::storage::log::Incarnation;
 use crate::storage::store::ConsumerKey;
 use crate::storage::stream::Stream;
@@ -77,18 +77,29 @@ impl Home {
         let places = places.filter(|place| want.after.is_none_or(|after| *place > after));
         let places = places.take(PLACES_AT_ONCE).collect::<Vec<_>>();
         snapshot.add_more(places.last().copied().filter(|_| places.len() == PLACES_AT_ONCE));
-        for place in places {
-            match place.consumer {
-                None if !self.streams.contains_key(&place.stream) => {
-                    snapshot.streams.extend(self.follower_snapshot(context, place.stream));
+        for places in places.chunk_by(|one, other| one.stream == other.stream) {
+            if !self.streams.contains_key(&places[0].stream) {
+                self.list_follower(context, places, snapshot);
+                continue;
+            }
+            for place in places {
+                match place.consumer {
+                    None => snapshot.streams.extend(self.stream_snapshot(context, place.stream, want.states, wants)),
+                    Some(_) => snapshot.consumers.extend(self.consumer_snapshot(context, *place)),
                 }
-                Some(index) if !self.streams.contains_key(&place.stream) => {
-                    snapshot.consumers.extend(self.followed_consumer_snapshot(context, place, index));
-                }
-                None => snapshot.streams.extend(self.stream_snapshot(context, place.stream, want.states, wants)),
-                Some(_) => snapshot.consumers.extend(self.consumer_snapshot(context, place)),
             }
         }
+    }
+
+    /// Adds consecutive places of one replica that follows.
+    fn list_follower(&self, context: &Context<'_>, places: &[Place], snapshot: &mut JetStreamSnapshot) {
+        let Place { stream, consumer: first } = places[0];
+        if first.is_none() {
+            snapshot.streams.extend(self.follower_snapshot(context, stream));
+        }
+        let consumers = context.store.committed_consumers(stream).skip(first.unwrap_or(0) as usize);
+        let found = places.iter().filter(|place| place.consumer.is_some()).zip(consumers);
+        snapshot.consumers.extend(found.filter_map(|(place, it)| self.followed_consumer_snapshot(context, *place, it)));
     }
 
     fn stream_snapshot(
@@ -138,8 +149,12 @@ impl Home {
     }
 
     /// A follower knows what is delivered and acknowledged, and counts nothing that is pending.
-    fn followed_consumer_snapshot(&self, context: &Context<'_>, place: Place, index: u32) -> Option<ConsumerSnapshot> {
-        let (meta, consumer) = context.store.committed_consumers(place.stream).nth(index as usize)?;
+    fn followed_consumer_snapshot(
+        &self,
+        context: &Context<'_>,
+        place: Place,
+        (meta, consumer): (&[u8], &Consumer),
+    ) -> Option<ConsumerSnapshot> {
         let (known, info) = (KnownConsumer::decode(meta)?, consumer.info());
         let pair = |Pair { consumer_seq, stream_seq }| SequencePair { consumer_seq, stream_seq, ..Default::default() };
         Some(ConsumerSnapshot {
