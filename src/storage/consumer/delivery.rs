@@ -131,7 +131,7 @@ impl Consumer {
         if !self.may_number() {
             return Want::Nothing;
         }
-        match self.each.front() {
+        match self.each.first() {
             Some(&seq) => Want::This { seq, to },
             None => Want::New { from: self.next_seq, to },
         }
@@ -143,7 +143,7 @@ impl Consumer {
     /// After a read, `next` is asked again first: what it wants may be another message by then.
     pub(crate) fn deliver(&mut self, now: Tick, to: Target, found: &FoundMessage) -> Step {
         let queued = self.ledger.find(found.seq).filter(|place| self.ledger.get(*place).is_queued());
-        let is_new = match self.each.front() {
+        let is_new = match self.each.first() {
             Some(&seq) => found.seq == seq,
             None => found.seq >= self.next_seq,
         };
@@ -202,8 +202,8 @@ impl Consumer {
     /// No message up to and including `seq` is left to be delivered for the first time: a search goes on behind it.
     /// Recorded with the next delta or snapshot; without, the search is made again after a crash.
     pub(crate) fn passed(&mut self, seq: u64) {
-        while self.each.front().is_some_and(|first| *first <= seq) {
-            self.each.pop_front();
+        while self.each.first().is_some_and(|first| *first <= seq) {
+            self.each.pop_first();
             self.num_pending = self.num_pending.saturating_sub(1);
         }
         if self.each.is_empty() && seq >= self.next_seq {
@@ -237,7 +237,7 @@ impl Consumer {
     }
 
     fn deliver_new(&mut self, now: Tick, found: &FoundMessage, owner: u16) -> u32 {
-        if self.each.pop_front().is_none() {
+        if self.each.pop_first().is_none() {
             self.next_seq = found.seq + 1;
         }
         self.num_pending -= 1;
@@ -342,8 +342,8 @@ impl Consumer {
 
     /// A single message that is still to be delivered is not there any more.
     pub(crate) fn passed_each(&mut self, seq: u64) {
-        if self.each.front() == Some(&seq) {
-            self.each.pop_front();
+        if self.each.first() == Some(&seq) {
+            self.each.pop_first();
             self.num_pending = self.num_pending.saturating_sub(1);
         }
     }

@@ -134,10 +134,9 @@ impl Consumer {
     }
 
     fn forget_each(&mut self, first: u64, last: u64) {
-        if !self.each.is_empty() {
-            let gone = self.each.partition_point(|seq| *seq < first)..self.each.partition_point(|seq| *seq <= last);
-            self.num_pending = self.num_pending.saturating_sub(gone.len() as u64);
-            self.each.drain(gone);
+        while let Some(gone) = self.each.range(first..).next().copied().filter(|seq| *seq <= last) {
+            self.each.remove(&gone);
+            self.num_pending = self.num_pending.saturating_sub(1);
         }
     }
 }

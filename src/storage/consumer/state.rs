@@ -1,6 +1,6 @@
 //! The state of a consumer, its creation and what can be read of it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
@@ -83,8 +83,8 @@ pub struct Consumer {
     pub(super) next_seq: u64,
     /// Messages below this were chosen by earlier filters: the present ones may not match those that are still held.
     pub(super) filtered_from: u64,
-    /// Single messages that come first.
-    pub(super) each: VecDeque<u64>,
+    /// Single messages that come first. There is one for each key of a bucket, and any of them may be removed next.
+    pub(super) each: BTreeSet<u64>,
     pub(super) delivered: Pair,
     pub(super) floor: Pair,
     /// The number of the next delivery.
@@ -137,7 +137,7 @@ impl Consumer {
         consumer.delivered.stream_seq = first.saturating_sub(1);
         consumer.floor = consumer.delivered;
         consumer.next_seq = origin.from.max(1);
-        consumer.each = origin.each.into();
+        consumer.each = origin.each.into_iter().collect();
         consumer.reserved = RESERVED_BLOCK;
         consumer.start(now);
         Ok(consumer)
@@ -147,7 +147,7 @@ impl Consumer {
         Self {
             next_seq: 1,
             filtered_from: 0,
-            each: VecDeque::new(),
+            each: BTreeSet::new(),
             delivered: Pair::default(),
             floor: Pair::default(),
             next_consumer_seq: 1,
@@ -233,7 +233,7 @@ impl Consumer {
     #[must_use]
     pub(crate) fn is_done_with(&self, seq: u64) -> bool {
         seq < self.next_seq
-            && self.each.binary_search(&seq).is_err()
+            && !self.each.contains(&seq)
             && self.ledger.find(seq).is_none()
             && !self.exhausted.contains(seq)
     }
@@ -248,7 +248,7 @@ impl Consumer {
     #[must_use]
     pub(crate) fn lowest_held(&self) -> Option<u64> {
         let unacknowledged = self.ledger.first().map(|entry| entry.seq);
-        [unacknowledged, self.exhausted.min(), self.each.front().copied()].into_iter().flatten().min()
+        [unacknowledged, self.exhausted.min(), self.each.first().copied()].into_iter().flatten().min()
     }
 
     /// [`Consumer::lowest_held`], if earlier filters have chosen that message.
@@ -318,7 +318,7 @@ impl Consumer {
             + self.members.heap_bytes()
             + self.requests.as_ref().map_or(0, |requests| size_of::<Requests>() + requests.heap_bytes())
             + self.changes.heap_bytes()
-            + (self.queue.capacity() + self.each.capacity() + self.config.backoff_ns.capacity()) * size_of::<u64>()
+            + (self.queue.capacity() + self.each.len() * 3 / 2 + self.config.backoff_ns.capacity()) * size_of::<u64>()
             + self.events.capacity() * size_of::<Event>()
             + self.delays.len() * 2 * size_of::<(u64, Delay)>()
             + self.exhausted.serialized_size()

@@ -281,14 +281,14 @@ impl Consumer {
         if parts & EACH != 0 {
             let mut each = Vec::new();
             get_list(&mut reader, |seq| each.push(seq))?;
-            self.each = each.into();
+            self.each = each.into_iter().collect();
         }
         if parts & DELIVERED != 0 {
             self.delivered = get_pair(&mut reader)?;
             self.next_seq = reader.number()?.max(1);
             // Single messages are delivered in order, so the last delivery tells which are left.
-            while self.each.front().is_some_and(|seq| *seq <= self.delivered.stream_seq) {
-                self.each.pop_front();
+            while self.each.first().is_some_and(|seq| *seq <= self.delivered.stream_seq) {
+                self.each.pop_first();
             }
         }
         if parts & FLOOR != 0 {
@@ -466,7 +466,6 @@ impl Consumer {
         }
         self.changes.shrink();
         self.queue.shrink_to_fit();
-        self.each.shrink_to_fit();
         self.events.shrink_to_fit();
     }
 }

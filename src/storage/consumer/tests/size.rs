@@ -1,4 +1,7 @@
-//! Bytes of memory: of a message that waits for its acknowledgement, and of a consumer that does nothing.
+//! Bytes of memory: of a message that waits for its acknowledgement, and of a consumer that does nothing. Time that
+//! does not grow with what a consumer holds.
+
+use std::time::{Duration, Instant};
 
 use super::rig::Rig;
 use crate::storage::consumer::{Config, Consumer, Origin};
@@ -59,4 +62,17 @@ fn an_idle_durable_consumer_takes_less_than_2_kib() {
     let each = total / all.len();
     assert!(each <= 2048, "{each} bytes for each, {} of them fixed", size_of::<Consumer>());
     println!("{each} bytes for each, {} of them fixed", size_of::<Consumer>());
+}
+
+/// A watcher of a large bucket is behind while keys are overwritten. A replica forgets all of those in one turn.
+#[test]
+fn single_messages_are_forgotten_without_moving_the_others() {
+    const KEYS: u64 = 2_000_000;
+    let mut rig = Rig::with(Config::default(), Origin { each: (1..=KEYS).collect(), from: KEYS + 1 }, 0);
+    let begin = Instant::now();
+    for seq in (KEYS / 2..).take(30_000) {
+        rig.consumer.removed(seq, seq);
+        assert!(begin.elapsed() < Duration::from_secs(3), "at {seq}");
+    }
+    assert_eq!(rig.consumer.each_left() as u64, KEYS - 30_000);
 }
