@@ -22,12 +22,21 @@ pub(in crate::jetstream) struct Assignment {
     pub(in crate::jetstream) origin: Origin,
 }
 
+impl Assignment {
+    /// Tells the later of two assignments of one stream.
+    pub(in crate::jetstream) fn version(&self) -> (u64, bool) {
+        (self.revision, self.origin == Origin::Restored)
+    }
+}
+
 /// Where the first messages of a stream come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::jetstream) enum Origin {
     /// It begins empty.
     Created,
-    /// A client sends a backup.
+    /// A client sends a backup. The stream is deleted if that fails.
+    Restoring,
+    /// The backup is stored, and only now the client is told so. The stream stays, also if its replicas lose everything.
     Restored,
     /// Its one server had the stream before it joined the cluster.
     Adopted,

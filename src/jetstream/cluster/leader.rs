@@ -144,7 +144,7 @@ impl Leader {
         let assignment = session.draft.directory.assignment(number);
         // A leader that was frozen does not know that its successor has completed the restore.
         let assignment = assignment.filter(|assignment| peers.leaders(assignment).all(|leader| leader == from));
-        if let Some(assignment) = assignment.filter(|assignment| assignment.origin == Origin::Restored) {
+        if let Some(assignment) = assignment.filter(|assignment| assignment.origin == Origin::Restoring) {
             catalog.forget(&assignment.account, &assignment.config.name);
             session.delete(number);
         }
@@ -258,6 +258,17 @@ impl Session<'_, '_> {
         }
     }
 
+    /// Records that a stream has all of its backup, unless it was deleted first.
+    pub(super) fn complete_restore(&mut self, number: u64) {
+        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
+        if let Some(StreamRecord::Assigned { assignment, .. }) = &mut record
+            && assignment.origin == Origin::Restoring
+        {
+            assignment.origin = Origin::Restored;
+            self.record(number, record);
+        }
+    }
+
     /// A server has flushed the deletion of a stream. The tombstone goes with the last of them.
     pub(super) fn confirm(&mut self, from: ServerId, number: u64) {
         let is_awaited = self.draft.unconfirmed(number).any(|server| server == from);
@@ -314,7 +325,7 @@ impl Session<'_, '_> {
         let (account, created) = (self.account_name(&asker), self.desk.now.time());
         let number = self.assign(Assignment { account, config, created, number: 0, revision: 0, servers, origin });
         self.draft.unborn.insert(number);
-        let purpose = if origin == Origin::Restored { Purpose::Restore(asker) } else { Purpose::Create(asker) };
+        let purpose = if origin == Origin::Restoring { Purpose::Restore(asker) } else { Purpose::Create(asker) };
         self.wait(Waiting::Errand(self.errand(number, purpose)));
         Ok(())
     }
@@ -358,7 +369,7 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
     fn admit(&mut self, command: Command) -> Result<(), ApiError> {
         match command {
             Command::Create { asker, config, .. } => self.create(asker, config, Origin::Created),
-            Command::Restore { asker, config, .. } => self.create(asker, config, Origin::Restored),
+            Command::Restore { asker, config, .. } => self.create(asker, config, Origin::Restoring),
             Command::Update { asker, config } => self.update(asker, config),
             other => unreachable!("{other:?} cannot be refused"),
         }

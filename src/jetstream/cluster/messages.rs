@@ -39,8 +39,8 @@ pub(super) enum Message {
     Answered { ticket: u64, answer: String },
     /// To the meta leader: the sender has flushed the deletion of these streams.
     Withdrawn(Vec<u64>),
-    /// To the meta leader: the restore of this stream has failed.
-    Abandoned(u64),
+    /// To the meta leader: the restore of this stream is committed, or has failed.
+    RestoreEnded { number: u64, is_complete: bool },
     /// To the meta leader.
     Offer(Box<Offer>),
     /// Back to who has offered a stream.

@@ -91,7 +91,7 @@ const META: &[u8] = b"jetstream meta group";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HomeReport {
     Leads { number: u64, is_leading: bool },
-    Abandoned { number: u64 },
+    RestoreEnded { number: u64, is_complete: bool },
     Offer(Box<Offer>),
     AllOffered,
     UsageChanged,
@@ -104,7 +104,12 @@ pub(super) fn leads(out: &mut Outbox, number: u64, is_leading: bool) {
 
 /// Has the meta leader delete a stream whose restore has failed.
 pub(super) fn abandon(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::Abandoned { number });
+    report(out, HomeReport::RestoreEnded { number, is_complete: false });
+}
+
+/// Has the meta leader record that the restore of a stream is committed.
+pub(super) fn restored(out: &mut Outbox, number: u64) {
+    report(out, HomeReport::RestoreEnded { number, is_complete: true });
 }
 
 /// Offers the cluster those of a shard's streams that are from before.
@@ -354,7 +359,10 @@ impl Cluster {
                     }
                 }
             }
-            Message::Abandoned(number) => {
+            Message::RestoreEnded { number, is_complete: true } => {
+                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.complete_restore(number))
+            }
+            Message::RestoreEnded { number, is_complete: false } => {
                 self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, from, number))
             }
             Message::Offer(offer) => {
@@ -402,7 +410,9 @@ impl Cluster {
                 self.replicas.set_leading(number, is_leading);
                 self.unserved.plan(desk.now);
             }
-            HomeReport::Abandoned { number } => self.replicas.abandon(&self.peers, &self.directory, number, desk.out),
+            HomeReport::RestoreEnded { number, is_complete } => {
+                self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, desk.out);
+            }
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),

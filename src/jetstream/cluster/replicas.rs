@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Message, Offer, Question};
 use super::peers::Peers;
-use super::{Assignment, Desk};
+use super::{Assignment, Desk, Origin};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::audit;
@@ -35,8 +35,8 @@ pub(super) struct Replicas {
     /// Tombstones whose streams are gone here, and those of them that the meta leader has not been told of.
     withdrawn: BTreeSet<u64>,
     unconfirmed: Vec<u64>,
-    /// Streams whose restore has failed here, until they are deleted or led elsewhere.
-    abandoned: BTreeSet<u64>,
+    /// Streams whose restore has ended here, and whether it is complete; until that is recorded, or they are led elsewhere.
+    ended_restores: BTreeMap<u64, bool>,
     /// Streams from before the cluster that the meta leader has neither taken nor declined.
     offers: BTreeMap<StreamName, Offer>,
     /// Shards that have yet to tell which such streams they have. They do when the server has entered the cluster.
@@ -68,6 +68,9 @@ impl Replicas {
                 if self.offers.get(&name).is_some_and(|offer| offer.is_adopted_as(assignment, me)) {
                     self.offers.remove(&name);
                 }
+                if assignment.origin == Origin::Restored {
+                    self.ended_restores.remove(&number);
+                }
                 let change = (old.is_none() && self.missing.insert(number)).then_some(Change::Assignment(number));
                 let (assignment, is_fresh) = (assignment.clone(), boots.contains(&boot));
                 desk.command(change, Command::Assign { assignment, is_fresh, asker: None });
@@ -92,7 +95,7 @@ impl Replicas {
 
     pub(super) fn set_leading(&mut self, number: u64, is_leading: bool) {
         if !is_leading {
-            self.abandoned.remove(&number);
+            self.ended_restores.remove(&number);
         }
         let has_changed = if is_leading { self.led.insert(number) } else { self.led.remove(&number) };
         if has_changed {
@@ -124,15 +127,24 @@ impl Replicas {
         if !self.withdrawn.is_empty() {
             peers.send(leader, &Message::Withdrawn(self.withdrawn.iter().copied().collect()), out);
         }
-        self.abandoned.iter().for_each(|number| peers.send(leader, &Message::Abandoned(*number), out));
+        for (&number, &is_complete) in &self.ended_restores {
+            peers.send(leader, &Message::RestoreEnded { number, is_complete }, out);
+        }
         self.offers.values().for_each(|offer| peers.send(leader, &Message::Offer(Box::new(offer.clone())), out));
     }
 
-    /// A home has given up the restore of a stream. It repeats that until the stream is deleted.
-    pub(super) fn abandon(&mut self, peers: &Peers, directory: &Directory, number: u64, out: &mut Outbox) {
-        if directory.assignment(number).is_some() {
-            self.abandoned.insert(number);
-            peers.tell_meta_leader(&Message::Abandoned(number), out);
+    /// A home has completed the restore of a stream, or has given it up.
+    pub(super) fn restore_ended(
+        &mut self,
+        peers: &Peers,
+        directory: &Directory,
+        number: u64,
+        is_complete: bool,
+        out: &mut Outbox,
+    ) {
+        if directory.assignment(number).is_some_and(|assignment| assignment.origin == Origin::Restoring) {
+            self.ended_restores.insert(number, is_complete);
+            peers.tell_meta_leader(&Message::RestoreEnded { number, is_complete }, out);
         }
     }
 

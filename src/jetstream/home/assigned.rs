@@ -8,7 +8,7 @@ use super::operations::Operation;
 use super::quota::Held;
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
-use super::{Asker, Context, Home, StreamEntry, Timer};
+use super::{Asker, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::errors;
@@ -28,16 +28,12 @@ pub(super) struct Assigned {
     pub(super) number: u64,
     /// The latest since the start.
     pub(super) assignment: Option<Box<Assignment>>,
-    /// It was placed since the start.
-    is_fresh: bool,
-    /// It was placed before the start, and the store did not have it.
-    is_recreated: bool,
     pub(super) held: Held,
 }
 
 impl Assigned {
     pub(super) fn new(number: u64) -> Self {
-        Self { number, assignment: None, is_fresh: false, is_recreated: false, held: Held::default() }
+        Self { number, assignment: None, held: Held::default() }
     }
 }
 
@@ -55,17 +51,15 @@ impl Home {
         let (of, pending) = match self.numbers.get(&number) {
             Some(of) => (*of, Pending::NONE),
             None => {
-                let is_recreated = !is_fresh && !self.interrupted.remove(&number);
                 let adopted = self.adopt_own(context, &assignment);
-                let (of, pending) =
-                    adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, is_fresh, is_recreated));
+                let (of, pending) = adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, is_fresh));
                 self.numbers.insert(number, of);
-                self.assigned.insert(of, Assigned { is_fresh, is_recreated, ..Assigned::new(number) });
+                self.assigned.insert(of, Assigned::new(number));
                 (of, pending)
             }
         };
         let known = &mut self.assigned.get_mut(&of).expect("a number stands for a stream").assignment;
-        if known.as_ref().is_none_or(|known| known.revision <= assignment.revision) {
+        if known.as_ref().is_none_or(|known| known.version() <= assignment.version()) {
             context.store.set_compression(of, assignment.config.is_compressed());
             *known = Some(assignment);
         }
@@ -98,11 +92,10 @@ impl Home {
         context: &mut Context<'_>,
         assignment: &Assignment,
         is_fresh: bool,
-        is_recreated: bool,
     ) -> (Incarnation, Pending) {
         let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
         // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
-        let is_restoring = origin == Origin::Restored && (servers.len() > 1 || !is_recreated);
+        let is_restoring = origin == Origin::Restoring || origin == Origin::Restored && servers.len() > 1;
         let record = StreamRecord { number: Some(number), is_restoring, ..StreamRecord::new(account, created, config) };
         let (meta, engine) =
             (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });
@@ -133,18 +126,38 @@ impl Home {
     /// Serves a stream that is led here, as its latest assignment has it.
     pub(super) fn take_up(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        let Assigned { is_fresh, is_recreated, .. } = self.assigned[&of];
-        let is_empty_again =
-            (is_recreated || entry.charge.is_memory() && !is_fresh) && context.draft(of).last_seq() == 0;
-        if entry.is_restoring && is_empty_again && !self.leader.restores.has(of) {
+        let Assigned { number, ref assignment, .. } = self.assigned[&of];
+        match assignment.as_ref().map(|assignment| assignment.origin) {
             // A stream begins as it was created on an empty store, and in memory when all its servers have started again.
             // That is no failed restore: deleting it would also take it from a store that was only not mounted.
-            entry.is_restoring = false;
-            let (config, meta) = (entry.config.engine(None), &entry.record().encode());
-            context.store.force(context.now, Operation::UpdateStream { of, config, meta });
+            Some(Origin::Restored) if entry.is_restoring && !self.leader.restores.has(of) => {
+                entry.is_restoring = false;
+                let (config, meta) = (entry.config.engine(None), &entry.record().encode());
+                context.store.force(context.now, Operation::UpdateStream { of, config, meta });
+            }
+            Some(Origin::Restored) if entry.account.is_some() => {
+                if let Some(asker) = entry.intake.restorer.take() {
+                    self.stream_info_after(context, asker, of, Pending::NONE);
+                }
+            }
+            // An earlier leader has committed the end of the restore.
+            Some(Origin::Restoring) if !entry.is_restoring && entry.intake.restorer.is_none() => {
+                cluster::restored(context.out, number);
+            }
+            _ => {}
         }
         self.review(context, of);
         self.reconcile(context, of);
+    }
+
+    /// Tells the cluster that a restore is complete, when `pending` has committed that.
+    pub(super) fn report_restore(&mut self, context: &mut Context<'_>, of: Incarnation, pending: Pending) {
+        let entry = self.streams.get(&of).filter(|entry| entry.intake.restorer.is_some());
+        match entry.and_then(|entry| entry.number) {
+            Some(number) if context.is_committed(of, pending) => cluster::restored(context.out, number),
+            Some(_) => self.leader.tasks.push(Task::ReportRestore(of, pending)),
+            None => {}
+        }
     }
 
     /// Serves a stream of the cluster, and announces it if no leader has done that.

@@ -207,6 +207,8 @@ struct Intake {
     counters: Counters,
     /// The id of the last message, if it had one and came since the start.
     last_id: Option<Vec<u8>>,
+    /// The client that has sent all of a backup, until the cluster has recorded that.
+    restorer: Option<Asker>,
 }
 
 /// What the tags of subscriptions for copies and snapshots have, and those to subjects of streams do not.
@@ -242,6 +244,8 @@ enum Task {
     Snapshot(Asker, Incarnation, Box<backup::BackupWish>),
     /// More of a stream that comes in can be stored.
     Restore(Incarnation),
+    /// The end of a restore waits for this commit. It outlasts a reload that takes the account away.
+    ReportRestore(Incarnation, Pending),
 }
 
 /// When something is due.
@@ -295,7 +299,7 @@ impl Task {
             Self::CreateConsumer(creation) => creation.of,
             Self::ConsumerInfo(_, key, ..) | Self::LetDeliver(key, _) => key.stream,
             Self::Reset(reset) => reset.key.stream,
-            Self::SendBatch(_) | Self::Pull(_) => return None,
+            Self::SendBatch(_) | Self::Pull(_) | Self::ReportRestore(..) => return None,
         })
     }
 }
@@ -320,8 +324,6 @@ pub(crate) struct Home {
     positions: Positions,
     /// Streams that had not come in completely when the server ended.
     unfinished: Vec<Incarnation>,
-    /// The numbers of those that are of the cluster, until they are assigned again: the cluster is to delete them too.
-    interrupted: BTreeSet<u64>,
     /// Streams that have changed in size.
     grown: Vec<Incarnation>,
     leader: Leader,
@@ -539,6 +541,7 @@ impl Home {
             Task::Reset(reset) => self.go_on_resetting(context, reset),
             Task::Snapshot(asker, of, wish) => self.begin_backup(context, asker, of, wish),
             Task::Restore(of) => self.go_on_restoring(context, of),
+            Task::ReportRestore(of, pending) => self.report_restore(context, of, pending),
         }
     }
 

@@ -59,7 +59,6 @@ impl Home {
             numbers,
             schedule_notes,
             positions: Positions::open(store),
-            interrupted: unfinished.iter().filter(|(of, _)| is_certain(of)).filter_map(|(_, it)| it.number).collect(),
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
             grown: replicas.iter().map(|(of, _)| *of).collect(),
             leader: Default::default(),

@@ -160,9 +160,30 @@ fn a_restored_stream_outlasts_the_store_of_its_only_server() {
 #[test]
 fn a_restore_that_a_crash_has_interrupted_leaves_no_stream() {
     let mut cluster = Cluster::start(&[1, 1]);
-    let request = json!({"config": {"name": "S", "num_replicas": 1}, "state": {}});
-    cluster.caller(0).expect("STREAM.RESTORE.S", &request);
+    for (storage, replicas) in [("file", 1), ("file", 2), ("memory", 1), ("memory", 2)] {
+        let name = format!("{storage}{replicas}");
+        let request = json!({"config": {"name": name, "storage": storage, "num_replicas": replicas}, "state": {}});
+        cluster.caller(0).expect(&format!("STREAM.RESTORE.{name}"), &request);
+    }
+    (0..2).for_each(|server| cluster.kill(server));
     (0..2).for_each(|server| cluster.restart(server));
     let mut caller = cluster.caller(0);
-    wait_until("the name is free again", ELECTION, || caller.expect("STREAM.NAMES", &Value::Null)["total"] == 0);
+    wait_until("the names are free again", ELECTION, || caller.expect("STREAM.NAMES", &Value::Null)["total"] == 0);
+}
+
+#[test]
+fn a_restored_stream_in_memory_goes_on_empty_after_a_crash() {
+    let mut cluster = Cluster::start(&[1, 2]);
+    let (mut caller, mut api) = (cluster.caller(0), JsApi::new(cluster[0].requester()));
+    for (name, replicas) in [("ONE", 1), ("TWO", 2)] {
+        create(&mut caller, name, &json!({"num_replicas": replicas}));
+        fill(&mut caller, name, 1..=2);
+        let (mut request, chunks) = api.backup(name);
+        api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+        request["config"]["storage"] = json!("memory");
+        api.restore(name, &request, &chunks);
+    }
+    (0..2).for_each(|server| cluster.kill(server));
+    (0..2).for_each(|server| cluster.restart(server));
+    ["ONE", "TWO"].iter().for_each(|name| fill(&mut cluster.caller(0), name, 1..=1));
 }

@@ -1,7 +1,8 @@
 //! A stream is made from a snapshot that a client sends.
 //!
 //! While its messages come in nobody is served it, and nobody else gets its name. What is not complete is gone after a
-//! crash.
+//! crash. In a cluster the client hears of the end when the meta group has recorded it: a replica that has lost everything
+//! could not tell a restore that is complete from one that is not.
 //!
 //! [`Restores`] speaks with the clients, and an [`Unpacker`](unpacker::Unpacker) checks each archive. The home creates
 //! the stream, stores what they hand over, and serves it in the end.
@@ -159,7 +160,13 @@ impl Home {
         let pending = pending.max(updated);
         let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
         let asker = self.leader.restores.finish(context, &mut self.leader.answers, of, pending);
-        self.stream_info_after(context, asker, of, pending);
+        match self.streams.get_mut(&of).filter(|entry| entry.number.is_some()) {
+            Some(entry) => {
+                entry.intake.restorer = Some(asker);
+                self.report_restore(context, of, pending);
+            }
+            None => self.stream_info_after(context, asker, of, pending),
+        }
         self.reconcile(context, of);
     }
 }
