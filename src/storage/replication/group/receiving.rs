@@ -15,19 +15,21 @@ use crate::storage::log::Pending;
 use crate::storage::replication::entries::Entries;
 use crate::storage::replication::message::{Body, Message, Step};
 use crate::storage::replication::state::Members;
-use crate::storage::store::{EntryId, Received};
+use crate::storage::store::{EntryId, Incoming, Received};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Receiving {
     number: u64,
     phase: Phase,
     /// Chunks that the store has taken, and those that wait for it: at most a window and one more.
     taken: u64,
     chunks: VecDeque<Bytes>,
+    incoming: Incoming,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
+    #[default]
     Offered,
     Accepted,
     Running,
@@ -40,10 +42,7 @@ impl Group {
         }
         let window_bytes = cx.common.limits.window_bytes;
         match (step, self.receiving.as_deref_mut().filter(|receiving| receiving.number == number)) {
-            (Step::Offer, _) => {
-                let receiving = Receiving { number, phase: Phase::Offered, taken: 0, chunks: VecDeque::new() };
-                self.receiving = Some(Box::new(receiving));
-            }
+            (Step::Offer, _) => self.receiving = Some(Box::new(Receiving { number, ..Receiving::default() })),
             (Step::Begin { at, members }, Some(receiving)) if receiving.phase == Phase::Accepted => {
                 receiving.phase = Phase::Running;
                 self.begin_receiving(cx, from, at, *members);
@@ -94,7 +93,7 @@ impl Group {
         }
         let (before, mut outcome) = (receiving.taken, Received::Taken);
         while let (Some(chunk), Received::Taken) = (receiving.chunks.front(), &outcome) {
-            outcome = cx.store.receive_chunk(cx.clock, self.of, chunk);
+            outcome = cx.store.receive_chunk(cx.clock, self.of, &mut receiving.incoming, chunk);
             if matches!(outcome, Received::Taken | Received::Complete(..)) {
                 receiving.chunks.pop_front();
                 receiving.taken += 1;

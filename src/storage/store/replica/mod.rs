@@ -31,8 +31,7 @@ pub use self::entry::{EntryId, RECORDS, RaftEntry};
 pub(super) use self::leading::Leadership;
 pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
-use self::transfer::Incoming;
-pub use self::transfer::{Chunk, Outgoing, Received};
+pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
 use super::format_state::FormatState;
 use super::{Store, StreamSlot, encode_meta};
 use crate::base::clock::{Clock, Tick};
@@ -60,7 +59,6 @@ pub struct Replica {
     role: Role,
     /// While it [is incomplete](Replica::is_incomplete): the lowest index that a transfer may bring it to.
     awaits_transfer: Option<u64>,
-    incoming: Option<Box<Incoming>>,
     is_divergence_reported: bool,
     may_have_lost: bool,
     /// The latest entry that opening the store has found a commit of, whether or not the entry was there.
@@ -129,7 +127,6 @@ impl Replica {
             committed: Committed::new(meta),
             role: Role::Follower,
             awaits_transfer: None,
-            incoming: None,
             is_divergence_reported: false,
             may_have_lost: false,
             recorded_commit: EntryId::default(),

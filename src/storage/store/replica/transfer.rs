@@ -12,7 +12,7 @@
 //! The follower removes and stores as a stream without a group does. In between it is in no state of its group, which it
 //! records first. One last record switches it over. A transfer that breaks off leaves less to do for the next one.
 //!
-//! The items are cut into *chunks*. Each begins with the number of the transfer, and how many bytes came before.
+//! The items are cut into *chunks*. Each begins with the count of the bytes before it.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
@@ -39,7 +39,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub struct Outgoing {
     at: EntryId,
-    number: u64,
     /// Bytes that were sent, and those that are next.
     sent: u64,
     ready: BytesMut,
@@ -78,8 +77,7 @@ pub enum Received {
 
 /// A transfer on the follower's side.
 #[derive(Debug, Default)]
-pub(super) struct Incoming {
-    number: u64,
+pub struct Incoming {
     received: u64,
     items: BytesMut,
     /// The entry that it leads to, and what flushes the record of its beginning.
@@ -154,8 +152,7 @@ impl Store {
     }
 
     /// Begins a transfer of what a leader has applied, to a follower with this [start](Store::transfer_start).
-    /// `number` tells it from all other transfers to that follower, also those of other leaders.
-    pub fn begin_transfer(&mut self, of: Incarnation, number: u64, start: u64) -> Outgoing {
+    pub fn begin_transfer(&mut self, of: Incarnation, start: u64) -> Outgoing {
         let hold = self.hold_after(of, start).expect("a group has its replica");
         let StreamSlot { stream, replica, .. } = self.streams.get_mut(&of).expect("a group has its replica").as_mut();
         let replica = replica.as_mut().expect("a group has its replica");
@@ -171,7 +168,6 @@ impl Store {
         Summary::of(stream).encode(&mut end);
         let mut outgoing = Outgoing {
             at: replica.applied,
-            number,
             sent: 0,
             ready: BytesMut::new(),
             rest: Some((hold, end)),
@@ -210,7 +206,6 @@ impl Store {
             return Chunk::End;
         }
         let (mut chunk, bytes) = (Vec::new(), outgoing.ready.len().min(CHUNK_BYTES));
-        put(&mut chunk, outgoing.number);
         put(&mut chunk, outgoing.sent);
         chunk.extend_from_slice(&outgoing.ready[..bytes]);
         outgoing.ready.advance(bytes);
@@ -218,28 +213,23 @@ impl Store {
         Chunk::Bytes(chunk.into())
     }
 
-    /// Takes the next chunk of a transfer, or the first of another one.
-    pub fn receive_chunk(&mut self, now: &Clock, of: Incarnation, chunk: &[u8]) -> Received {
+    /// Takes the next chunk of a transfer.
+    pub fn receive_chunk(&mut self, now: &Clock, of: Incarnation, incoming: &mut Incoming, chunk: &[u8]) -> Received {
         let reader = &mut Reader::new(chunk);
-        let [Ok(number), Ok(offset)] = [(); 2].map(|()| reader.number()) else { return Received::Invalid };
-        let replica = self.replica_mut(of);
-        let known = replica.incoming.take().filter(|incoming| incoming.number == number);
-        let mut incoming = known.unwrap_or_else(|| Box::new(Incoming { number, ..Incoming::default() }));
-        if offset > incoming.received || replica.is_leading() {
+        let Ok(offset) = reader.number() else { return Received::Invalid };
+        if offset > incoming.received || self.replica_mut(of).is_leading() {
             return Received::Invalid;
         }
         if offset == incoming.received {
             incoming.items.extend_from_slice(reader.rest());
             incoming.received += reader.rest().len() as u64;
         }
-        let received = match self.take_items(now, of, &mut incoming) {
+        match self.take_items(now, of, incoming) {
             Ok(None) => Received::Taken,
+            Ok(Some((at, pending))) => Received::Complete(at, pending),
             Err(Unfinished::Later) => Received::Later,
-            Ok(Some((at, pending))) => return Received::Complete(at, pending),
-            Err(Unfinished::Invalid) => return Received::Invalid,
-        };
-        self.replica_mut(of).incoming = Some(incoming);
-        received
+            Err(Unfinished::Invalid) => Received::Invalid,
+        }
     }
 
     /// Carries out the items that are there in whole. Returns what the last one has brought about, if it was among them.
