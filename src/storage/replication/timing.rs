@@ -33,6 +33,8 @@ pub(super) const HANDOVER_NS: i64 = 1000 * MS;
 pub(super) const CAUTION_NS: i64 = 3000 * MS;
 /// Before an inquiry, or a transfer that has failed, is tried again.
 pub(super) const RETRY_NS: i64 = 1000 * MS;
+/// A transfer sends less ahead if a chunk takes longer until the follower has confirmed it.
+pub(super) const CHUNK_DELAY_NS: i64 = 400 * MS;
 /// A transfer that does not advance for so long is given up.
 pub(super) const TRANSFER_NS: i64 = 10_000 * MS;
 

@@ -131,6 +131,6 @@ impl Group {
 impl Receiving {
     fn expects(&self, number: u64, window_bytes: usize) -> bool {
         let waiting = self.chunks.iter().map(|chunk| chunk.len() + CHUNK_WEIGHT).sum::<usize>();
-        self.phase == Phase::Running && number == self.taken + self.chunks.len() as u64 && waiting < window_bytes
+        self.phase == Phase::Running && number == self.taken + self.chunks.len() as u64 && waiting <= window_bytes
     }
 }

@@ -9,9 +9,10 @@
 //!                    <--   Appended, once the whole is flushed
 //! ```
 //!
-//! A log sends two transfers at a time, each at most a window ahead of what the follower's store has taken. The entries
-//! behind a transfer are the last to be dropped from memory. If they are dropped all the same, another transfer follows,
-//! of only the messages that have come since; so a follower catches up whenever it takes messages faster than they come.
+//! A log sends two transfers at a time, each at most a window ahead of what the follower's store has taken. The window
+//! shrinks when chunks take long, as the heartbeats of all groups wait behind them on a slow link. The entries behind a
+//! transfer are the last to be dropped from memory. If they are dropped all the same, another transfer follows, of only
+//! the messages that have come since; so a follower catches up whenever it takes messages faster than they come.
 //!
 //! A new leader may need the follower for its first commit, so it does not wait for that. But it first applies what the
 //! follower knows to be committed, so that no transfer ends before an earlier one that was broken off.
@@ -22,7 +23,7 @@ use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::message::{Body, Step};
-use crate::storage::replication::timing::{RETRY_NS, TRANSFER_NS};
+use crate::storage::replication::timing::{CHUNK_DELAY_NS, RETRY_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
 
 /// What a chunk counts beyond its bytes, so that a window of small ones is bounded too.
@@ -34,9 +35,11 @@ pub(super) struct Sending {
     phase: Phase,
     /// When it has last advanced.
     since: Tick,
-    /// Chunks that the follower has taken, and the weights of those that it has not.
+    /// Chunks that the follower has taken, and the others, each with its weight and when it was sent.
     taken: u64,
-    untaken: VecDeque<usize>,
+    untaken: VecDeque<(usize, Tick)>,
+    /// Another chunk is sent while those weigh no more.
+    window: usize,
 }
 
 #[derive(Debug)]
@@ -58,7 +61,20 @@ enum Phase {
 
 impl Sending {
     fn new(now: Tick, phase: Phase) -> Self {
-        Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new() }
+        Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new(), window: 0 }
+    }
+
+    fn note_taken(&mut self, now: Tick, count: u64, window_max: usize) {
+        while self.taken < count
+            && let Some((weight, sent)) = self.untaken.pop_front()
+        {
+            (self.taken, self.since) = (self.taken + 1, now);
+            self.window = if now - sent < CHUNK_DELAY_NS {
+                window_max.min(self.window + weight)
+            } else {
+                self.window.saturating_sub(weight)
+            };
+        }
     }
 
     /// The entry that it ends at, once that is decided.
@@ -111,11 +127,7 @@ impl Group {
                 let commit = if self.node.commit_to(commit) { commit.index } else { 0 };
                 (sending.phase, sending.since) = (Phase::Accepted { start, commit }, cx.now);
             }
-            (Step::Taken { count }, _) => {
-                while sending.taken < count && sending.untaken.pop_front().is_some() {
-                    (sending.taken, sending.since) = (sending.taken + 1, cx.now);
-                }
-            }
+            (Step::Taken { count }, _) => sending.note_taken(cx.now, count, cx.common.limits.window_bytes),
             (Step::Abort, _) => *sending = Sending::new(cx.now, Phase::Failed),
             _ => {}
         }
@@ -166,12 +178,12 @@ impl Group {
             _ => {}
         }
         while let Phase::Running(outgoing) = &mut sending.phase
-            && sending.untaken.iter().sum::<usize>() < cx.common.limits.window_bytes
+            && sending.untaken.iter().map(|(weight, _)| weight).sum::<usize>() <= sending.window
         {
             match cx.store.next_chunk(outgoing) {
                 Chunk::Bytes(data) => {
                     let number = sending.taken + sending.untaken.len() as u64;
-                    sending.untaken.push_back(data.len() + CHUNK_WEIGHT);
+                    sending.untaken.push_back((data.len() + CHUNK_WEIGHT, cx.now));
                     sending.since = cx.now;
                     self.send(cx, to, Body::Transfer(sending.number, Step::Chunk { number, data }));
                 }
