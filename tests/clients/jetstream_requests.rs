@@ -91,7 +91,7 @@ fn events_name_the_domain(shards: usize) {
     let config = Config::new("jetstream { store_dir: store, domain: hub }");
     let server = config.server().shards(shards).start();
     let mut listener = server.client();
-    listener.subscribe("$JS.EVENT.ADVISORY.>", "1");
+    listener.subscribe("$JS.EVENT.ADVISORY.STREAM.CREATED.>", "1");
     listener.fence();
     JsApi::new(server.client()).expect("STREAM.CREATE.A", &json!({ "name": "A" }));
     let event = listener.next_msg();

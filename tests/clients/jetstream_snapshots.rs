@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::assert_settles;
 use crate::support::{Client, PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
@@ -161,6 +162,6 @@ fn what_was_coming_in_when_the_server_was_killed_is_gone(shards: usize) {
     send(&mut api, &config, &OF_REFERENCE[..OF_REFERENCE.len() / 2]);
     server.restart_same_port();
     let mut api = JsApi::new(server.client());
-    assert_eq!(api.expect("STREAM.NAMES", &Value::Null)["total"], 0);
+    assert_settles("the name is free", || api.expect("STREAM.NAMES", &Value::Null)["total"] == 0);
     api.expect("STREAM.CREATE.S", &config);
 }

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::assert_settles;
 use crate::support::shard_suite;
 
 shard_suite!(one_shard = 1, two_shards = 2 => { accounts_are_purged_whether_configured_or_removed });
@@ -45,8 +46,10 @@ fn accounts_are_purged_whether_configured_or_removed(shards: usize) {
         assert_eq!(answer, json!({"type": "io.nats.jetstream.api.v1.account_purge_response", "initiated": true}));
     }
     let mut api = JsApi::new(server.user("purged"));
-    let info = api.expect("INFO", &Value::Null);
-    assert_eq!([&info["streams"], &info["consumers"], &info["storage"]], [0; 3]);
+    assert_settles("the account uses nothing", || {
+        let info = api.expect("INFO", &Value::Null);
+        [&info["streams"], &info["consumers"], &info["storage"]] == [0; 3]
+    });
     assert_eq!(error_of(&api.create_stream("A", &json!({"max_msgs": 1}))), 0);
     server.kill();
     config.rewrite(&text(REMOVED));

@@ -34,6 +34,15 @@ pub(crate) fn copies() -> u64 {
     replicas().unwrap_or(1) as u64
 }
 
+/// Asserts what one server shows at once, and a cluster when its servers have told each other.
+#[track_caller]
+pub(crate) fn assert_settles(what: &str, mut holds: impl FnMut() -> bool) {
+    match replicas() {
+        Some(_) => wait_until(what, ELECTION, holds),
+        None => assert!(holds(), "{what}"),
+    }
+}
+
 /// Makes the server that the test sees the leader of a stream, for what a leader does only for its own clients or shows
 /// only in its own figures. `client` is of the stream's account.
 pub(crate) fn lead_here(client: Client, stream: &str) {
