@@ -1,14 +1,12 @@
 //! Every way into a stream stops at the limits of account and disk, and what had to wait comes when there is room.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use serde_json::{Value, json};
 
 use crate::archives::{entry, restore};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::copies;
+use crate::support::small_disk::SmallDisk;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
@@ -73,30 +71,12 @@ fn pipelined_publishes_stop_at_the_limit(shards: usize) {
     assert_eq!(api.messages("A"), 98);
 }
 
-/// A file system in memory, as long as this lives.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(at: PathBuf) -> Option<Self> {
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]).arg(&at).output();
-        mounted.is_ok_and(|output| output.status.success()).then(|| Self(at))
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
-
 #[test]
 fn a_restore_that_fills_the_disk_fails_and_gives_its_space_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().to_owned()) else {
+    let Some(disk) = SmallDisk::mount() else {
         return eprintln!("skipped: mounting a tmpfs needs root");
     };
-    let arguments = ["-js", "-sd", disk.0.to_str().unwrap(), "--segment_size", "1MiB"];
-    let server = Server::builder().shards(1).args(&arguments).start();
+    let server = Server::builder().shards(1).args(&disk.arguments()).start();
     let mut api = JsApi::new(server.requester());
     api.create_stream("B", &json!({}));
     let payload = "x".repeat(100_000);

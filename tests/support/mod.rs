@@ -27,6 +27,7 @@ pub(crate) mod replicated;
 pub(crate) mod sandbox;
 pub(crate) mod seccomp;
 mod server;
+pub(crate) mod small_disk;
 pub(crate) mod tls;
 
 use std::time::{Duration, Instant};

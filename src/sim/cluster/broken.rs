@@ -87,5 +87,5 @@ fn erasure_not_transferred() {
 
 #[test]
 fn damage_replicated() {
-    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "has skipped", 24);
+    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "is lost", 24);
 }

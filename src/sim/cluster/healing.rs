@@ -40,7 +40,7 @@ impl World {
         sound.map(|index| (index, &self.process(index).expect("all servers run").store))
     }
 
-    fn await_that(&mut self, seconds: i64, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
+    pub(super) fn await_that(&mut self, seconds: i64, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
         let end = self.shared.now + seconds * SECOND;
         while !holds(self) {
             assert!(self.shared.now < end, "not within {seconds} s: {what}{}", self.describe());
@@ -58,7 +58,7 @@ impl World {
         });
     }
 
-    fn await_sleep(&mut self) {
+    pub(super) fn await_sleep(&mut self) {
         self.await_that(40, "all replicas are current, owe no accounts, and sleep", |world| {
             let is_current = |group: usize| {
                 let (history, mut applied) = (&world.histories[group], None);

@@ -21,6 +21,7 @@ pub(super) enum Ask {
     Anything,
     /// A change that no limit refuses.
     Write,
+    Publish,
     Read,
     PurgeAll,
 }
@@ -93,6 +94,7 @@ impl Leader<'_> {
         let (key, removes) = (self.shared.rng.usize(..SUBJECTS.len()), self.history.kind != Kind::Keys);
         match (ask, self.shared.rng.u8(..100)) {
             (Ask::PurgeAll, _) => self.begin_purge(Purge::default()),
+            (Ask::Publish, _) => self.publish(key),
             (Ask::Write, _) | (Ask::Anything, 0..4) => self.put(key),
             (Ask::Read, _) | (_, 4..14) => self.read(key),
             (_, 14..18) => self.create_consumer(),

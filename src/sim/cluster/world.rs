@@ -416,6 +416,11 @@ impl World {
         self.network.unplug(self.shared.now, index, 4 * SECOND);
     }
 
+    /// Until all faults end.
+    pub(super) fn limit_disk(&mut self, index: usize, bytes: u64) {
+        (self.servers[index].disk.capacity, self.mended_at[index]) = (bytes, Time::MAX);
+    }
+
     /// Ends all faults.
     pub(super) fn heal(&mut self) {
         self.shared.note(format_args!("all is healed"));

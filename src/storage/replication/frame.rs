@@ -1,7 +1,7 @@
 //! Frames: what the groups of one log have for one other server in a turn.
 //!
 //! ```text
-//! frame  KIND | log (2 bytes) | boot (8) | fit to lead (1) | items
+//! frame  KIND | log (2 bytes) | boot (8) | fitness (1) | items
 //! item   kind (1) | address (8) | length (4) | content
 //!
 //! PULSE    to the log with that number   nothing
@@ -29,8 +29,17 @@ pub(super) struct Sender {
     pub(super) log: LogId,
     /// Another one after each start.
     pub(super) boot: u64,
-    /// Whether it would take the lead of a group.
-    pub(super) is_fit: bool,
+    pub(super) fitness: Fitness,
+}
+
+/// How well a log could lead a group, from the worst to the best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fitness {
+    /// It does not flush, or its server is about to leave.
+    Unfit = 0,
+    /// It takes no messages.
+    Full = 1,
+    Fit = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +77,9 @@ pub(super) fn parse(frame: &[u8]) -> Option<(Sender, Items<'_>)> {
     let mut reader = Reader::new(frame.strip_prefix(&[KIND])?);
     let log = LogId(u16::from_le_bytes(reader.array().ok()?));
     let boot = u64::from_le_bytes(reader.array().ok()?);
-    let is_fit = reader.array().ok()? == [1];
-    Some((Sender { log, boot, is_fit }, Items(reader.rest())))
+    let [fitness] = reader.array().ok()?;
+    let fitness = *[Fitness::Unfit, Fitness::Full, Fitness::Fit].get(usize::from(fitness))?;
+    Some((Sender { log, boot, fitness }, Items(reader.rest())))
 }
 
 impl<'a> Iterator for Items<'a> {
@@ -97,7 +107,7 @@ pub(super) fn put_head(out: &mut Vec<u8>, sender: Sender) {
     out.push(KIND);
     out.extend_from_slice(&sender.log.0.to_le_bytes());
     out.extend_from_slice(&sender.boot.to_le_bytes());
-    out.push(sender.is_fit.into());
+    out.push(sender.fitness as u8);
 }
 
 pub(super) fn put_pulse(out: &mut Vec<u8>, to: LogId) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::frame::{self, Item, Sender};
+use super::frame::{self, Fitness, Item, Sender};
 use super::group::{Common, Context, Group};
 use super::links::{Links, PIECE_BYTES_MAX};
 use super::message::Message;
@@ -384,15 +384,19 @@ impl Groups {
         }
     }
 
-    /// A log is not fit to lead while it is faulted, full or stalled, and when its server is about to leave.
-    fn review_fitness(&mut self, now: Tick, store: &Store) {
+    fn review_fitness(&mut self, now: Tick, store: &mut Store) {
         let is_slow = self.stalled_at().is_some_and(|due| due <= now);
         self.common.is_stalled = is_slow || store.log().fault().is_some();
-        let is_fit = !(self.common.is_stalled || self.is_leaving || store.log().is_full());
-        if is_fit == self.common.links.is_fit() {
+        let fitness = match store.is_full_for_entries() {
+            _ if self.common.is_stalled || self.is_leaving => Fitness::Unfit,
+            true => Fitness::Full,
+            false => Fitness::Fit,
+        };
+        if fitness == self.common.links.fitness() {
             return;
         }
-        self.common.links.set_fit(is_fit);
+        self.common.links.set_fitness(fitness);
+        let is_fit = fitness == Fitness::Fit;
         let leaders = self.slots.iter().filter(|(_, slot)| !is_fit && slot.group.leader() == self.me);
         leaders.map(|(of, _)| *of).collect::<Vec<_>>().into_iter().for_each(|of| self.arm(of, now));
     }

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::frame::{self, Sender};
+use super::frame::{self, Fitness, Sender};
 use super::message::{Body, Data, Message};
 use super::timing::{EXCUSE_NS_MAX, PULSE_NS, SILENCE_NS, next_multiple};
 use super::{GroupId, Transport};
@@ -60,8 +60,8 @@ pub(super) enum ChangeKind {
     Lost,
     /// Frames may have been lost until now.
     Found,
-    /// It would take the lead again.
-    Fit,
+    /// It has another [`Fitness`].
+    Fitness,
 }
 
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub(super) struct Dropped;
 impl Links {
     pub(super) fn new(log: LogId, boot: u64, piece_bytes: usize) -> Self {
         Self {
-            sender: Sender { log, boot, is_fit: true },
+            sender: Sender { log, boot, fitness: Fitness::Fit },
             links: Vec::new(),
             piece_bytes: piece_bytes.clamp(1, PIECE_BYTES_MAX),
             pulse_at: None,
@@ -115,13 +115,13 @@ impl Links {
         self.sender.boot
     }
 
-    /// Whether this log would take the lead of a group.
-    pub(super) fn is_fit(&self) -> bool {
-        self.sender.is_fit
+    /// That of this log.
+    pub(super) fn fitness(&self) -> Fitness {
+        self.sender.fitness
     }
 
-    pub(super) fn set_fit(&mut self, is_fit: bool) {
-        self.sender.is_fit = is_fit;
+    pub(super) fn set_fitness(&mut self, fitness: Fitness) {
+        self.sender.fitness = fitness;
         self.links.iter_mut().for_each(Link::pulse);
     }
 
@@ -139,8 +139,8 @@ impl Links {
         self.link(server).is_some_and(|link| link.is_up && link.endpoint(log).is_none_or(|endpoint| !endpoint.is_lost))
     }
 
-    pub(super) fn is_peer_fit(&self, server: ServerId, log: Option<LogId>) -> bool {
-        self.link(server).and_then(|link| link.endpoint(log)).is_some_and(|endpoint| endpoint.sender.is_fit)
+    pub(super) fn fitness_of(&self, server: ServerId, log: Option<LogId>) -> Fitness {
+        self.link(server).and_then(|link| link.endpoint(log)).map_or(Fitness::Unfit, |endpoint| endpoint.sender.fitness)
     }
 
     pub(super) fn last_heard(&self, server: ServerId) -> Option<Tick> {
@@ -180,8 +180,8 @@ impl Links {
         }
         if endpoint.is_lost {
             tell(ChangeKind::Found);
-        } else if sender.is_fit && !endpoint.sender.is_fit {
-            tell(ChangeKind::Fit);
+        } else if sender.fitness != endpoint.sender.fitness {
+            tell(ChangeKind::Fitness);
         }
         (endpoint.sender, endpoint.heard, endpoint.is_lost) = (sender, now, false);
     }

@@ -24,6 +24,7 @@
 //! | heartbeats, reads, sleep | `group/leading.rs` |
 //! | stepping down | `group/handover.rs` |
 //! | replicas that may have forgotten something | `group/doubt.rs` |
+//! | full disks | `group/space.rs` |
 //! | transfers | `group/sending.rs`, `group/receiving.rs` |
 //! | liveness of servers, queues, large entries | [`links`] |
 //! | formats | [`frame`], [`message`], [`state`] |

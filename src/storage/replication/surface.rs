@@ -14,6 +14,10 @@ pub(crate) struct GroupId {
 }
 
 impl GroupId {
+    pub(super) fn is_meta(self) -> bool {
+        self.cluster_of_meta().is_some()
+    }
+
     /// The meta group of the cluster with this id. Its place is that of log 0. The other groups are numbered from it on,
     /// so that no frame of one cluster is taken by a group of another.
     pub(crate) fn meta(cluster: u32) -> Self {

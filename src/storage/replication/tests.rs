@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::frame::{self, Item, Sender};
+use super::frame::{self, Fitness, Item, Sender};
 use super::message::{Body, Campaign, Message, Step};
 use super::state::{Members, ORIGIN, State};
 use super::{Birth, GroupId, Groups, Limits, Transport, split};
@@ -15,7 +15,7 @@ use crate::storage::store::{ConsumerKey, EntryId, Notice, Options, Outlet, RaftE
 use crate::storage::stream::{self, Inbound};
 
 const GROUP: GroupId = GroupId { place: 5, number: 9 };
-const SENDER: Sender = Sender { log: LogId(0), boot: 1, is_fit: true };
+const SENDER: Sender = Sender { log: LogId(0), boot: 1, fitness: Fitness::Fit };
 
 /// Takes all, and does nothing.
 struct Nowhere;

@@ -27,6 +27,10 @@ pub(super) const UNFIT_NS: i64 = 2000 * MS;
 pub(super) const QUORUM_LOST_NS: i64 = 5000 * MS;
 /// A log whose flush takes so long is not fit to lead.
 pub(super) const STALL_NS: i64 = 2000 * MS;
+/// A leader resigns when full followers have kept it from committing for so long.
+pub(super) const BLOCKED_NS: i64 = 1000 * MS;
+/// It then does not campaign for so long: enough for another leader to be blocked too, and for a full one to be elected.
+pub(super) const ABSTENTION_NS: i64 = 6000 * MS;
 /// The most that each phase of a handover takes.
 pub(super) const HANDOVER_NS: i64 = 1000 * MS;
 /// A replica without a sign of loss waits so long for the others after a start.

@@ -38,6 +38,7 @@ impl Recorder for StreamRecorder<'_> {
     #[inline]
     fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full> {
         match &mut self.destination {
+            Destination::Group(leader, ..) if leader.has_full_followers => Err(Full),
             Destination::Log(log) | Destination::Group(.., Some(log)) => log.reserve(messages).map_err(|_| Full),
             Destination::Memory(..) | Destination::Group(.., None) => Ok(()),
             Destination::Nowhere => Err(Full),
@@ -46,6 +47,7 @@ impl Recorder for StreamRecorder<'_> {
 
     fn has_room_beside_reserve(&self, bytes: usize) -> bool {
         match &self.destination {
+            Destination::Group(leader, ..) if leader.has_full_followers => false,
             Destination::Log(log) | Destination::Group(.., Some(log)) => log.has_room_beside_reserve(bytes),
             Destination::Memory(..) | Destination::Group(.., None) | Destination::Nowhere => true,
         }

@@ -13,6 +13,7 @@ use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::Event;
+use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::message::{Body, Campaign, Message};
 use crate::storage::replication::state::is_as_good;
 use crate::storage::replication::timing::{ABSENCE_NS, ELECTION_NS, QUORUM_LOST_NS, STAGGER_NS, UNFIT_NS};
@@ -120,7 +121,7 @@ impl Group {
         let links = &cx.common.links;
         let rivals = self.node.members().voters.iter().filter(|voter| Some(**voter) != absent);
         let before = rivals.filter(|rival| self.precedes(**rival, self.state.me) && self.is_reachable(links, **rival));
-        let wait_ns = before.count() as i64 * STAGGER_NS + if links.is_fit() { 0 } else { UNFIT_NS };
+        let wait_ns = before.count() as i64 * STAGGER_NS + if links.fitness() == Fitness::Fit { 0 } else { UNFIT_NS };
         self.following.campaign_at = cx.now + delay_ns + wait_ns;
     }
 
@@ -201,7 +202,7 @@ impl Group {
         let own = self.node.entries().last();
         if !is_as_good(last, own) {
             // The rival cannot have this vote, so waiting for it is of no use.
-            if self.following.attempts == 0 && cx.common.links.is_fit() {
+            if self.following.attempts == 0 && cx.common.links.fitness() == Fitness::Fit {
                 self.following.campaign_at = cx.now;
             }
         } else if term > self.node.term() && self.may_vote_for(last) {
@@ -236,6 +237,7 @@ impl Group {
         if self.is_waiting_for_reports() || !can_reach_majority || !is_flushed {
             return;
         }
+        self.following.campaign_at = self.following.campaign_at.max(self.abstains_until());
         if self.following.campaign_at <= cx.now {
             self.campaign(cx);
         }

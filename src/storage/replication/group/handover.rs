@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::links::Links;
 use crate::storage::replication::timing::{ELECTION_NS, HANDOVER_NS};
 use crate::storage::replication::{Event, StepDownError};
@@ -64,15 +65,17 @@ impl Group {
         Ok(())
     }
 
-    /// The preferred voter if it can lead, else one that keeps up, else the one that has most.
+    /// The preferred voter if it can lead, else one with space that keeps up, else the one that has most.
     fn successor(&self, now: Tick, links: &Links, preferred: Option<ServerId>) -> Option<ServerId> {
         let followers = self.leading.iter().flat_map(|leading| &leading.followers);
         let present = followers.filter(|follower| follower.transfer.is_none() && self.is_present(now, links, follower));
         let able = present.map(|follower| follower.id).filter(|id| {
-            self.node.members().is_voter(*id) && links.is_peer_fit(*id, self.log_of(*id)) && self.node.matched(*id) > 0
+            self.node.members().is_voter(*id)
+                && self.fitness_of(links, *id) > Fitness::Unfit
+                && self.node.matched(*id) > 0
         });
         let has = |id| if self.keeps_up(now, links, id) { u64::MAX } else { self.node.matched(id) };
-        able.max_by_key(|id| (Some(*id) == preferred, has(*id), Reverse(self.rank(*id))))
+        able.max_by_key(|id| (Some(*id) == preferred, self.fitness_of(links, *id), has(*id), Reverse(self.rank(*id))))
     }
 
     /// Whether it leads, and is giving that up or could.
@@ -87,7 +90,8 @@ impl Group {
     }
 
     pub(super) fn go_on_handing_over(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
-        if !cx.common.links.is_fit() {
+        let fitness = cx.common.links.fitness();
+        if fitness == Fitness::Unfit || fitness == Fitness::Full && self.have_others_room(&cx.common.links) {
             // Without a successor it is better to lead badly. The next change of a follower brings another try.
             let _ = self.step_down(cx.now, &cx.common.links, None);
         }

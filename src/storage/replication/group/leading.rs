@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::handover::Handover;
 use super::sending::Sending;
+use super::space::Blockage;
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -46,6 +47,7 @@ pub(super) struct Leading {
     /// Servers that are to become members.
     joining: Vec<ServerId>,
     pub(super) handover: Option<Handover>,
+    pub(super) blockage: Option<Blockage>,
 }
 
 #[derive(Debug)]
@@ -56,6 +58,8 @@ pub(super) struct Follower {
     /// The latest wish to sleep that it has answered.
     sleep: u64,
     pub(super) transfer: Option<Box<Sending>>,
+    /// The [removals](Group::removals) that the last transfer began with, unless that has succeeded.
+    pub(super) offered_removals: Option<u64>,
 }
 
 impl Leading {
@@ -76,6 +80,7 @@ impl Leading {
             minority_since: None,
             joining: Vec::new(),
             handover: None,
+            blockage: None,
         }
     }
 
@@ -153,7 +158,7 @@ impl Group {
     /// Messages to or from a follower may have been lost.
     pub(super) fn restart_follower(&mut self, id: ServerId) {
         if let Some(follower) = self.leading.as_mut().and_then(|leading| leading.follower_mut(id)) {
-            follower.transfer = None;
+            (follower.transfer, follower.offered_removals) = (None, None);
         }
         self.node.probe(id);
         self.greet_follower(id);
@@ -235,6 +240,7 @@ impl Group {
         self.go_on_sending(cx, wants);
         self.share_entries();
         self.go_on_handing_over(cx, wants);
+        self.review_space(cx);
         self.beat(cx, wants);
     }
 
@@ -243,7 +249,13 @@ impl Group {
         let Some(leading) = &mut self.leading else { return };
         for id in self.node.members().all().filter(|id| *id != self.state.me) {
             if leading.follower_mut(id).is_none() {
-                leading.followers.push(Follower { id, unanswered_since: None, sleep: 0, transfer: None });
+                leading.followers.push(Follower {
+                    id,
+                    unanswered_since: None,
+                    sleep: 0,
+                    transfer: None,
+                    offered_removals: None,
+                });
             }
         }
     }

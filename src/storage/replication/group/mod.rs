@@ -13,6 +13,7 @@ mod handover;
 mod leading;
 mod receiving;
 mod sending;
+mod space;
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
@@ -36,6 +37,7 @@ use doubt::Doubt;
 use election::Following;
 use leading::Leading;
 use receiving::Receiving;
+use space::Blockage;
 
 /// What the groups of a log have in common.
 #[derive(Debug)]
@@ -107,6 +109,8 @@ pub(super) struct Group {
     receiving: Option<Box<Receiving>>,
     /// The number of the last transfer that it has had no need of.
     declined: u64,
+    /// It has resigned because its followers had no space for its entries.
+    abstention: Option<Blockage>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -190,6 +194,7 @@ impl Group {
             doubt: None,
             receiving: None,
             declined: 0,
+            abstention: None,
         }
     }
 
@@ -245,7 +250,7 @@ impl Group {
             return false;
         }
         match kind {
-            ChangeKind::Fit => return self.leading.is_some() && !cx.common.links.is_fit(),
+            ChangeKind::Fitness => return self.leading.is_some(),
             _ if self.leading.is_some() => self.restart_follower(server),
             ChangeKind::Lost if self.leader() == Some(server) => self.lose_leader(cx, 0),
             ChangeKind::Lost => return false,
@@ -523,18 +528,22 @@ impl Group {
                 // No leader sleeps while it sends a transfer.
                 self.receiving.take_if(|_| *sleep != 0);
             }
-            Body::Append { shared, entries, .. } => {
+            Body::Append { commit, shared, entries, .. } => {
                 // Appends and chunks keep their order, so the leader has given the transfer up.
                 (self.shared, self.receiving) = (*shared, None);
-                if self.is_incomplete {
-                    return self.send(cx, from, Body::HeartbeatResponse { read: 0, sleep: 0, needs_transfer: true });
-                }
-                // The leader notices the gap at its next append, and sends them again.
-                let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-                let has_room = bytes == 0 || self.is_memory(cx) || cx.store.has_room_for_entries(bytes);
-                if !has_room || !entries.iter().all(is_sound) {
+                if !entries.iter().all(is_sound) {
                     return;
                 }
+                let fitting = self.count_fitting(cx, entries);
+                let lacks_committed = entries.get(fitting).is_some_and(|refused| refused.id.index <= *commit);
+                if self.is_incomplete || lacks_committed && cx.store.log().is_full() {
+                    return self.send(cx, from, Body::HeartbeatResponse { read: 0, sleep: 0, needs_transfer: true });
+                }
+                // The leader notices the gap at its next append, and sends the rest again.
+                if fitting == 0 && !entries.is_empty() {
+                    return;
+                }
+                entries.truncate(fitting);
             }
             _ => {}
         }
@@ -550,7 +559,7 @@ fn node_of(state: &State, entries: Entries) -> Node {
         members: state.members.clone(),
         entries,
         // All servers act on what the meta group commits.
-        announces_commits: state.id.place == 0,
+        announces_commits: state.id.is_meta(),
     })
 }
 

@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::message::{Body, Step};
 use crate::storage::replication::timing::{CHUNK_DELAY_NS, RETRY_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
@@ -44,7 +45,7 @@ pub(super) struct Sending {
 
 #[derive(Debug)]
 enum Phase {
-    /// For one of the log's places.
+    /// For one of the log's places, or for [space](super::space).
     Waiting,
     Offered,
     /// Until the entry `commit` is applied here.
@@ -86,7 +87,7 @@ impl Sending {
         }
     }
 
-    /// Whether all that it waits for is the end of another transfer. Its group may sleep meanwhile.
+    /// Whether all that it waits for is the end of another transfer, or space. Its group may sleep meanwhile.
     pub(super) fn awaits_its_turn(&self) -> bool {
         matches!(self.phase, Phase::Waiting)
     }
@@ -145,6 +146,7 @@ impl Group {
                 continue;
             };
             if sending.end().is_some_and(|end| self.node.matched(id) >= end.index) {
+                self.leading.iter_mut().for_each(|leading| leading.followers[at].offered_removals = None);
                 self.node.replicate(id);
                 wants.again |= self.node.is_behind_base(id);
             } else if is_present && self.send_transfer(cx, wants, id, &mut sending) {
@@ -158,16 +160,27 @@ impl Group {
         }
     }
 
+    fn offer_transfer(&mut self, cx: &mut Context<'_>, wants: &mut Wants, to: ServerId, sending: &mut Sending) {
+        let (removals, is_full) = (self.removals(cx), self.fitness_of(&cx.common.links, to) == Fitness::Full);
+        let Some(follower) = self.leading.as_mut().and_then(|leading| leading.follower_mut(to)) else { return };
+        if is_full && removals.is_some() && removals == follower.offered_removals {
+            return;
+        }
+        if cx.common.free_transfers == 0 {
+            wants.transfer = true;
+            return;
+        }
+        follower.offered_removals = removals;
+        cx.common.free_transfers -= 1;
+        (sending.number, sending.phase, sending.since) = (cx.common.random.u64(1..), Phase::Offered, cx.now);
+        self.send(cx, to, Body::Transfer(sending.number, Step::Offer));
+    }
+
     /// Returns `false` if the follower has to be looked at anew.
     fn send_transfer(&mut self, cx: &mut Context<'_>, wants: &mut Wants, to: ServerId, sending: &mut Sending) -> bool {
         match sending.phase {
             Phase::Failed => return cx.now - sending.since < RETRY_NS,
-            Phase::Waiting if cx.common.free_transfers == 0 => wants.transfer = true,
-            Phase::Waiting => {
-                cx.common.free_transfers -= 1;
-                (sending.number, sending.phase, sending.since) = (cx.common.random.u64(1..), Phase::Offered, cx.now);
-                self.send(cx, to, Body::Transfer(sending.number, Step::Offer));
-            }
+            Phase::Waiting => self.offer_transfer(cx, wants, to, sending),
             _ if cx.now - sending.since >= TRANSFER_NS && !cx.common.links.is_busy(to) => return false,
             Phase::Accepted { start, commit } if self.node.entries().applied() >= commit => {
                 let outgoing = cx.store.begin_transfer(self.of, start);

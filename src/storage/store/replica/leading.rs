@@ -56,6 +56,8 @@ pub(in crate::storage::store) struct Leadership {
     proof: Option<Durable>,
     /// It has missed a message, and may have decided as if that were gone.
     has_met_damage: bool,
+    /// No majority would take messages.
+    pub(in crate::storage::store) has_full_followers: bool,
     /// Consumers that wait for a commit, in order.
     unproven: VecDeque<(Pending, ConsumerKey)>,
     pub(in crate::storage::store) values: Set,
@@ -220,6 +222,7 @@ impl Store {
             sealed_bytes: 0,
             proof: None,
             has_met_damage: false,
+            has_full_followers: false,
             unproven: VecDeque::new(),
             values: copy.values,
         }));
@@ -264,6 +267,13 @@ impl Store {
             leader.has_met_damage = true;
             leader.proposals = vec![Proposal::Resignation(of)];
             self.replicas.urgent.insert(of);
+        }
+    }
+
+    /// While this is set, a leader behaves as on a full disk.
+    pub fn set_followers_full(&mut self, of: Incarnation, are_full: bool) {
+        if let Some(leader) = self.replica_mut(of).leader_mut() {
+            leader.has_full_followers = are_full;
         }
     }
 

@@ -44,6 +44,8 @@ use crate::storage::stream::{self, Durability, Stream};
 
 /// After a failure, the format is raised again so much later.
 const RAISE_RETRY_NS: i64 = 100_000_000;
+/// With so much room a log is not full, whatever it has refused.
+const LACKING_BYTES_MAX: usize = 1 << 20;
 
 /// What a stream has as a member of a Raft group.
 #[derive(Debug)]
@@ -111,6 +113,8 @@ pub(super) struct Replicas {
     urgent: BTreeSet<Incarnation>,
     /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
     riding: VecDeque<(Tick, Incarnation)>,
+    /// The size of entries that have found no space, until there is.
+    lacking_bytes: usize,
     /// Counts elections.
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
@@ -322,9 +326,34 @@ impl Store {
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
     }
 
-    /// Whether a follower may append entries of so many bytes: the disk has space, and does not lag too far behind.
-    pub fn has_room_for_entries(&mut self, bytes: usize) -> bool {
-        self.log.has_room() && self.log.reserve_bytes(bytes).is_ok()
+    /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
+    /// without messages may take what is kept for removals.
+    pub fn count_fitting_entries(&mut self, entries: &[RaftEntry]) -> usize {
+        let mut bytes = 0;
+        let fits = |entry: &&RaftEntry| {
+            bytes += entry.data.len();
+            bytes == 0 || self.log.has_room() && self.has_space_for_entry(entry, bytes)
+        };
+        entries.iter().take_while(fits).count()
+    }
+
+    /// `bytes` are those of the entry and of the ones that are appended before it.
+    fn has_space_for_entry(&mut self, entry: &RaftEntry, bytes: usize) -> bool {
+        if self.log.reserve_bytes(bytes).is_ok() {
+            return true;
+        }
+        self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
+        Body::of(&entry.data).count == 0 && !self.log.is_exhausted() && self.log.has_room_for_removals(bytes)
+    }
+
+    /// Whether leaders should send no messages. The log ceases to be full with each segment that it frees; for them it is
+    /// so until it would take what it has refused.
+    pub fn is_full_for_entries(&mut self) -> bool {
+        let lacking = self.replicas.lacking_bytes;
+        if lacking > 0 && !self.log.is_full() && self.log.reserve_bytes(lacking).is_ok() {
+            self.replicas.lacking_bytes = 0;
+        }
+        self.log.is_full()
     }
 
     /// Appends consecutive entries, in place of those that the replica has from the first one's index on. Returns the

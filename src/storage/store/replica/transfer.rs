@@ -18,7 +18,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::applying::{UNREACHABLE_INDEX, configure};
 use super::entry::{Body, BodyBuilder, EntryId, Summary};
-use super::{Committed, Role, Unapplied, records};
+use super::{Committed, Replica, Role, Unapplied, records};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{Incarnation, Kind, Message, Pending, Urgency};
@@ -71,7 +71,7 @@ pub enum Received {
     Later,
     /// It was the last. The replica has applied this entry and has no others, for good when the log has flushed that.
     Complete(EntryId, Pending),
-    /// It does not fit what has come before, or what the replica has. Another transfer has to begin.
+    /// It does not fit what has come before, or what the replica has, or the disk is full. Another transfer has to begin.
     Invalid,
 }
 
@@ -108,6 +108,17 @@ impl Outgoing {
         self.ready.extend_from_slice(&[kind]);
         self.ready.extend_from_slice(&(content.len() as u32).to_le_bytes());
         self.ready.extend_from_slice(content);
+    }
+}
+
+impl Replica {
+    /// A transfer to `at` has begun. A log without that entry will apply none of those that it has, and needs their ids
+    /// only, for its votes. Their messages would be part of each checkpoint, for which a full disk has no space.
+    fn forget_overtaken_messages(&mut self, at: EntryId) {
+        if self.id_at(at.index) != Some(at) {
+            let entries = self.unapplied.iter_mut().map(|unapplied| &mut unapplied.entry);
+            entries.filter(|entry| Body::of(&entry.data).count > 0).for_each(|entry| entry.data.clear());
+        }
     }
 }
 
@@ -289,7 +300,9 @@ impl Store {
         }
         // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
         let is_recorded = begun.is_some_and(|(_, pending)| self.is_flushed(pending));
-        require(is_recorded && (is_memory || self.log.admit_removals()), Unfinished::Later)?;
+        require(is_recorded, Unfinished::Later)?;
+        self.replica_mut(of).forget_overtaken_messages(at);
+        require(is_memory || self.log.has_room_for_removals(item.len()), Unfinished::Later)?;
         if !is_receiving {
             self.replica_mut(of).role = Role::Receiver;
             let slot = self.streams.get_mut(&of).expect("a group has its replica");
@@ -317,7 +330,7 @@ impl Store {
             let inbound = Inbound { subject, reply, headers, payload, expires, numbering, ..Inbound::default() };
             match self.publish(now, of, &inbound).map_err(|refused| refused.why) {
                 Ok(_) => {}
-                Err(RefusalReason::Full | RefusalReason::Unsettled) => return Err(Unfinished::Later),
+                Err(RefusalReason::Unsettled) => return Err(Unfinished::Later),
                 Err(_) => return Err(Unfinished::Invalid),
             }
         }

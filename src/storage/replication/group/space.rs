@@ -1,0 +1,83 @@
+//! Full disks. Replicas have the same data, so their disks tend to fill together, and must still be able to empty.
+//!
+//! - A full follower takes entries without messages into the space that its log keeps for removals.
+//! - A leader refuses messages while full followers leave it no majority for them.
+//! - Messages that it has taken before it knew that block all later entries. If a majority lacks them, it resigns
+//!   and *abstains*: those elect one of them, whose first entry replaces the messages.
+//! - A full follower that lacks committed messages would never get to the removals behind them. It asks for a transfer,
+//!   which begins with those, and breaks off where the disk is still full. The next one waits for space or for removals.
+
+use super::{Context, Group};
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::storage::replication::frame::Fitness;
+use crate::storage::replication::links::Links;
+use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS};
+use crate::storage::store::RaftEntry;
+
+/// Since when a commit index has not advanced for want of space.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Blockage {
+    since: Tick,
+    commit: u64,
+}
+
+impl Group {
+    /// How many of an append's entries a follower has room for.
+    pub(super) fn count_fitting(&self, cx: &mut Context<'_>, entries: &[RaftEntry]) -> usize {
+        if self.ignores_space(cx) {
+            return entries.len();
+        }
+        let known = entries.iter().take_while(|entry| self.node.entries().has(entry.id)).count();
+        known + cx.store.count_fitting_entries(&entries[known..])
+    }
+
+    /// The meta group may use up a disk, as streams are deleted through it.
+    fn ignores_space(&self, cx: &Context<'_>) -> bool {
+        self.id().is_meta() || self.is_memory(cx)
+    }
+
+    pub(super) fn fitness_of(&self, links: &Links, server: ServerId) -> Fitness {
+        links.fitness_of(server, self.log_of(server))
+    }
+
+    /// Whether a majority could store messages without this replica.
+    pub(super) fn have_others_room(&self, links: &Links) -> bool {
+        let has_room = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) == Fitness::Fit;
+        self.node.members().is_majority(|voter| voter != self.state.me && has_room(voter))
+    }
+
+    /// Part of a leader's visit.
+    pub(super) fn review_space(&mut self, cx: &mut Context<'_>) {
+        let Some(leading) = &self.leading else { return };
+        let (links, members, commit) = (&cx.common.links, self.node.members(), self.node.commit());
+        let is_full = |server| self.fitness_of(links, server) == Fitness::Full;
+        let is_behind = |server| leading.followers.iter().any(|it| it.id == server && it.transfer.is_some());
+        let takes_messages = |voter| self.is_reachable(links, voter) && !is_full(voter) && !is_behind(voter);
+        let lacks_room = members.all().any(is_full) && !members.is_majority(takes_messages) && !self.ignores_space(cx);
+        let last = self.node.entries().last().index;
+        let lags = |voter| voter != self.state.me && self.is_reachable(links, voter) && self.node.matched(voter) < last;
+        let is_blocked = lacks_room && commit < last && members.is_majority(lags);
+        let known = leading.blockage.filter(|blockage| blockage.commit == commit);
+        let blockage = known.or(is_blocked.then_some(Blockage { since: cx.now, commit }));
+        cx.store.set_followers_full(self.of, lacks_room);
+        self.leading.iter_mut().for_each(|leading| leading.blockage = blockage);
+        if is_blocked && blockage.is_some_and(|blockage| cx.now - blockage.since >= BLOCKED_NS) {
+            self.abstention = Some(Blockage { since: cx.now, commit });
+            self.resign(cx);
+        }
+    }
+
+    /// Before this it does not campaign.
+    pub(super) fn abstains_until(&self) -> Tick {
+        let standing = self.abstention.filter(|blockage| blockage.commit == self.node.commit());
+        standing.map_or(Tick::MIN, |blockage| blockage.since + ABSTENTION_NS)
+    }
+
+    /// What has to change before another transfer to a full follower is of use: the count of messages that have gone.
+    /// `None` if transfers need no space for messages.
+    pub(super) fn removals(&self, cx: &Context<'_>) -> Option<u64> {
+        let stream = cx.store.stream(self.of).filter(|stream| stream.messages() > 0 && !self.ignores_space(cx))?;
+        Some(stream.last_seq() - stream.messages())
+    }
+}

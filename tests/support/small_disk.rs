@@ -1,0 +1,28 @@
+//! A file system that a test can fill.
+
+use std::process::Command;
+
+use tempfile::TempDir;
+
+/// 48 MiB in memory, as long as this lives.
+pub(crate) struct SmallDisk(TempDir);
+
+impl SmallDisk {
+    /// `None` for any user but root.
+    pub(crate) fn mount() -> Option<Self> {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]).arg(dir.path()).output();
+        mounted.is_ok_and(|output| output.status.success()).then(|| Self(dir))
+    }
+
+    /// What makes a server keep its store there.
+    pub(crate) fn arguments(&self) -> [&str; 5] {
+        ["-js", "-sd", self.0.path().to_str().expect("a path in UTF-8"), "--segment_size", "1MiB"]
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
+    }
+}
