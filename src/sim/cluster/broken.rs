@@ -72,7 +72,7 @@ fn partial_transfer_trusted() {
 
 #[test]
 fn removals_not_transferred() {
-    is_caught(Rule::RemovalsNotTransferred, &[Isolation], "differs from its leader", 3);
+    is_caught(Rule::RemovalsNotTransferred, &[Isolation], "differs from its leader", 4);
 }
 
 #[test]
@@ -87,5 +87,5 @@ fn erasure_not_transferred() {
 
 #[test]
 fn damage_replicated() {
-    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "is lost", 24);
+    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "is lost", 92);
 }
