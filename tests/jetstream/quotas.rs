@@ -76,7 +76,7 @@ fn a_restore_that_fills_the_disk_fails_and_gives_its_space_back() {
     let Some(disk) = SmallDisk::mount() else {
         return eprintln!("skipped: mounting a tmpfs needs root");
     };
-    let server = Server::builder().shards(1).args(&disk.arguments()).start();
+    let server = Server::builder().shards(1).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
     let mut api = JsApi::new(server.requester());
     api.create_stream("B", &json!({}));
     let payload = "x".repeat(100_000);

@@ -15,9 +15,8 @@ impl SmallDisk {
         mounted.is_ok_and(|output| output.status.success()).then(|| Self(dir))
     }
 
-    /// What makes a server keep its store there.
-    pub(crate) fn arguments(&self) -> [&str; 5] {
-        ["-js", "-sd", self.0.path().to_str().expect("a path in UTF-8"), "--segment_size", "1MiB"]
+    pub(crate) fn path(&self) -> &str {
+        self.0.path().to_str().expect("a path in UTF-8")
     }
 }
 

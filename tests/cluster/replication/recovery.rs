@@ -136,18 +136,19 @@ fn disks_that_are_all_full_are_emptied_by_a_purge_or_a_deletion() {
         return eprintln!("skipped: mounting a tmpfs needs root");
     };
     let cluster = Cluster::start_with(&[1, 1, 1], |number, settings| {
-        settings.jetstream = Some("max_file_store: 1GB".to_owned());
-        settings.builder = settings.builder.clone().args(&disks[number].arguments());
+        settings.jetstream = Some(format!("store_dir: {:?}, max_file_store: 1GB", disks[number].path()));
+        settings.builder = settings.builder.clone().args(&["--segment_size", "1MiB"]);
     });
     let (mut caller, payload) = (cluster.caller(0), "x".repeat(200_000));
     for (stream, relief) in [("A", "STREAM.PURGE.A"), ("B", "STREAM.DELETE.B")] {
         create(&mut caller, stream, &json!({}));
         let mut refusals = 0;
-        wait_until("the disks are full", 4 * ELECTION, || {
+        wait_until("the disks are full", ELECTION, || {
             let is_refused = caller.attempt(stream, &[], &payload, MOMENT).is_some_and(|it| error_of(&it) == 10023);
             refusals = if is_refused { refusals + 1 } else { 0 };
             refusals == 100
         });
+        assert!(info(&mut caller, stream)["state"]["messages"].as_u64() < Some(250), "the disks are the limit");
         caller.request(relief, &Value::Null);
         for _ in 0..20 {
             wait_until("there is room", ELECTION, || {
