@@ -605,7 +605,8 @@ impl JetStream {
         self.audits.look(around.interest);
         self.purges.report_flushed(logs, out);
         self.report_commits(logs, out);
-        let mut deadline = self.with_cluster(now, logs, out, Cluster::turn).flatten();
+        let mut deadline =
+            self.with_cluster(now, logs, out, |cluster, desk| cluster.turn(desk, around.interest)).flatten();
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);
             deadline = [deadline, next].into_iter().flatten().min();

@@ -2,6 +2,9 @@
 //!
 //! A stream's leader answers the client itself, so that the answer follows its subscriptions on the route: a publish
 //! right after the creation finds the stream. The meta leader gets a copy. Until then it asks each new leader.
+//!
+//! The client's subscription to the answer travels on another route than its request, and may be later. If the stream's
+//! leader does not know it yet, the meta leader sends the answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -163,7 +166,14 @@ impl Errands {
         Some(errand)
     }
 
-    pub(super) fn answered(&mut self, desk: &mut Desk<'_>, peers: &Peers, from: ServerId, ticket: u64, answer: String) {
+    pub(super) fn answered(
+        &mut self,
+        desk: &mut Desk<'_>,
+        peers: &Peers,
+        (from, ticket): (ServerId, u64),
+        answer: String,
+        is_sent: bool,
+    ) {
         let Some(Running { errand, .. }) = self.running.get(&ticket) else { return };
         // A home that has ceased to lead describes nothing, and the next leader is asked.
         if answer.is_empty() && peers.member(from).is_none_or(|peer| !peer.leads.contains(&errand.number)) {
@@ -171,11 +181,11 @@ impl Errands {
         }
         match self.end(ticket).map(|errand| errand.purpose) {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
-            purpose => {
-                if let Some(asker) = purpose.and_then(Purpose::into_asker) {
-                    audit::destination(desk.out, &asker.reply, answer.as_bytes());
-                }
-            }
+            purpose => match purpose.and_then(Purpose::into_asker) {
+                Some(asker) if is_sent => _ = audit::destination(desk.out, &asker.reply, answer.as_bytes()),
+                Some(asker) => post(desk.out, asker.account, &asker.reply, 0, answer.as_bytes()),
+                None => {}
+            },
         }
     }
 

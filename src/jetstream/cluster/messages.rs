@@ -35,8 +35,8 @@ pub(super) enum Message {
     Usage { held: [i64; 2], accounts: Vec<(String, Figures)> },
     /// To a stream's leader.
     Ask { ticket: u64, assignment: Box<Assignment>, question: Question },
-    /// Back to who has asked: the description, or a copy of what the client was told.
-    Answered { ticket: u64, answer: String },
+    /// Back to who has asked: the description, or the answer for the client, and whether that has been sent to it.
+    Answered { ticket: u64, answer: String, is_sent: bool },
     /// To the meta leader: the sender has flushed the deletion of these streams.
     Withdrawn(Vec<u64>),
     /// To the meta leader: the restore of this stream is committed, or has failed.
@@ -130,7 +130,11 @@ mod tests {
     #[test]
     fn a_long_message_is_heard_after_one_that_was_cut_off() {
         let (answer, mut out) = ("x".repeat(2 * FRAME_BYTES_MAX), Outbox::default());
-        Message::Answered { ticket: 7, answer: answer.clone() }.send(ServerId::of("a"), [ServerId::of("b")], &mut out);
+        Message::Answered { ticket: 7, answer: answer.clone(), is_sent: true }.send(
+            ServerId::of("a"),
+            [ServerId::of("b")],
+            &mut out,
+        );
         let frames = out.actions().map(|action| match action {
             ServiceAction::Frame { frame, .. } => frame,
             other => panic!("{other:?}"),
@@ -138,7 +142,7 @@ mod tests {
         let (frames, mut pieces) = (frames.collect::<Vec<_>>(), Pieces::default());
         assert!([frames[0], b"\x7fnonsense", frames[0], frames[1]].iter().all(|frame| pieces.add(frame).is_none()));
         assert!(
-            matches!(pieces.add(frames[2]), Some(Message::Answered { ticket: 7, answer: heard }) if heard == answer)
+            matches!(pieces.add(frames[2]), Some(Message::Answered { ticket: 7, answer: heard, .. }) if heard == answer)
         );
         assert!(pieces.add(frames[2]).is_none());
     }

@@ -75,7 +75,7 @@ use super::uncommitted::Change;
 use super::{Server, TAGS};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
-use crate::shard::service::{Outbox, Roster, Source};
+use crate::shard::service::{Interest, Outbox, Roster, Source};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::{Birth, Event, GroupId};
 use crate::storage::shared::{Places, SharedLog};
@@ -344,13 +344,10 @@ impl Cluster {
                 }
             }
             _ if !self.peers.is_online(from) => {}
-            Message::Ask { ticket, assignment, question } => {
-                let known = self.directory.find(&assignment.account, &assignment.config.name);
-                if known.is_some_and(|known| known.number == assignment.number && known.servers == assignment.servers) {
-                    self.replicas.asked(desk, (from, ticket), assignment, question);
-                }
+            Message::Ask { ticket, assignment, question } => self.replicas.asked((from, ticket), assignment, question),
+            Message::Answered { ticket, answer, is_sent } => {
+                self.errands.answered(desk, &self.peers, (from, ticket), answer, is_sent);
             }
-            Message::Answered { ticket, answer } => self.errands.answered(desk, &self.peers, from, ticket, answer),
             Message::Withdrawn(numbers) => {
                 for number in numbers {
                     self.errands.withdrawn(desk, from, number);
@@ -443,11 +440,12 @@ impl Cluster {
     }
 
     /// Does what is due, and returns when there is more.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, interest: &mut dyn Interest) -> Option<Tick> {
         if !self.is_active {
             return None;
         }
         self.follow_directory(desk);
+        self.replicas.pass_questions(desk, &self.directory, interest);
         let condition = (is_full(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let is_outdated = self.hello.as_ref().is_some_and(|it| (it.is_full, it.is_leaving, it.has_offers) != condition);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());

@@ -12,7 +12,7 @@ use crate::jetstream::audit;
 use crate::jetstream::catalog::{CATALOG, Command};
 use crate::jetstream::home::Asker;
 use crate::jetstream::uncommitted::Change;
-use crate::shard::service::Outbox;
+use crate::shard::service::{Interest, Outbox};
 
 /// The numbers under which homes answer the questions of other servers have this bit. Audits and the lists of a
 /// standalone catalog count from 0.
@@ -41,8 +41,10 @@ pub(super) struct Replicas {
     offers: BTreeMap<StreamName, Offer>,
     /// Shards that have yet to tell which such streams they have. They do when the server has entered the cluster.
     pub(super) shards_to_offer: u16,
-    /// Who has asked, and under which ticket.
-    questions: BTreeMap<u64, (ServerId, u64)>,
+    /// Questions of this turn, each with who has asked and under which ticket.
+    asked: Vec<((ServerId, u64), Box<Assignment>, Question)>,
+    /// Who has asked those that homes have, and whether the home answers the client.
+    questions: BTreeMap<u64, ((ServerId, u64), bool)>,
     last_question: u64,
 }
 
@@ -173,10 +175,24 @@ impl Replicas {
         }
     }
 
-    /// Passes a question of the meta leader to the home that leads the stream. Otherwise it is for another server.
-    pub(super) fn asked(
+    pub(super) fn asked(&mut self, by: (ServerId, u64), assignment: Box<Assignment>, question: Question) {
+        self.asked.push((by, assignment, question));
+    }
+
+    /// Passes the questions of the meta leader to the homes that lead their streams. The others are for other servers.
+    pub(super) fn pass_questions(&mut self, desk: &mut Desk<'_>, directory: &Directory, interest: &mut dyn Interest) {
+        for (by, assignment, question) in std::mem::take(&mut self.asked) {
+            let known = directory.find(&assignment.account, &assignment.config.name);
+            if known.is_some_and(|known| known.number == assignment.number && known.servers == assignment.servers) {
+                self.pass_question(desk, interest, by, assignment, question);
+            }
+        }
+    }
+
+    fn pass_question(
         &mut self,
         desk: &mut Desk<'_>,
+        interest: &mut dyn Interest,
         by: (ServerId, u64),
         assignment: Box<Assignment>,
         question: Question,
@@ -188,27 +204,34 @@ impl Replicas {
         }
         self.last_question += 1;
         let (number, name) = (QUESTION | self.last_question, &*assignment.config.name);
-        self.questions.insert(number, by);
         let (call, reply) = match question {
             Question::Create(reply) => (Call::CreateStream(name), reply),
             Question::Update(reply) => (Call::UpdateStream(name), reply),
             Question::Restore(reply) => (Call::RestoreStream(name), reply),
             Question::Describe => {
+                self.questions.insert(number, (by, false));
                 return desk
                     .command(None, Command::Describe { account, gather: number, index: 0, name: name.to_owned() });
             }
         };
         // These bytes would end the subject in the line that a client or another server is sent.
-        let reply = if reply.iter().any(u8::is_ascii_whitespace) { &[] } else { &reply[..] };
+        let is_sent =
+            !reply.is_empty() && !reply.iter().any(u8::is_ascii_whitespace) && interest.is_wanted(account, &reply);
+        self.questions.insert(number, (by, is_sent));
+        let reply = if is_sent { &reply[..] } else { &[] };
         let asker = Some(Asker::of(account, &audit::addressed(CATALOG, number, reply), &call));
         desk.command(None, Command::Assign { assignment, is_fresh: false, asker });
     }
 
     /// A home has answered a question.
     pub(super) fn answered(&mut self, peers: &Peers, number: u64, answer: &[u8], out: &mut Outbox) {
-        let Some((to, ticket)) = self.questions.remove(&number) else { return };
+        let Some(((to, ticket), is_sent)) = self.questions.remove(&number) else { return };
         // An empty answer is judged by whether this server still leads.
         self.tell(peers, out);
-        peers.send(to, &Message::Answered { ticket, answer: String::from_utf8_lossy(answer).into_owned() }, out);
+        peers.send(
+            to,
+            &Message::Answered { ticket, answer: String::from_utf8_lossy(answer).into_owned(), is_sent },
+            out,
+        );
     }
 }

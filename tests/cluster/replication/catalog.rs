@@ -104,3 +104,26 @@ fn a_mirror_answers_direct_gets_for_a_deleted_origin() {
         });
     }
 }
+
+/// As when the subscription of a new client reaches a stream's leader later than its request reaches the meta leader.
+#[test]
+fn a_creation_is_answered_although_its_leader_does_not_know_the_inbox() {
+    if skip_on_peer("it gives no answer") {
+        return;
+    }
+    let cluster = Cluster::start_with(&[1, 2, 1], |server, settings| {
+        if server == 1 {
+            settings.top += "\nserver_tags: [deaf]";
+            settings.cluster = Some(r#"permissions { import: ">", export { deny: "_INBOX.>" } }"#.to_owned());
+        }
+    });
+    wait_until("another server is the meta leader", ELECTION, || {
+        let is_other = cluster.await_meta_leader() != 1;
+        if !is_other {
+            cluster.system_caller(1).attempt("$JS.API.META.LEADER.STEPDOWN", &[], "", MOMENT);
+        }
+        is_other
+    });
+    let info = create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1, "placement": {"tags": ["deaf"]}}));
+    assert_eq!(info["cluster"]["leader"], "n1");
+}
