@@ -87,3 +87,31 @@ fn a_restore_that_fills_the_disk_fails_and_gives_its_space_back() {
         wait_until("there is room", PATIENCE, || error_of(&api.ask("B", &payload)) == 0);
     }
 }
+
+/// Cleaning takes the segments that such messages share with garbage, and each of them moves as a whole.
+#[test]
+fn a_disk_that_is_full_of_messages_larger_than_a_segment_keeps_room_for_a_purge() {
+    let Some(disk) = SmallDisk::mount() else {
+        return eprintln!("skipped: mounting a tmpfs needs root");
+    };
+    let server = Config::new("max_payload: 8MB")
+        .server()
+        .shards(1)
+        .args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"])
+        .start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({}));
+    api.create_stream("B", &json!({}));
+    let small = "x".repeat(200_000);
+    for bytes in [4_000_000, 3_500_000, 4_500_000] {
+        let large = "x".repeat(bytes);
+        wait_until("there is room", PATIENCE, || error_of(&api.ask("A", &large)) == 0);
+        while error_of(&api.ask("B", &small)) == 0 && error_of(&api.ask("A", &large)) == 0 {}
+        api.expect("STREAM.PURGE.B", &Value::Null);
+        let state = api.stream_state("A");
+        for seq in state["first_seq"].as_u64().unwrap()..=state["last_seq"].as_u64().unwrap() {
+            api.expect("STREAM.MSG.GET.A", &json!({"seq": seq}));
+        }
+        api.expect("STREAM.PURGE.A", &Value::Null);
+    }
+}

@@ -130,6 +130,7 @@ impl Log {
         if let Some(segment) = self.segments.in_use.get_mut(&segment) {
             segment.dead += record_bytes;
             segment.dying += record_bytes;
+            segment.unmoved_bytes = 0;
             self.note_garbage(record_bytes);
         }
     }
@@ -170,6 +171,22 @@ impl Log {
         reserve.max(room).saturating_sub(self.unflushed() as u64)
     }
 
+    /// Whether a message in parts may be moved out of a segment. It moves as a whole, which may be far more than the
+    /// segment holds. If not, the segment is left alone until there is room.
+    pub(crate) fn admit_move(&mut self, from: SegmentNo, bytes: u32) -> bool {
+        let has_room = self.has_room_to_move(bytes);
+        if let Some(segment) = self.segments.in_use.get_mut(&from).filter(|_| !has_room) {
+            segment.unmoved_bytes = bytes;
+        }
+        has_room
+    }
+
+    fn has_room_to_move(&self, bytes: u32) -> bool {
+        // Only half of a file counts as room.
+        let beside_checkpoint = (self.space_beside_checkpoint(2) / 2).saturating_sub(self.unflushed() as u64);
+        u64::from(bytes) <= self.movable().max(beside_checkpoint)
+    }
+
     fn may_be_cleaned(&self) -> impl Fn(SegmentNo, &Segment) -> bool + Copy {
         // Transactions that are flushed in part keep their segments: streams learn of the messages in them only when
         // the last part is flushed, and would call them dead until then.
@@ -177,6 +194,7 @@ impl Log {
         move |no, segment| {
             segment.sealed
                 && segment.spared_at != Some(segment.dead)
+                && (segment.unmoved_bytes == 0 || self.has_room_to_move(segment.unmoved_bytes))
                 && unfinished.is_none_or(|unfinished| no < unfinished)
                 && !is_retired(&self.retired, no)
         }

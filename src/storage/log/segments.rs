@@ -65,6 +65,8 @@ pub(super) struct Segment {
     pub(super) erase: bool,
     /// `dead` when cleaning found that there was too little to gain; see [`super::clean`].
     pub(super) spared_at: Option<u64>,
+    /// The size of a message with a part in it that cleaning has found no room for; zero once anything in it has died.
+    pub(super) unmoved_bytes: u32,
 }
 
 impl Segment {
@@ -434,6 +436,7 @@ impl Segments {
             dying: 0,
             erase: false,
             spared_at: None,
+            unmoved_bytes: 0,
         };
         assert!(
             self.in_use.values().all(|other| other.slot != spare.slot),

@@ -79,6 +79,7 @@ fn no_file_holds_two_segments() {
         dying: 0,
         erase: false,
         spared_at: None,
+        unmoved_bytes: 0,
     };
     segments.found(SegmentNo(1), in_use);
     segments.begin();

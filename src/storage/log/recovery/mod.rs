@@ -310,6 +310,7 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
                     dying: 0,
                     erase: false,
                     spared_at: None,
+                    unmoved_bytes: 0,
                 },
             );
         }

@@ -202,6 +202,10 @@ impl Store {
             if self.may_hold_erased(work.segment, of, &[message]) {
                 return Poll::Pending;
             }
+            if !self.log.admit_move(work.segment, record_bytes) {
+                (work.phase, self.cleaner.awake) = (Phase::Done, true);
+                return Poll::Pending;
+            }
             let births = run.births().unwrap_or(std::slice::from_ref(&run.position));
             let moved = Moved { stream: of, births, first_live };
             let pending = self.log.moved(now, moved, &[message], compresses.then_some(&mut work.compressor)).0;
