@@ -43,3 +43,31 @@ fn a_purge_makes_room_on_full_disks() {
         world.recover();
     }
 }
+
+#[test]
+fn a_leader_with_a_full_follower_stays_while_the_other_catches_up() {
+    for seed in seeds(6) {
+        let has_three = |world: &World| world.histories[0].members.len() == 3;
+        let mut world = (seed << 5..).map(world_to_fill).find(has_three).expect("there are seeds without end");
+        world.shared.large_one_in = 1;
+        let members = world.histories[0].members.clone();
+        let term_of = |world: &World, index: usize| Some(world.servers[index].process.as_ref()?.tenures.get(&0)?.term);
+        world.await_sleep();
+        let (leader, term) = members.iter().find_map(|at| Some((*at, term_of(&world, *at)?))).expect("one leads");
+        let others = Vec::from_iter(members.iter().copied().filter(|index| *index != leader));
+        let (full, late) = (others[0], others[1]);
+        world.limit_disk(full, 10 << 20);
+        world.cut_power(late);
+        world.servers[late].runs_from = world.shared.now + 5 * SECOND;
+        for _ in 0..45 {
+            (0..3).for_each(|_| world.ask(0, Ask::Publish));
+            world.run_for(100 * MS);
+        }
+        for _ in 0..12 {
+            world.network.hold(world.shared.now, leader, late, world.shared.now + 500 * MS);
+            world.run_for(505 * MS);
+        }
+        assert_eq!(term_of(&world, leader), Some(term), "{}", world.describe());
+        world.recover();
+    }
+}

@@ -73,7 +73,7 @@ pub(super) struct World {
     pub(super) shared: Shared,
     pub(super) servers: Vec<Server>,
     pub(super) histories: Vec<History>,
-    network: Network,
+    pub(super) network: Network,
     tending_at: Time,
     turns: Vec<u32>,
     /// When the disk of each server is sound and roomy again.

@@ -56,7 +56,9 @@ impl Group {
         let takes_messages = |voter| self.is_reachable(links, voter) && !is_full(voter) && !is_behind(voter);
         let lacks_room = members.all().any(is_full) && !members.is_majority(takes_messages) && !self.ignores_space(cx);
         let last = self.node.entries().last().index;
-        let lags = |voter| voter != self.state.me && self.is_reachable(links, voter) && self.node.matched(voter) < last;
+        // One with room catches up, and a resignation would only break its transfer off.
+        let is_stuck = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) != Fitness::Fit;
+        let lags = |voter| voter != self.state.me && is_stuck(voter) && self.node.matched(voter) < last;
         let is_blocked = lacks_room && commit < last && members.is_majority(lags);
         let known = leading.blockage.filter(|blockage| blockage.commit == commit);
         let blockage = known.or(is_blocked.then_some(Blockage { since: cx.now, commit }));
