@@ -33,7 +33,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         let snapshots = content.map(|content| &content.snapshots[..]).unwrap_or_default();
         let mut teller = Teller {
             snapshots: snapshots.iter().filter_map(|(stream, chunks)| Some((*stream, *chunks.first()?))).collect(),
-            open: HashMap::new(),
+            open: BTreeMap::new(),
             walked: Walked::default(),
             repairs: Vec::new(),
             slot: Slot(0),
@@ -110,7 +110,7 @@ type OpenRun = (PlacedRun, Effect, RunEntry, Result<Bytes, Flaw>);
 struct Teller {
     /// Where the snapshot of each incarnation begins that has not been met yet.
     snapshots: HashMap<Incarnation, Position>,
-    open: HashMap<Transaction, Vec<OpenRun>>,
+    open: BTreeMap<Transaction, Vec<OpenRun>>,
     walked: Walked,
     repairs: Vec<Repair>,
     slot: Slot,
