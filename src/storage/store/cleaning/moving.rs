@@ -190,6 +190,11 @@ impl Store {
         let stream = &self.streams[&of].stream;
         let is_here = !work.in_parts.contains(&(of, seq)) && stream.segments_of(seq).any(|at| at == work.segment);
         let (place, first_live) = (stream.place_of(seq).filter(|_| is_here), stream.first_seq().min(seq));
+        // The cache may have it from before an earlier move, if its first part was in a segment that has stayed.
+        let cached = self.cache.run(of, seq).map(|run| run.position.segment());
+        if let Some(former) = cached.filter(|cached| place.is_some_and(|place| place.segment() != *cached)) {
+            self.cache.forget(former);
+        }
         let run = match place.map(|place| self.fetch(of, seq, Some(place), None, Wake::Cleaner)) {
             Some(Fetched::Wait(_)) => return Poll::Pending,
             Some(Fetched::Run(run)) => Some(run),
