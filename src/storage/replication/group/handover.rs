@@ -90,8 +90,7 @@ impl Group {
     }
 
     pub(super) fn go_on_handing_over(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
-        let fitness = cx.common.links.fitness();
-        if fitness == Fitness::Unfit || fitness == Fitness::Full && self.have_others_room(&cx.common.links) {
+        if cx.common.links.fitness() == Fitness::Unfit || self.hands_over_for_space(cx) {
             // Without a successor it is better to lead badly. The next change of a follower brings another try.
             let _ = self.step_down(cx.now, &cx.common.links, None);
         }

@@ -41,10 +41,13 @@ impl Group {
         links.fitness_of(server, self.log_of(server))
     }
 
-    /// Whether a majority could store messages without this replica.
-    pub(super) fn have_others_room(&self, links: &Links) -> bool {
+    /// Whether this log is full, and a majority could store messages without it.
+    pub(super) fn hands_over_for_space(&self, cx: &Context<'_>) -> bool {
+        let links = &cx.common.links;
         let has_room = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) == Fitness::Fit;
-        self.node.members().is_majority(|voter| voter != self.state.me && has_room(voter))
+        links.fitness() == Fitness::Full
+            && !self.ignores_space(cx)
+            && self.node.members().is_majority(|voter| voter != self.state.me && has_room(voter))
     }
 
     /// Part of a leader's visit.
