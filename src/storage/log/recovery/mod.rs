@@ -33,9 +33,9 @@ pub use self::repair::{Refusal, Repair};
 use self::find_end::LastSegment;
 use self::scan::{Depth, Plan, Proven, Scan, ScanEnd, Step};
 use super::aligned::AlignedBuf;
-use super::checkpoint::Checkpoints;
+use super::checkpoint::{CheckpointEnd, Checkpoints};
 use super::format::batch::Next;
-use super::format::flaw::Flaw;
+use super::format::flaw::{Defect, Flaw};
 use super::format::note::Note;
 use super::format::run::PlacedRun;
 use super::format::segment::{SegmentHead, StoreId};
@@ -187,7 +187,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
     };
     let (content, checkpoints, mut next_incarnation) = opening.restore(&end);
     opening.drop_recycled(content.as_ref(), checkpoints.as_ref());
-    opening.tell_heads();
+    opening.tell_heads(content.as_ref());
     let walked = opening.walk(content.as_ref(), &end);
     next_incarnation = next_incarnation.max(walked.greatest_incarnation + 1);
     opening.flush(&end)?;
@@ -264,10 +264,17 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
         empty.map(|spare| spare.slot).collect()
     }
 
-    /// Tells of damaged heads of segments that were flushed.
-    fn tell_heads(&mut self) {
+    /// Tells of damaged heads of segments that were flushed. One that the checkpoint has given up may have been on its way
+    /// to being filled with zeros.
+    fn tell_heads(&mut self, content: Option<&CheckpointEnd>) {
+        let is_given_up = |segment: SegmentNo| {
+            let is_before = |content: &CheckpointEnd| content.floor.is_some_and(|floor| segment < floor.segment());
+            content.is_some_and(|content| is_before(content) && content.segments.iter().all(|(no, _)| *no != segment))
+        };
         for (segment, found) in &self.segments {
-            if let Some(flaw) = found.flaw {
+            if let Some(flaw) =
+                found.flaw.filter(|flaw| !matches!(flaw.defect, Defect::Blank) || !is_given_up(*segment))
+            {
                 self.repairs.push(Repair::DamagedHead { slot: found.slot, segment: *segment, flaw });
             }
         }
