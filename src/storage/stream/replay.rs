@@ -47,7 +47,9 @@ impl Stream {
         if run.first_live > self.first && run.first_live <= self.last + 1 {
             self.apply(Change::Remove { first: self.first, last: run.first_live - 1, cause: Cause::Other }, observer);
         }
-        self.placed(run, observer);
+        // A copy whose original was lost has no earlier place to leave.
+        let is_only_copy = run.first_seq > self.placed && run.last_seq <= self.last;
+        self.placed(&PlacedRun { moved_from: run.moved_from.filter(|_| !is_only_copy), ..*run }, observer);
         self.tidy();
     }
 
