@@ -159,13 +159,28 @@ impl Group {
 
     /// `matched` is from before the asker's progress was forgotten.
     pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, matched: u64) {
-        let (last, members) = (self.node.entries().last(), Box::new(self.node.members().clone()));
+        let (last, members) = (self.reported_last(cx), Box::new(self.node.members().clone()));
         self.send(cx, from, Body::Report { boot, last, committed: self.known_commit(cx), matched, members });
         let Some(asked) = self.doubt.as_mut().and_then(|doubt| doubt.server(from)) else { return };
         if asked.report.is_none_or(|report| report.boot != boot) {
             asked.is_outdated = true;
             self.send(cx, from, Body::Inquiry);
         }
+    }
+
+    /// A replica in memory that is in the middle of a transfer cannot lead, and the others may go on empty without it.
+    /// So it reports nothing, and begins anew once that transfer has ended: the next may be of another history.
+    fn reported_last(&mut self, cx: &mut Context<'_>) -> EntryId {
+        let last = self.node.entries().last();
+        if !self.is_incomplete || !self.is_memory(cx) || is_as_good(last, self.state.committed) {
+            return last;
+        }
+        if self.receiving.is_none() {
+            self.write(cx);
+            cx.store.empty_replica(self.of);
+            self.reload_entries(cx);
+        }
+        ORIGIN
     }
 
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {

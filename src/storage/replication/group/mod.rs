@@ -422,8 +422,9 @@ impl Group {
     /// Gives the store what has changed.
     fn write(&mut self, cx: &mut Context<'_>) {
         let mut pending = self.write_state(cx);
-        if self.node.entries().has_unwritten() {
-            self.drop_entries_if_incomplete(cx);
+        // The store may find an entry senseless at any flush, and takes no more then.
+        if self.node.entries().has_unwritten() && cx.store.replica(self.of).is_some_and(Replica::is_incomplete) {
+            self.reload_entries(cx);
         }
         let last = self.node.entries().has_unwritten().then(|| self.node.entries().last());
         for entries in self.node.entries_mut().take_unwritten() {
@@ -434,11 +435,12 @@ impl Group {
         }
     }
 
-    /// The store may find an entry senseless at any flush, and takes no more then. The state must be written.
-    fn drop_entries_if_incomplete(&mut self, cx: &mut Context<'_>) {
-        let Some(replica) = cx.store.replica(self.of).filter(|replica| replica.is_incomplete()) else { return };
+    /// Goes on with the entries that the store has. The state must be written.
+    fn reload_entries(&mut self, cx: &mut Context<'_>) {
+        let Some(replica) = cx.store.replica(self.of) else { return };
         self.node = node_of(&self.state, Entries::new(replica.applied(), replica.unapplied().cloned()));
-        (self.told, self.is_incomplete, self.held) = (replica.applied().index, true, Held::default());
+        (self.told, self.is_incomplete, self.held) =
+            (replica.applied().index, replica.is_incomplete(), Held::default());
         self.note_role(cx);
     }
 

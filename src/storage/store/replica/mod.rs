@@ -33,7 +33,7 @@ pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
 use super::format_state::FormatState;
-use super::{Store, StreamSlot, encode_meta};
+use super::{Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{
@@ -307,6 +307,15 @@ impl Store {
         let record = records::creation(state, &encode_meta(&config, meta));
         self.streams.insert(of, StreamSlot::of_replica(of, config, meta, state));
         (of, self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))
+    }
+
+    /// Makes a follower in memory what it is after a start.
+    pub fn empty_replica(&mut self, of: Incarnation) {
+        let replica = self.replica_mut(of);
+        let (config, meta) = decode_meta(&replica.base).expect("a replica in memory has its first configuration");
+        let empty = StreamSlot::of_replica(of, config, meta, &replica.state);
+        self.memory_bytes -= self.streams.insert(of, empty).map_or(0, |former| former.memory.bytes());
+        self.note_resized(of);
     }
 
     /// `None` if there is no such stream, or it has no group.
