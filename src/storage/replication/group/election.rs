@@ -146,6 +146,7 @@ impl Group {
 
     pub(super) fn take_hello(&mut self, cx: &mut Context<'_>, from: ServerId) {
         if self.leading.is_some() {
+            self.offer_again(cx.now, from);
             self.greet_follower(from);
         } else if self.node.campaign_under_way() == Some(Campaign::PreVote) {
             self.following.campaign_at = cx.now;

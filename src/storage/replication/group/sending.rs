@@ -118,6 +118,14 @@ impl Group {
         }
     }
 
+    /// A follower has not taken part until now, and so has ignored any offer.
+    pub(super) fn offer_again(&mut self, now: Tick, id: ServerId) {
+        let Some(follower) = self.leading.as_mut().and_then(|leading| leading.follower_mut(id)) else { return };
+        if let Some(sending) = follower.transfer.as_deref_mut().filter(|it| matches!(it.phase, Phase::Offered)) {
+            (*sending, follower.offered_removals) = (Sending::new(now, Phase::Waiting), None);
+        }
+    }
+
     pub(super) fn take_transfer_response(&mut self, cx: &mut Context<'_>, from: ServerId, number: u64, step: Step) {
         let follower = self.leading.as_mut().and_then(|leading| leading.follower_mut(from));
         let sending = follower.and_then(|follower| follower.transfer.as_deref_mut());
