@@ -41,7 +41,7 @@ mod world;
 use std::hash::Hasher as _;
 
 use self::world::{Fault, World};
-use super::seeds::seeds;
+use super::seeds::{are_fixed, seeds};
 use crate::base::server_id::ServerId;
 
 const MS: i64 = 1_000_000;
@@ -64,28 +64,34 @@ fn simulate(seed: u64, faults: &[Fault]) -> u64 {
     world.shared.trace.finish()
 }
 
-fn withstands(faults: &[&[Fault]]) {
-    seeds(3).for_each(|seed| _ = simulate(seed, &faults.concat()));
+/// The `rare` seeds reach what only one in thousands does, as long as the timing of the engine stays the same.
+fn withstands(faults: &[&[Fault]], rare: &[u64]) {
+    let rare = rare.iter().copied().filter(|_| are_fixed());
+    rare.chain(seeds(3)).for_each(|seed| _ = simulate(seed, &faults.concat()));
 }
 
 #[test]
 fn partitions() {
-    withstands(&[OF_NETWORK, OF_OPERATORS]);
+    withstands(&[OF_NETWORK, OF_OPERATORS], &[]);
 }
 
 #[test]
 fn crashes() {
-    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_PROCESSES]);
+    // A file that is half filled with zeros; a transfer in memory that outlasts its history.
+    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_PROCESSES], &[1_001_668, 1_002_760]);
 }
 
 #[test]
 fn failing_disks() {
-    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS, OF_DISKS, &[Fault::Wipe; 3]]);
+    // Offers of transfers to a follower that takes no part yet.
+    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS, OF_DISKS, &[Fault::Wipe; 3]], &[1_003_182]);
 }
 
 #[test]
 fn damaged_disks() {
-    withstands(&[OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]]);
+    // Moved messages without their originals.
+    let faults = [OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]];
+    withstands(&faults, &[1_001_693]);
 }
 
 #[test]
