@@ -64,8 +64,10 @@ impl World {
                 let (history, mut applied) = (&world.histories[group], None);
                 history.members.iter().all(|index| {
                     let status = world.process(*index).and_then(|Process { groups, clock, store, .. }| {
-                        let of =
-                            groups.find(history.id).filter(|of| store.stream(*of).is_some_and(|it| it.owed() == 0));
+                        // A damaged follower may owe the account of a message that it has lost, until it leads.
+                        let is_damaged = world.servers[*index].is_damaged;
+                        let is_settled = |of: &_| store.stream(*of).is_some_and(|it| it.owed() == 0 || is_damaged);
+                        let of = groups.find(history.id).filter(is_settled);
                         groups.status(clock, store, of?)
                     });
                     status.is_some_and(|status| {
