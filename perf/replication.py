@@ -386,7 +386,9 @@ def single(options: Options) -> None:
 
 
 def main() -> None:
-    parts: dict[str, Callable[[Options], None]] = {part.__name__: part for part in (publish, spread, latency, sync, fetch, pauses, idle, many, single)}
+    parts: dict[str, Callable[[Options], None]] = {
+        part.__name__: part for part in (publish, spread, latency, sync, fetch, pauses, idle, many, single)
+    }
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts), help="what to measure")
     parser.add_argument("--leat", default=str(BUILT / "leat"), help="its path")
