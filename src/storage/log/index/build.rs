@@ -113,7 +113,8 @@ pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<Alig
     }
     let mut directory = Vec::new();
     writer.directory.encode(&mut directory);
-    let covered = if has_met_seal || is_sealed && at >= end { u32::MAX } else { at };
+    // A segment that was left after a failed write has no seal. After a crash the log may go on in it.
+    let covered = if has_met_seal { u32::MAX } else { at };
     let directory = writer.add_part(&mut directory);
     let (bloom, bloom_bytes) = Bloom::build(directory, &writer.subjects);
     let header = Header { last_batch, end, covered, is_sealed, directory, bloom_blocks: bloom.blocks };

@@ -60,9 +60,9 @@ pub(crate) struct Header {
     pub(crate) last_batch: Option<(u32, u32)>,
     /// Where the segment ended at that time.
     pub(crate) end: u32,
-    /// The batches that begin below this are indexed: `u32::MAX` if the segment has no others, and never will.
+    /// The batches that begin below this are indexed: `u32::MAX` if the last of them has the seal.
     pub(crate) covered: u32,
-    /// The segment was sealed, so another build would cover no more.
+    /// The log had left the segment.
     pub(crate) is_sealed: bool,
     pub(crate) directory: Part,
     /// With none, any subject may be there.
@@ -160,6 +160,11 @@ impl Header {
     /// Bytes of the file.
     pub(crate) fn file_bytes(&self) -> u32 {
         self.bloom().end().expect("a header is parsed or built")
+    }
+
+    /// Whether another build would cover no more of a segment that the log has left, and that ends there.
+    pub(crate) fn is_final(&self, end: u32) -> bool {
+        self.is_sealed && (self.covered == u32::MAX || end <= self.end)
     }
 
     pub(crate) fn bloom(&self) -> Bloom {

@@ -90,7 +90,7 @@ fn filters_select_what_they_match() {
     };
     let messages: Vec<_> = (1..40_000).map(|seq| (3 * seq, subject(seq))).collect();
     let (file, header, directory) = Segment::of(&messages).index();
-    assert_eq!((header.covered, header.file_bytes() as usize, directory.sections.len()), (u32::MAX, file.len(), 2));
+    assert_eq!((header.file_bytes() as usize, directory.sections.len()), (file.len(), 2));
     for filter in ["dense", "a.1.*", "a.1.1", "*.12.>", "a", "b.>", &format!("{long}.350"), &format!("{long}.*")] {
         let matching = messages.iter().filter(|(_, subject)| matches(filter.as_bytes(), subject.as_bytes()));
         assert_eq!(select(&file, &directory, filter), matching.map(|(seq, _)| *seq).collect::<Vec<_>>(), "{filter}");
@@ -131,6 +131,14 @@ fn an_index_ends_before_damage() {
     segment.0[last as usize + 1000] ^= 1;
     let (file, header, directory) = segment.index();
     assert_eq!((header.covered, select(&file, &directory, "a").len()), (last, 2000));
+}
+
+#[test]
+fn an_index_of_a_segment_without_a_seal_leaves_room_for_more() {
+    let mut segment = Segment::of(&[(1, "a".to_owned())]);
+    let (end, (_, header, _)) = (segment.0.len() as u32, segment.index());
+    assert_eq!(header.covered, end);
+    assert!(header.is_final(end) && !header.is_final(end + BLOCK_BYTES as u32));
 }
 
 #[test]

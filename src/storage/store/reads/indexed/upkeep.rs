@@ -114,7 +114,7 @@ impl Upkeep {
         let indexed = header.map_or(0, |header| header.end);
         let is_due = match is_sealed {
             true => {
-                header.is_none_or(|header| !header.is_sealed)
+                header.is_none_or(|header| !header.is_final(segment.end))
                     && (*is_missed || self.rate < BUSY_BYTES_PER_SECOND || is_in_memory())
             }
             false if self.rate >= QUIET_BYTES_PER_SECOND => false,
