@@ -16,7 +16,7 @@ use crate::storage::replication::Event;
 use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::message::{Body, Campaign, Message};
 use crate::storage::replication::state::is_as_good;
-use crate::storage::replication::timing::{ABSENCE_NS, ELECTION_NS, QUORUM_LOST_NS, STAGGER_NS, UNFIT_NS};
+use crate::storage::replication::timing::{ABSENCE_NS, ELECTION_NS, QUORUM_LOST_NS, STAGGER_NS, STALL_NS, UNFIT_NS};
 use crate::storage::store::EntryId;
 
 /// The wait for pre-votes doubles so many times.
@@ -74,9 +74,10 @@ impl Following {
         self.await_votes(cx, 0);
     }
 
-    /// Leaves an election the time that it needs: two flushes that take as long as the last one here.
+    /// Leaves an election the time that it needs: two flushes that take as long as the last one here. One that has lasted
+    /// through a stall or a failure of the disk says nothing about the next.
     pub(super) fn await_votes(&mut self, cx: &mut Context<'_>, flush_ns: i64) {
-        let wait_ns = ELECTION_NS + cx.common.random.i64(0..ELECTION_NS) + 2 * flush_ns;
+        let wait_ns = ELECTION_NS + cx.common.random.i64(0..ELECTION_NS) + 2 * flush_ns.min(STALL_NS);
         self.campaign_at = self.campaign_at.max(cx.now + wait_ns);
     }
 }
