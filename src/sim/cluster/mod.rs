@@ -83,15 +83,17 @@ fn crashes() {
 
 #[test]
 fn failing_disks() {
-    // Offers of transfers to a follower that takes no part yet.
-    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS, OF_DISKS, &[Fault::Wipe; 3]], &[1_003_182]);
+    // Offers of transfers to a follower that takes no part yet; a vote that is flushed after a long failure; an index of a
+    // segment that the log has left and goes on in.
+    let faults = [OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS, OF_DISKS, &[Fault::Wipe; 3]];
+    withstands(&faults, &[1_003_182, 1_012_321, 1_012_542]);
 }
 
 #[test]
 fn damaged_disks() {
-    // Moved messages without their originals.
+    // Moved messages without their originals; damage that a transfer meets, and a restart.
     let faults = [OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]];
-    withstands(&faults, &[1_001_693]);
+    withstands(&faults, &[1_001_693, 1_007_963, 1_012_131]);
 }
 
 #[test]

@@ -363,7 +363,9 @@ impl Visitor for Opening {
             if slot.stream.wants(run) && self.behind_gap.remove(&run.stream) {
                 slot.stream.replay_gap(run);
             }
-            slot.stream.replay(run, sound, &mut Unobserved);
+            // What else than its removals has taken the front of a replica is damage, which must be met again.
+            let first_live = if slot.replica.is_some() { 0 } else { run.first_live };
+            slot.stream.replay(&PlacedRun { first_live, ..*run }, sound, &mut Unobserved);
         }
         self.senseless += u64::from(flawed);
     }

@@ -69,7 +69,7 @@ pub(crate) struct Stored<T> {
 pub(crate) enum Cause {
     /// No consumer needs it any more, so none has to hear of it.
     Consumed,
-    /// A read has not found it. Such a removal is not recorded at all: the message may be readable after a restart.
+    /// A read has not found it. Only an account of it is recorded: the message may be readable after a restart.
     Damage,
     /// A limit, an expiry or a request.
     Other,

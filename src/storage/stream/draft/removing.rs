@@ -133,7 +133,10 @@ impl<'a> Decider<'a> {
         if cause != Cause::Damage && self.live_in(range.clone()) == self.draft.messages {
             return self.clear(cause);
         }
-        for known in [first..=last.min(self.stream.head.upto()), first.max(self.stream.last + 1)..=last] {
+        // An account is recorded without its cause. After a restart a copy would lack the message and pass for sound.
+        let has_accounts = cause != Cause::Damage || !self.draft.is_copy;
+        let known = [first..=last.min(self.stream.head.upto()), first.max(self.stream.last + 1)..=last];
+        for known in known.into_iter().filter(|_| has_accounts) {
             let mut seq = self.next_live(*known.start());
             while seq <= self.draft.last.min(*known.end()) {
                 self.evict(seq, None, cause);
