@@ -61,6 +61,8 @@ pub struct Replica {
     role: Role,
     /// While it [is incomplete](Replica::is_incomplete): the lowest index that a transfer may bring it to.
     awaits_transfer: Option<u64>,
+    /// Runs of entries that it does not have may lie behind those of the last one that it has.
+    has_stray_runs: bool,
     is_divergence_reported: bool,
     may_have_lost: bool,
     /// The latest entry that opening the store has found a commit of, whether or not the entry was there.
@@ -96,7 +98,7 @@ struct Unapplied {
     transaction: Option<Transaction>,
     /// Where its messages are; `None` until those are flushed.
     runs: Option<Vec<PlacedRun>>,
-    /// It has taken the place of other entries, whose runs may have the same numbers.
+    /// It has taken the place of other entries, replaced or lost, whose runs may have the same numbers.
     replaces: bool,
 }
 
@@ -131,6 +133,7 @@ impl Replica {
             committed: Committed::new(meta),
             role: Role::Follower,
             awaits_transfer: None,
+            has_stray_runs: false,
             is_divergence_reported: false,
             may_have_lost: false,
             recorded_commit: EntryId::default(),
@@ -199,6 +202,11 @@ impl Replica {
     /// Takes out the entries from an index on that is not applied.
     fn truncate(&mut self, index: u64) -> VecDeque<Unapplied> {
         self.unapplied.split_off((index - self.applied.index - 1) as usize)
+    }
+
+    /// Whether an entry that is appended now, in place of those, [replaces](Unapplied::replaces) any.
+    fn take_replaces(&mut self, replaced: &VecDeque<Unapplied>) -> bool {
+        std::mem::take(&mut self.has_stray_runs) || !replaced.is_empty()
     }
 
     /// What the entries that are not applied add to its snapshot.
@@ -393,7 +401,7 @@ impl Store {
             entry: entry.clone(),
             transaction: None,
             runs: Some(Vec::new()),
-            replaces: !replaced.is_empty() && !broken(Rule::ReplacedRunsIndexed),
+            replaces: replica.take_replaces(&replaced) && !broken(Rule::ReplacedRunsIndexed),
         };
         self.discard(replaced);
         let mut pending = Pending::NONE;

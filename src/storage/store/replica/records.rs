@@ -122,7 +122,8 @@ pub(in crate::storage::store) fn restore(of: Incarnation, what: u8, rest: &[u8])
     let stream = Stream::restore(reader.bytes().ok()?, of).ok()?;
     let mut replica = Replica::new(stream.config(), &[], state);
     (replica.applied, replica.commit, replica.unapplied) = (applied, applied.index, unapplied);
-    replica.awaits_transfer = awaits_transfer.checked_sub(1);
+    // What lies before the snapshot is not read.
+    (replica.awaits_transfer, replica.has_stray_runs) = (awaits_transfer.checked_sub(1), true);
     let mut slot = StreamSlot::new(stream, &committed.meta);
     replica.committed = committed;
     slot.replica = Some(replica);
@@ -261,12 +262,14 @@ impl Recovery {
         }
         self.end_entry(slots);
         let Some(slot) = slots.get_mut(&run.stream) else { return false };
-        let Some(replica) = &slot.replica else { return false };
+        let Some(replica) = &mut slot.replica else { return false };
         if run.moved_from.is_some() {
             slot.stream.placed(run, &mut Unobserved);
             return true;
         }
-        !replica.is_incomplete() || self.distrusted.contains(&run.stream)
+        let is_stray = !replica.is_incomplete() || self.distrusted.contains(&run.stream);
+        replica.has_stray_runs |= is_stray;
+        is_stray
     }
 
     /// A further piece of a message. Returns whether that is one of an entry.
@@ -301,18 +304,19 @@ impl Recovery {
         let is_whole = self.messages.count() == count;
         let data = self.messages.finish_behind(&head);
         let Some(replica) = slots.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return };
-        if !is_whole || id.index <= replica.applied.index {
-            return;
-        }
-        if replica.id_at(id.index) == Some(id) {
+        let is_new = is_whole && id.index > replica.applied.index;
+        if is_new && replica.id_at(id.index) == Some(id) {
             // The snapshot has it, and may not know where it is.
             replica.unapplied[(id.index - replica.applied.index - 1) as usize].runs = Some(runs);
-        } else if effect == Effect::Whole
+        } else if is_new
+            && effect == Effect::Whole
             && replica.id_at(id.index - 1).is_some_and(|before| before.term == term_before)
         {
-            let replaces = !replica.truncate(id.index).is_empty();
-            let entry = RaftEntry { id, data };
+            let replaced = replica.truncate(id.index);
+            let (entry, replaces) = (RaftEntry { id, data }, replica.take_replaces(&replaced));
             replica.unapplied.push_back(Unapplied { entry, transaction: None, runs: Some(runs), replaces });
+        } else {
+            replica.has_stray_runs = true;
         }
     }
 }
@@ -340,6 +344,7 @@ impl StreamSlot {
         let placed = replica.unapplied.iter().take_while(|unapplied| unapplied.runs.is_some()).count();
         replica.may_have_lost = has_loss || placed < replica.unapplied.len() || self.stream.config().is_memory();
         replica.unapplied.truncate(if broken(Rule::UnappliedForgotten) { 0 } else { placed });
+        replica.has_stray_runs |= replica.may_have_lost;
         replica.commit = replica.applied.index;
         replica.awaits_transfer.take_if(|_| broken(Rule::PartialTransferTrusted));
     }

@@ -33,8 +33,8 @@ pub(crate) const ENTRY_LOG_BYTES: u32 = 64 << 10;
 /// The log also holds dead runs with live numbers: originals that cleaning has copied, and the beginning of a
 /// transaction that a crash has torn, whose numbers were given again. Only runs of complete transactions enter the
 /// index, and no entry reaches across a torn one: a transaction is split only where a batch is full, so the next batch
-/// begins too far away to join an earlier entry. A replica also has runs that another leader has replaced: what follows
-/// those begins a batch, and an entry of the index.
+/// begins too far away to join an earlier entry. A replica also has runs that another leader has replaced, or that lie
+/// behind damage: what follows those begins a batch, and an entry of the index.
 pub(crate) fn entry_covers(entry: Position, batch: Position) -> bool {
     const { assert!(ENTRY_LOG_BYTES as usize <= FILLING_BYTES_MIN) };
     is_near(entry, batch, ENTRY_LOG_BYTES)
