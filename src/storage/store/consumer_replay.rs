@@ -16,6 +16,12 @@ pub(super) struct ConsumerReplay<'a> {
     pub(super) doubtful: &'a mut Candidates,
 }
 
+/// Whether a record makes a consumer that is new to a stream whose next one has this number. An update has the same form.
+pub(super) fn creates_consumer(record: &[u8], next_consumer: u32) -> bool {
+    let mut reader = Reader::new(record);
+    reader.small().is_ok_and(|number| number >= next_consumer) && reader.array().is_ok_and(|form| form == [CREATE])
+}
+
 impl ConsumerReplay<'_> {
     /// `None` for a record that makes no sense.
     pub(super) fn replay(&mut self, record: &[u8]) -> Option<()> {

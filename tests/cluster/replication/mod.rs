@@ -7,6 +7,7 @@ mod catalog;
 mod clients;
 mod features;
 mod founding;
+mod full_disks;
 mod manual;
 mod monitoring;
 mod placement;

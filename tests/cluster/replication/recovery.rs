@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use super::{MOMENT, assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, texts};
 use crate::support::cluster::{Caller, Cluster, ELECTION, number_of};
 use crate::support::js_api::error_of;
-use crate::support::small_disk::SmallDisk;
 use crate::support::{skip_on_peer, wait_until};
 
 /// A cluster with the stream `S` and three messages, its leader, and a client of a follower.
@@ -125,38 +124,6 @@ fn a_leader_whose_disk_fails_hands_over() {
     fill(&mut caller, "S", 7..=8);
     cluster[leader].limit_file_size(libc::RLIM_INFINITY);
     assert_each_replica_has(&cluster, "S", &texts(1..=8));
-}
-
-#[test]
-fn disks_that_are_all_full_are_emptied_by_a_purge_or_a_deletion() {
-    if skip_on_peer("it switches JetStream off") {
-        return;
-    }
-    let Some(disks) = (0..3).map(|_| SmallDisk::mount()).collect::<Option<Vec<_>>>() else {
-        return eprintln!("skipped: mounting a tmpfs needs root");
-    };
-    let cluster = Cluster::start_with(&[1, 1, 1], |number, settings| {
-        settings.jetstream = Some(format!("store_dir: {:?}, max_file_store: 1GB", disks[number].path()));
-        settings.builder = settings.builder.clone().args(&["--segment_size", "1MiB"]);
-    });
-    let (mut caller, payload) = (cluster.caller(0), "x".repeat(200_000));
-    for (stream, relief) in [("A", "STREAM.PURGE.A"), ("B", "STREAM.DELETE.B")] {
-        create(&mut caller, stream, &json!({}));
-        let mut refusals = 0;
-        wait_until("the disks are full", ELECTION, || {
-            let is_refused = caller.attempt(stream, &[], &payload, MOMENT).is_some_and(|it| error_of(&it) == 10023);
-            refusals = if is_refused { refusals + 1 } else { 0 };
-            refusals == 100
-        });
-        assert!(info(&mut caller, stream)["state"]["messages"].as_u64() < Some(250), "the disks are the limit");
-        caller.request(relief, &Value::Null);
-        for _ in 0..20 {
-            wait_until("there is room", ELECTION, || {
-                caller.attempt("A", &[], &payload, MOMENT).is_some_and(|answer| error_of(&answer) == 0)
-            });
-        }
-        cluster.await_healthy();
-    }
 }
 
 #[test]

@@ -311,7 +311,9 @@ impl Home {
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
-        let is_in_memory = || context.draft(creation.of).config().is_memory() || creation.config.engine().memory;
+        // All consumers of a replicated stream are recorded.
+        let is_unrecorded = || creation.config.engine().memory && context.store.replica(creation.of).is_none();
+        let is_in_memory = || context.draft(creation.of).config().is_memory() || is_unrecorded();
         if !context.store.has_room_to_grow() && !is_in_memory() || !context.server.budget.has_room_for_consumers() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }

@@ -10,7 +10,7 @@
 //! | Writer | Leaves free |
 //! |---|---|
 //! | messages, the checkpoint of a stop | the reserved segments, and room for the next checkpoints |
-//! | new streams and consumers | two checkpoints, and a segment |
+//! | new streams and consumers, the end of a transfer | two checkpoints, and a segment |
 //! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
 //! | cleaning | one checkpoint, and half a segment |
 //! | consumers | half a segment |
@@ -125,7 +125,18 @@ impl Log {
     /// Whether checkpoints may grow by another stream or consumer. Limits must not come to rest because of those.
     #[must_use]
     pub(crate) fn has_room_to_grow(&self) -> bool {
-        self.space_beside_checkpoint(4) > footprint(self.checkpoints.size()) + self.unflushed() as u64
+        self.has_room_to_grow_by(0)
+    }
+
+    /// Whether a record of so many bytes fits, and the next two checkpoints if they hold it too.
+    fn has_room_to_grow_by(&self, bytes: u64) -> bool {
+        self.space_beside_checkpoint(4) > footprint(self.checkpoints.size() + 3 * bytes) + self.unflushed() as u64
+    }
+
+    /// Whether so many bytes may take the place of what a stream has beside its messages. A few may be less than it has.
+    #[must_use]
+    pub(crate) fn has_room_for_state(&self, bytes: usize) -> bool {
+        self.has_room_to_grow_by(bytes as u64) || bytes <= SMALL_REMOVAL_BYTES && !self.is_exhausted()
     }
 
     /// Whether so many more bytes fit into the room that messages have.

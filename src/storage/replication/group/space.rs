@@ -1,11 +1,13 @@
 //! Full disks. Replicas have the same data, so their disks tend to fill together, and must still be able to empty.
 //!
-//! - A full follower takes entries without messages into the space that its log keeps for removals.
+//! - A full follower takes entries without messages into the space that its log keeps for removals. One that creates a
+//!   consumer needs the room that a single server asks for; without that it fares as messages do.
 //! - A leader refuses messages while full followers leave it no majority for them.
 //! - Messages that it has taken before it knew that block all later entries. If a majority lacks them, it resigns
 //!   and *abstains*: those elect one of them, whose first entry replaces the messages.
 //! - A full follower that lacks committed messages would never get to the removals behind them. It asks for a transfer,
 //!   which begins with those, and breaks off where the disk is still full. The next one waits for space or for removals.
+//!   The end of a transfer, with consumers and remembered ids, waits until later checkpoints have room for it.
 
 use super::{Context, Group};
 use crate::base::clock::Tick;
@@ -29,7 +31,7 @@ impl Group {
             return entries.len();
         }
         let known = entries.iter().take_while(|entry| self.node.entries().has(entry.id)).count();
-        known + cx.store.count_fitting_entries(&entries[known..])
+        known + cx.store.count_fitting_entries(self.of, &entries[known..])
     }
 
     /// The meta group may use up a disk, as streams are deleted through it.

@@ -32,6 +32,7 @@ pub(super) use self::leading::Leadership;
 pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
+use super::consumer_replay::creates_consumer;
 use super::format_state::FormatState;
 use super::{Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick};
@@ -344,23 +345,27 @@ impl Store {
     }
 
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
-    /// without messages may take what is kept for removals.
-    pub fn count_fitting_entries(&mut self, entries: &[RaftEntry]) -> usize {
+    /// without messages may take what is kept for removals, and new consumers what they may on a single server.
+    pub fn count_fitting_entries(&mut self, of: Incarnation, entries: &[RaftEntry]) -> usize {
         let mut bytes = 0;
         let fits = |entry: &&RaftEntry| {
             bytes += entry.data.len();
-            bytes == 0 || self.log.has_room() && self.has_space_for_entry(entry, bytes)
+            bytes == 0 || self.log.has_room() && self.has_space_for_entry(of, entry, bytes)
         };
         entries.iter().take_while(fits).count()
     }
 
     /// `bytes` are those of the entry and of the ones that are appended before it.
-    fn has_space_for_entry(&mut self, entry: &RaftEntry, bytes: usize) -> bool {
+    fn has_space_for_entry(&mut self, of: Incarnation, entry: &RaftEntry, bytes: usize) -> bool {
         if self.log.reserve_bytes(bytes).is_ok() {
             return true;
         }
         self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
-        Body::of(&entry.data).count == 0 && !self.log.is_exhausted() && self.log.has_room_for_removals(bytes)
+        let (body, next_consumer) = (Body::of(&entry.data), self.replica_mut(of).committed.next_consumer);
+        let mut of_consumers = body.controls().filter(|control| control.kind == Kind::Consumer);
+        let grows = of_consumers.any(|control| creates_consumer(control.content, next_consumer));
+        let has_room = if grows { self.log.has_room_to_grow() } else { !self.log.is_exhausted() };
+        body.count == 0 && has_room && self.log.has_room_for_removals(bytes)
     }
 
     /// Whether leaders should send no messages. The log ceases to be full with each segment that it frees; for them it is

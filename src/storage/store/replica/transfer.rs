@@ -344,6 +344,7 @@ impl Store {
             return Err(Unfinished::Later);
         }
         let is_memory = slot.stream.config().is_memory();
+        require(is_memory || self.log.has_room_for_state(item.len()), Unfinished::Later)?;
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
         let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
         if matches!(dropped, Err(Misfit::Diverged)) {

@@ -1,0 +1,104 @@
+//! Disks that are full can be emptied, whatever else has grown meanwhile.
+
+use serde_json::{Value, json};
+
+use super::{MOMENT, assert_each_replica_has, create, fill, info, texts};
+use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::js_api::error_of;
+use crate::support::small_disk::SmallDisk;
+use crate::support::{skip_on_peer, wait_until};
+
+/// Three servers, of which the first `small` have small disks.
+fn start(small: usize) -> Option<(Cluster, Vec<SmallDisk>)> {
+    if skip_on_peer("it switches JetStream off") {
+        return None;
+    }
+    let Some(disks) = (0..small).map(|_| SmallDisk::mount()).collect::<Option<Vec<_>>>() else {
+        eprintln!("skipped: mounting a tmpfs needs root");
+        return None;
+    };
+    let cluster = Cluster::start_with(&[1, 1, 1], |number, settings| {
+        if let Some(disk) = disks.get(number) {
+            settings.jetstream = Some(format!("store_dir: {:?}, max_file_store: 1GB", disk.path()));
+        }
+        settings.builder = settings.builder.clone().args(&["--segment_size", "1MiB"]);
+    });
+    Some((cluster, disks))
+}
+
+/// The error with which a large message is answered, 0 for none.
+fn publish(caller: &mut Caller, stream: &str) -> Option<u64> {
+    caller.attempt(stream, &[], &"x".repeat(200_000), MOMENT).map(|answer| error_of(&answer))
+}
+
+fn fill_disks(caller: &mut Caller, stream: &str) {
+    let mut refusals = 0;
+    wait_until("the disks are full", ELECTION, || {
+        refusals = if publish(caller, stream) == Some(10023) { refusals + 1 } else { 0 };
+        refusals == 100
+    });
+    assert!(info(caller, stream)["state"]["messages"].as_u64() < Some(250), "the disks are the limit");
+}
+
+fn await_room(caller: &mut Caller, stream: &str) {
+    for _ in 0..20 {
+        wait_until("there is room", ELECTION, || publish(caller, stream) == Some(0));
+    }
+}
+
+/// Asks for a consumer of `S` that adds so many bytes to each checkpoint.
+fn create_large_consumer(caller: &mut Caller, number: usize, bytes: usize) -> Value {
+    let config = json!({"ack_policy": "explicit", "inactive_threshold": 1_000_000_000_000_u64, "mem_storage": true,
+        "metadata": {"text": "x".repeat(bytes)}});
+    caller.request(&format!("CONSUMER.CREATE.S.c{number}"), &json!({"stream_name": "S", "config": config}))
+}
+
+#[test]
+fn disks_that_are_all_full_are_emptied_by_a_purge_or_a_deletion() {
+    let Some((cluster, _disks)) = start(3) else { return };
+    let mut caller = cluster.caller(0);
+    for (stream, relief) in [("A", "STREAM.PURGE.A"), ("B", "STREAM.DELETE.B")] {
+        create(&mut caller, stream, &json!({}));
+        fill_disks(&mut caller, stream);
+        caller.request(relief, &Value::Null);
+        await_room(&mut caller, "A");
+        cluster.await_healthy();
+    }
+}
+
+#[test]
+fn consumers_leave_full_followers_the_room_for_a_purge() {
+    let Some((cluster, _disks)) = start(2) else { return };
+    let mut caller = cluster.caller(2);
+    create(&mut caller, "S", &json!({}));
+    fill_disks(&mut caller, "S");
+    cluster.make_leader("S", 2);
+    let refusal =
+        (0..200).map(|number| error_of(&create_large_consumer(&mut caller, number, 20_000))).find(|it| *it != 0);
+    assert_eq!(refusal, Some(10023));
+    caller.request("STREAM.PURGE.S", &Value::Null);
+    await_room(&mut caller, "S");
+    cluster.await_healthy();
+}
+
+#[test]
+fn a_follower_without_room_for_the_consumers_of_a_stream_can_delete_it() {
+    let Some((mut cluster, _disks)) = start(1) else { return };
+    let mut caller = cluster.caller(2);
+    create(&mut caller, "S", &json!({}));
+    for _ in 0..260 {
+        wait_until("a message is stored", ELECTION, || publish(&mut caller, "S") == Some(0));
+    }
+    cluster.kill(0);
+    for number in 0..150 {
+        assert_eq!(error_of(&create_large_consumer(&mut caller, number, 100_000)), 0);
+    }
+    caller.request("STREAM.PURGE.S", &Value::Null);
+    cluster.restart(0);
+    wait_until("a transfer has purged the follower", ELECTION, || cluster[0].get_json("/jsz")["messages"] == 0);
+    caller.request("STREAM.DELETE.S", &Value::Null);
+    cluster.await_healthy();
+    create(&mut caller, "T", &json!({}));
+    fill(&mut caller, "T", 1..=3);
+    assert_each_replica_has(&cluster, "T", &texts(1..=3));
+}
