@@ -73,6 +73,7 @@ impl<'a> Consumers<'a> {
     }
 
     pub(super) fn check(&self, ledger: &Ledger<'_>, lifetimes: &[Lifetime], findings: &mut Findings<'_>) {
+        let excused = self.excused_until(ledger.level);
         for (id, op) in self.history.ops() {
             match op.request {
                 Request::Fetch(consumer) => {
@@ -83,7 +84,7 @@ impl<'a> Consumers<'a> {
                 }
                 Request::Drain(consumer) if op.is_done() => {
                     let is_due = |(message, lifetime): &(&Message, &Lifetime)| {
-                        message.stored_by.at < op.begin && lifetime.may_be_gone > op.end
+                        message.stored_by.at < op.begin && lifetime.may_be_gone > op.end && message.sent >= excused
                     };
                     for (message, _) in ledger.messages.iter().zip(lifetimes).filter(is_due) {
                         self.check_acked(id, consumer, message, findings);
@@ -92,6 +93,16 @@ impl<'a> Consumers<'a> {
                 _ => {}
             }
         }
+    }
+
+    /// The time before which the standard level allows consumers to have dropped a message.
+    ///
+    /// When a purge by subject takes a message that waits for its acknowledgement, nats-server moves the consumer's floor
+    /// past earlier ones that wait too. The next acknowledgement then ends those.
+    fn excused_until(&self, level: Level) -> Time {
+        let is_by_subject = |op: &&Op| matches!(&op.request, Request::Remove { filter, .. } if *filter != Filter::All);
+        let purges = self.history.ops().map(|(_, op)| op).filter(is_by_subject).filter(|op| !op.is_refused());
+        purges.filter(|_| level == Level::Standard).map(|op| self.history.settled(op)).max().unwrap_or(0)
     }
 
     /// A delivered message matches a filter that the consumer may have had since the message was sent.

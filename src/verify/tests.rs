@@ -553,6 +553,26 @@ fn a_consumer_delivers_what_it_has_always_wanted() {
 }
 
 #[test]
+fn a_purge_of_another_subject_ends_no_delivery() {
+    for (level, is_purged_later) in [(Level::Strict, true), (Level::Standard, false)] {
+        pin(Script::log, Delivered, level, |s, faulty| {
+            let purge = Request::Remove { filter: Filter::one(1), seqs: 0..u64::MAX };
+            s.done(Request::Configure(1, Filter::All));
+            s.done(purge.clone());
+            let message = s.put(0, 1);
+            s.receive(Request::Fetch(1), &[message]);
+            if is_purged_later {
+                s.done(purge);
+            }
+            if !faulty {
+                s.ask(Request::Ack(1, 1));
+            }
+            s.done(Request::Drain(1));
+        });
+    }
+}
+
+#[test]
 fn a_job_stays_until_it_is_acknowledged() {
     let queue = || Script::with(Retention::WorkQueue, None);
     pin(queue, Kept, Level::Standard, |s, faulty| {
