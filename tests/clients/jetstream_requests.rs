@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::replicas;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
@@ -91,7 +92,11 @@ fn events_name_the_domain(shards: usize) {
     let config = Config::new("jetstream { store_dir: store, domain: hub }");
     let server = config.server().shards(shards).start();
     let mut listener = server.client();
-    listener.subscribe("$JS.EVENT.ADVISORY.STREAM.CREATED.>", "1");
+    // A cluster tells of its elections first.
+    listener.subscribe(
+        if replicas().is_some() { "$JS.EVENT.ADVISORY.STREAM.CREATED.>" } else { "$JS.EVENT.ADVISORY.>" },
+        "1",
+    );
     listener.fence();
     JsApi::new(server.client()).expect("STREAM.CREATE.A", &json!({ "name": "A" }));
     let event = listener.next_msg();

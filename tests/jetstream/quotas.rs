@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::archives::{entry, restore};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::replicated::copies;
+use crate::support::replicated::{copies, replicas};
 use crate::support::small_disk::SmallDisk;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
@@ -33,7 +33,11 @@ fn copies_wait_for_room_and_skip_nothing(shards: usize) {
         [("sources", json!([{"name": "O"}]), "/sources/0/error"), ("mirror", json!({"name": "O"}), "/mirror/error")]
     {
         api.expect("STREAM.CREATE.C", &json!({"name": "C", "storage": "memory", kind: origin}));
-        wait_until("the copy stops", PATIENCE, || api.expect("STREAM.INFO.C", &Value::Null).pointer(error).is_some());
+        // In a cluster it may stop earlier too, until its server has heard that the former copy takes no room any more.
+        wait_until("the copy stops", PATIENCE, || {
+            let info = api.expect("STREAM.INFO.C", &Value::Null);
+            info.pointer(error).is_some() && (replicas().is_none() || info["state"]["messages"].as_u64() >= Some(9))
+        });
         assert_eq!(api.messages("C"), 9, "{kind}");
         api.expect("STREAM.PURGE.C", &Value::Null);
         wait_until("the copy goes on", PATIENCE, || api.messages("C") == 6);

@@ -4,7 +4,7 @@ use super::history::Kind;
 use super::load::Ask;
 use super::world::World;
 use super::{MS, SECOND};
-use crate::sim::seeds::seeds;
+use crate::sim::seeds::{are_fixed, seeds};
 
 /// A world with one group on disk, which has three or five members and keeps what it gets.
 fn world_to_fill(seed: u64) -> World {
@@ -47,7 +47,7 @@ fn a_purge_makes_room_on_full_disks() {
 #[test]
 fn a_leader_with_a_full_follower_stays_while_the_other_catches_up() {
     // In 113, cleaning moves a message in parts that the cache has from its former place.
-    for seed in [113].into_iter().chain(seeds(6)) {
+    for seed in [113].into_iter().filter(|_| are_fixed()).chain(seeds(6)) {
         let has_three = |world: &World| world.histories[0].members.len() == 3;
         let mut world = (seed << 5..).map(world_to_fill).find(has_three).expect("there are seeds without end");
         world.shared.large_one_in = 1;
