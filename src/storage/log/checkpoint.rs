@@ -51,6 +51,11 @@ pub(crate) struct CheckpointEnd {
 }
 
 impl CheckpointEnd {
+    /// Whether a segment held something.
+    pub(crate) fn lists(&self, segment: SegmentNo) -> bool {
+        self.segments.iter().any(|(listed, _)| *listed == segment)
+    }
+
     /// As on disk.
     #[must_use]
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -192,7 +192,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         let (Some(content), Some((last, Some(previous), _))) = (content, checkpoints) else { return };
         let floor = last.floor.min(previous.floor).segment();
         let numbers = self.segments.range(..floor).map(|(no, _)| *no).collect::<Vec<_>>();
-        for no in numbers.into_iter().filter(|no| content.segments.iter().all(|(listed, _)| listed != no)) {
+        for no in numbers.into_iter().filter(|no| !content.lists(*no)) {
             if let Some(found) = self.segments.remove(&no) {
                 self.spare.push(Spare { slot: found.slot, bytes: found.file_bytes });
             }

@@ -269,7 +269,7 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
     fn tell_heads(&mut self, content: Option<&CheckpointEnd>) {
         let is_given_up = |segment: SegmentNo| {
             let is_before = |content: &CheckpointEnd| content.floor.is_some_and(|floor| segment < floor.segment());
-            content.is_some_and(|content| is_before(content) && content.segments.iter().all(|(no, _)| *no != segment))
+            content.is_some_and(|content| is_before(content) && !content.lists(segment))
         };
         for (segment, found) in &self.segments {
             if let Some(flaw) =

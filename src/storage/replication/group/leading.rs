@@ -47,6 +47,8 @@ pub(super) struct Leading {
     /// Servers that are to become members.
     joining: Vec<ServerId>,
     pub(super) handover: Option<Handover>,
+    /// Full followers leave it no majority for messages.
+    pub(super) lacks_room: bool,
     pub(super) blockage: Option<Blockage>,
 }
 
@@ -80,6 +82,7 @@ impl Leading {
             minority_since: None,
             joining: Vec::new(),
             handover: None,
+            lacks_room: false,
             blockage: None,
         }
     }

@@ -57,9 +57,13 @@ impl Group {
         let Some(leading) = &self.leading else { return };
         let (links, members, commit) = (&cx.common.links, self.node.members(), self.node.commit());
         let is_full = |server| self.fitness_of(links, server) == Fitness::Full;
+        let is_any_full = members.all().any(is_full);
+        if !is_any_full && !leading.lacks_room {
+            return;
+        }
         let is_behind = |server| leading.followers.iter().any(|it| it.id == server && it.transfer.is_some());
         let takes_messages = |voter| self.is_reachable(links, voter) && !is_full(voter) && !is_behind(voter);
-        let lacks_room = members.all().any(is_full) && !members.is_majority(takes_messages) && !self.ignores_space(cx);
+        let lacks_room = is_any_full && !members.is_majority(takes_messages) && !self.ignores_space(cx);
         let last = self.node.entries().last().index;
         // One with room catches up, and a resignation would only break its transfer off.
         let is_stuck = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) != Fitness::Fit;
@@ -68,7 +72,7 @@ impl Group {
         let known = leading.blockage.filter(|blockage| blockage.commit == commit);
         let blockage = known.or(is_blocked.then_some(Blockage { since: cx.now, commit }));
         cx.store.set_followers_full(self.of, lacks_room);
-        self.leading.iter_mut().for_each(|leading| leading.blockage = blockage);
+        self.leading.iter_mut().for_each(|leading| (leading.lacks_room, leading.blockage) = (lacks_room, blockage));
         if is_blocked && blockage.is_some_and(|blockage| cx.now - blockage.since >= BLOCKED_NS) {
             self.abstention = Some(Blockage { since: cx.now, commit });
             self.resign(cx);
