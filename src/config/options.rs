@@ -548,6 +548,12 @@ impl Options {
         if self.websocket.as_ref().is_some_and(|websocket| websocket.is_on() && websocket.tls.is_none()) {
             lines.push("Websocket not configured with TLS. DO NOT USE IN PRODUCTION!".to_owned());
         }
+        let in_block = self.jetstream.as_ref().and_then(|jetstream| jetstream.store_dir.as_ref());
+        if let Some((unused, used)) = self.store_dir.as_ref().zip(in_block).filter(|(unused, used)| unused != used) {
+            lines.push(format!(
+                "Store directory {unused:?} (-sd, store_dir) has no effect: {used:?} in the block jetstream wins"
+            ));
+        }
         lines.extend(self.advise_on_streaming_elsewhere());
         lines.extend(self.access.operators.advice(&self.access));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());

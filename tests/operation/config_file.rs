@@ -171,6 +171,21 @@ fn warnings_do_not_stop_a_start() {
     assert_eq!(config.test().code, Some(1));
 }
 
+/// A start says which of two directories for the store it takes.
+#[test]
+fn a_store_directory_that_is_not_used_is_named() {
+    if skip_on_peer("it refuses the two together") {
+        return;
+    }
+    let config = Config::new("jetstream { store_dir: block }");
+    let server = config.server().args(&["-sd", "flag"]).start();
+    server.await_stderr(r#"[WRN] Store directory "flag" (-sd, store_dir) has no effect: "block" in the block"#);
+    assert!(server.dir().join("block").is_dir() && !server.dir().join("flag").exists());
+    let server = config.server().args(&["-sd", "block"]).start();
+    server.await_stderr("Server is ready");
+    assert!(!server.stderr().contains("Store directory"), "{}", server.stderr());
+}
+
 /// All errors of a file are shown at once, each with its place, and nothing starts.
 #[test]
 fn a_wrong_file_is_refused() {
