@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{MOMENT, assert_each_replica_has, create, fill, info, texts};
-use crate::support::cluster::{Caller, Cluster, ELECTION};
+use super::{MOMENT, assert_each_replica_has, create, info};
+use crate::support::cluster::{Caller, Cluster, ELECTION, preferring};
 use crate::support::js_api::error_of;
 use crate::support::small_disk::SmallDisk;
 use crate::support::{skip_on_peer, wait_until};
@@ -71,8 +71,16 @@ fn consumers_leave_full_followers_the_room_for_a_purge() {
     let Some((cluster, _disks)) = start(2) else { return };
     let mut caller = cluster.caller(2);
     create(&mut caller, "S", &json!({}));
-    fill_disks(&mut caller, "S");
     cluster.make_leader("S", 2);
+    fill_disks(&mut caller, "S");
+    // The followers may have replaced it, to be rid of messages that they had no room for.
+    wait_until("the server with room leads", ELECTION, || {
+        let leads = cluster.await_leader("S") == 2;
+        if !leads {
+            caller.attempt("$JS.API.STREAM.LEADER.STEPDOWN.S", &[], &preferring(2).to_string(), MOMENT);
+        }
+        leads
+    });
     let refusal =
         (0..200).map(|number| error_of(&create_large_consumer(&mut caller, number, 20_000))).find(|it| *it != 0);
     assert_eq!(refusal, Some(10023));
@@ -82,7 +90,7 @@ fn consumers_leave_full_followers_the_room_for_a_purge() {
 }
 
 #[test]
-fn a_follower_without_room_for_the_consumers_of_a_stream_can_delete_it() {
+fn a_follower_without_room_for_the_consumers_of_a_stream_catches_up_when_they_have_gone() {
     let Some((mut cluster, _disks)) = start(1) else { return };
     let mut caller = cluster.caller(2);
     create(&mut caller, "S", &json!({}));
@@ -96,9 +104,9 @@ fn a_follower_without_room_for_the_consumers_of_a_stream_can_delete_it() {
     caller.request("STREAM.PURGE.S", &Value::Null);
     cluster.restart(0);
     wait_until("a transfer has purged the follower", ELECTION, || cluster[0].get_json("/jsz")["messages"] == 0);
-    caller.request("STREAM.DELETE.S", &Value::Null);
-    cluster.await_healthy();
-    create(&mut caller, "T", &json!({}));
-    fill(&mut caller, "T", 1..=3);
-    assert_each_replica_has(&cluster, "T", &texts(1..=3));
+    for number in 0..150 {
+        caller.request(&format!("CONSUMER.DELETE.S.c{number}"), &Value::Null);
+    }
+    caller.store("S", "last");
+    assert_each_replica_has(&cluster, "S", &["last".to_owned()]);
 }
