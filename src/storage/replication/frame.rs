@@ -37,9 +37,17 @@ pub(super) struct Sender {
 pub(super) enum Fitness {
     /// It does not flush, or its server is about to leave.
     Unfit = 0,
+    /// It takes no messages, and is about to take no more consumers.
+    Exhausted = 1,
     /// It takes no messages.
-    Full = 1,
-    Fit = 2,
+    Full = 2,
+    Fit = 3,
+}
+
+impl Fitness {
+    pub(super) fn is_full(self) -> bool {
+        matches!(self, Self::Exhausted | Self::Full)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +86,7 @@ pub(super) fn parse(frame: &[u8]) -> Option<(Sender, Items<'_>)> {
     let log = LogId(u16::from_le_bytes(reader.array().ok()?));
     let boot = u64::from_le_bytes(reader.array().ok()?);
     let [fitness] = reader.array().ok()?;
-    let fitness = *[Fitness::Unfit, Fitness::Full, Fitness::Fit].get(usize::from(fitness))?;
+    let fitness = *[Fitness::Unfit, Fitness::Exhausted, Fitness::Full, Fitness::Fit].get(usize::from(fitness))?;
     Some((Sender { log, boot, fitness }, Items(reader.rest())))
 }
 

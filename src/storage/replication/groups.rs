@@ -389,7 +389,8 @@ impl Groups {
         self.common.is_stalled = is_slow || store.log().fault().is_some();
         let fitness = match store.is_full_for_entries() {
             _ if self.common.is_stalled || self.is_leaving => Fitness::Unfit,
-            true => Fitness::Full,
+            true if store.log().has_ample_room_to_grow() => Fitness::Full,
+            true => Fitness::Exhausted,
             false => Fitness::Fit,
         };
         if fitness == self.common.links.fitness() {

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{MOMENT, assert_each_replica_has, create, info};
-use crate::support::cluster::{Caller, Cluster, ELECTION, preferring};
+use crate::support::cluster::{Caller, Cluster, ELECTION, number_of, preferring};
 use crate::support::js_api::error_of;
 use crate::support::small_disk::SmallDisk;
-use crate::support::{skip_on_peer, wait_until};
+use crate::support::{skip_on_peer, wait_for, wait_until};
 
 /// Three servers, of which the first `small` have small disks.
 fn start(small: usize) -> Option<(Cluster, Vec<SmallDisk>)> {
@@ -68,24 +68,30 @@ fn disks_that_are_all_full_are_emptied_by_a_purge_or_a_deletion() {
 
 #[test]
 fn consumers_leave_full_followers_the_room_for_a_purge() {
-    let Some((cluster, _disks)) = start(2) else { return };
+    let Some((mut cluster, _disks)) = start(2) else { return };
     let mut caller = cluster.caller(2);
     create(&mut caller, "S", &json!({}));
+    assert_eq!(error_of(&create_large_consumer(&mut caller, 0, 1)), 0);
     cluster.make_leader("S", 2);
     fill_disks(&mut caller, "S");
     // The followers may have replaced it, to be rid of messages that they had no room for.
-    wait_until("the server with room leads", ELECTION, || {
-        let leads = cluster.await_leader("S") == 2;
-        if !leads {
+    let current = wait_for("the server with room leads", ELECTION, || {
+        if cluster.await_leader("S") != 2 {
             caller.attempt("$JS.API.STREAM.LEADER.STEPDOWN.S", &[], &preferring(2).to_string(), MOMENT);
+            return None;
         }
-        leads
+        let replicas = info(&mut caller, "S")["cluster"]["replicas"].take();
+        let is_current = |it: &&Value| it["current"] == true && it["lag"].as_u64().unwrap_or(0) == 0;
+        number_of(&replicas.as_array()?.iter().find(is_current)?["name"])
     });
-    let refusal =
-        (0..200).map(|number| error_of(&create_large_consumer(&mut caller, number, 20_000))).find(|it| *it != 0);
-    assert_eq!(refusal, Some(10023));
+    // No election can undo a creation now.
+    cluster.kill(1 - current);
+    let mut errors = (1..200).map(|number| error_of(&create_large_consumer(&mut caller, number, 20_000)));
+    assert_eq!(errors.find(|error| *error != 0), Some(10023));
+    assert_eq!(error_of(&create_large_consumer(&mut caller, 0, 100_000)), 10023, "an update");
     caller.request("STREAM.PURGE.S", &Value::Null);
     await_room(&mut caller, "S");
+    cluster.restart(1 - current);
     cluster.await_healthy();
 }
 

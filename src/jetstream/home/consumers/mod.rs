@@ -311,10 +311,7 @@ impl Home {
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
-        // All consumers of a replicated stream are recorded.
-        let is_unrecorded = || creation.config.engine().memory && context.store.replica(creation.of).is_none();
-        let is_in_memory = || context.draft(creation.of).config().is_memory() || is_unrecorded();
-        if !context.store.has_room_to_grow() && !is_in_memory() || !context.server.budget.has_room_for_consumers() {
+        if !has_disk_for(context, creation.of, &creation.config) || !context.server.budget.has_room_for_consumers() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = origin(context, &mut creation) else {
@@ -411,6 +408,11 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
+        // The subject of a copier changes whenever it asks again.
+        let grows = !config.sourcing && context.store.consumer_meta(key).is_some_and(|old| record.len() > old.len());
+        if grows && !has_disk_for(context, key.stream, &config) {
+            return Err(errors::INSUFFICIENT_RESOURCES);
+        }
         let updated =
             context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
         let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
@@ -750,4 +752,11 @@ fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> 
             Origin { each, from: next }
         }
     })
+}
+
+/// Whether the disks take a new or larger consumer of a stream, or need not.
+fn has_disk_for(context: &Context<'_>, of: Incarnation, config: &ConsumerConfig) -> bool {
+    // All consumers of a replicated stream are recorded.
+    let is_unrecorded = || config.engine().memory && context.store.replica(of).is_none();
+    context.store.has_room_for_consumers(of) || context.draft(of).config().is_memory() || is_unrecorded()
 }

@@ -125,18 +125,28 @@ impl Log {
     /// Whether checkpoints may grow by another stream or consumer. Limits must not come to rest because of those.
     #[must_use]
     pub(crate) fn has_room_to_grow(&self) -> bool {
-        self.has_room_to_grow_by(0)
+        self.has_room_to_grow_by(0, 0)
     }
 
-    /// Whether a record of so many bytes fits, and the next two checkpoints if they hold it too.
-    fn has_room_to_grow_by(&self, bytes: u64) -> bool {
-        self.space_beside_checkpoint(4) > footprint(self.checkpoints.size() + 3 * bytes) + self.unflushed() as u64
-    }
-
-    /// Whether so many bytes may take the place of what a stream has beside its messages. A few may be less than it has.
+    /// Whether that would still be so after a step of growth that has not been measured yet.
     #[must_use]
-    pub(crate) fn has_room_for_state(&self, bytes: usize) -> bool {
-        self.has_room_to_grow_by(bytes as u64) || bytes <= SMALL_REMOVAL_BYTES && !self.is_exhausted()
+    pub(crate) fn has_ample_room_to_grow(&self) -> bool {
+        let step = self.checkpoints.size() / GROWTH_SHARE + SMALL_REMOVAL_BYTES as u64;
+        self.has_room_to_grow_by(step, step)
+    }
+
+    /// Whether a record of so many bytes fits, and the next two checkpoints if each grows by so much.
+    fn has_room_to_grow_by(&self, record: u64, growth: u64) -> bool {
+        let needed = footprint(self.checkpoints.size() + record + 2 * growth);
+        self.space_beside_checkpoint(4) > needed + self.unflushed() as u64
+    }
+
+    /// Whether a record of `bytes` may take the place of the `former` ones that a stream has beside its messages. A small
+    /// one may be what makes checkpoints smaller.
+    #[must_use]
+    pub(crate) fn has_room_for_state(&self, bytes: usize, former: usize) -> bool {
+        self.has_room_to_grow_by(bytes as u64, bytes.saturating_sub(former) as u64)
+            || bytes <= SMALL_REMOVAL_BYTES && !self.is_exhausted()
     }
 
     /// Whether so many more bytes fit into the room that messages have.

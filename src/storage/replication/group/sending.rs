@@ -22,7 +22,6 @@ use std::collections::VecDeque;
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
-use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::message::{Body, Step};
 use crate::storage::replication::timing::{CHUNK_DELAY_NS, RETRY_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
@@ -169,7 +168,7 @@ impl Group {
     }
 
     fn offer_transfer(&mut self, cx: &mut Context<'_>, wants: &mut Wants, to: ServerId, sending: &mut Sending) {
-        let (removals, is_full) = (self.removals(cx), self.fitness_of(&cx.common.links, to) == Fitness::Full);
+        let (removals, is_full) = (self.removals(cx), self.fitness_of(&cx.common.links, to).is_full());
         let Some(follower) = self.leading.as_mut().and_then(|leading| leading.follower_mut(to)) else { return };
         if is_full && removals.is_some() && removals == follower.offered_removals {
             return;

@@ -2,7 +2,8 @@
 //!
 //! - A full follower takes entries without messages into the space that its log keeps for removals. One that creates a
 //!   consumer needs the room that a single server asks for; without that it fares as messages do.
-//! - A leader refuses messages while full followers leave it no majority for them.
+//! - A leader refuses messages while full followers leave it no majority for them, and so it does with new and larger
+//!   consumers. Followers tell it of that limit before they reach it.
 //! - Messages that it has taken before it knew that block all later entries. If a majority lacks them, it resigns
 //!   and *abstains*: those elect one of them, whose first entry replaces the messages.
 //! - A full follower that lacks committed messages would never get to the removals behind them. It asks for a transfer,
@@ -47,7 +48,7 @@ impl Group {
     pub(super) fn hands_over_for_space(&self, cx: &Context<'_>) -> bool {
         let links = &cx.common.links;
         let has_room = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) == Fitness::Fit;
-        links.fitness() == Fitness::Full
+        links.fitness().is_full()
             && !self.ignores_space(cx)
             && self.node.members().is_majority(|voter| voter != self.state.me && has_room(voter))
     }
@@ -56,7 +57,7 @@ impl Group {
     pub(super) fn review_space(&mut self, cx: &mut Context<'_>) {
         let Some(leading) = &self.leading else { return };
         let (links, members, commit) = (&cx.common.links, self.node.members(), self.node.commit());
-        let is_full = |server| self.fitness_of(links, server) == Fitness::Full;
+        let is_full = |server| self.fitness_of(links, server).is_full();
         let is_any_full = members.all().any(is_full);
         if !is_any_full && !leading.lacks_room {
             return;
@@ -71,7 +72,8 @@ impl Group {
         let is_blocked = lacks_room && commit < last && members.is_majority(lags);
         let known = leading.blockage.filter(|blockage| blockage.commit == commit);
         let blockage = known.or(is_blocked.then_some(Blockage { since: cx.now, commit }));
-        cx.store.set_followers_full(self.of, lacks_room);
+        let grows = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) != Fitness::Exhausted;
+        cx.store.set_followers_full(self.of, lacks_room, lacks_room && !members.is_majority(grows));
         self.leading.iter_mut().for_each(|leading| (leading.lacks_room, leading.blockage) = (lacks_room, blockage));
         if is_blocked && blockage.is_some_and(|blockage| cx.now - blockage.since >= BLOCKED_NS) {
             self.abstention = Some(Blockage { since: cx.now, commit });

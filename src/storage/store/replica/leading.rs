@@ -58,6 +58,7 @@ pub(in crate::storage::store) struct Leadership {
     has_met_damage: bool,
     /// No majority would take messages.
     pub(in crate::storage::store) has_full_followers: bool,
+    has_exhausted_followers: bool,
     /// Consumers that wait for a commit, in order.
     unproven: VecDeque<(Pending, ConsumerKey)>,
     pub(in crate::storage::store) values: Set,
@@ -223,6 +224,7 @@ impl Store {
             proof: None,
             has_met_damage: false,
             has_full_followers: false,
+            has_exhausted_followers: false,
             unproven: VecDeque::new(),
             values: copy.values,
         }));
@@ -270,11 +272,19 @@ impl Store {
         }
     }
 
-    /// While this is set, a leader behaves as on a full disk.
-    pub fn set_followers_full(&mut self, of: Incarnation, are_full: bool) {
+    /// While its followers are full, a leader behaves as on a full disk; while they are exhausted, as on one that has no
+    /// room to grow.
+    pub fn set_followers_full(&mut self, of: Incarnation, are_full: bool, are_exhausted: bool) {
         if let Some(leader) = self.replica_mut(of).leader_mut() {
-            leader.has_full_followers = are_full;
+            (leader.has_full_followers, leader.has_exhausted_followers) = (are_full, are_exhausted);
         }
+    }
+
+    /// As [`Store::has_room_to_grow`], for the consumers of a stream: a majority of its replicas needs that room too.
+    #[must_use]
+    pub(crate) fn has_room_for_consumers(&self, of: Incarnation) -> bool {
+        let leader = self.streams.get(&of).and_then(|slot| slot.leader());
+        self.has_room_to_grow() && leader.is_none_or(|leader| !leader.has_exhausted_followers)
     }
 
     /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,

@@ -82,6 +82,8 @@ pub struct Incoming {
     items: BytesMut,
     /// The entry that it leads to, and what flushes the record of its beginning.
     begun: Option<(EntryId, Pending)>,
+    /// The size of what its end takes the place of, once that was needed.
+    former_bytes: Option<usize>,
 }
 
 /// Why an item is not done with.
@@ -123,6 +125,17 @@ impl Replica {
 }
 
 impl StreamSlot {
+    /// The last item of a transfer from this replica.
+    fn end_of_transfer(&mut self) -> Vec<u8> {
+        let (stream, replica) = (&self.stream, self.replica.as_mut().expect("a group has its replica"));
+        let mut end = Vec::new();
+        put_bytes(&mut end, &encode_meta(stream.config(), &[]));
+        stream.encode_ending(&mut end);
+        replica.committed.encode(stream, &mut end);
+        Summary::of(stream).encode(&mut end);
+        end
+    }
+
     /// Switches a replica that has all messages of a transfer over. Returns the entries that it had.
     pub(super) fn end_transfer(
         &mut self,
@@ -165,18 +178,14 @@ impl Store {
     /// Begins a transfer of what a leader has applied, to a follower with this [start](Store::transfer_start).
     pub fn begin_transfer(&mut self, of: Incarnation, start: u64) -> Outgoing {
         let hold = self.hold_after(of, start).expect("a group has its replica");
-        let StreamSlot { stream, replica, .. } = self.streams.get_mut(&of).expect("a group has its replica").as_mut();
-        let replica = replica.as_mut().expect("a group has its replica");
-        let (mut beginning, mut end) = (Vec::new(), Vec::new());
+        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let (mut beginning, end) = (Vec::new(), slot.end_of_transfer());
+        let (stream, replica) = (&slot.stream, slot.replica.as_ref().expect("a group has its replica"));
         replica.applied.encode(&mut beginning);
         put(&mut beginning, start);
         put(&mut beginning, stream.last_seq());
         put(&mut beginning, replica.committed.last_erasure);
         stream.encode_gone(&mut beginning);
-        put_bytes(&mut end, &encode_meta(stream.config(), &[]));
-        stream.encode_ending(&mut end);
-        replica.committed.encode(stream, &mut end);
-        Summary::of(stream).encode(&mut end);
         let mut outgoing = Outgoing {
             at: replica.applied,
             sent: 0,
@@ -258,7 +267,9 @@ impl Store {
             match (kind, incoming.begun) {
                 (BEGINNING, _) if is_first => self.take_beginning(now, of, item, &mut incoming.begun)?,
                 (MESSAGES, Some(_)) => self.take_messages(now, of, item)?,
-                (END, Some((at, _))) => return Ok(Some((at, self.take_end(now, of, at, item)?))),
+                (END, Some((at, _))) => {
+                    return Ok(Some((at, self.take_end(now, of, at, item, &mut incoming.former_bytes)?)));
+                }
                 _ => return Err(Unfinished::Invalid),
             }
             incoming.items.advance(ITEM_HEAD_BYTES + length);
@@ -337,15 +348,25 @@ impl Store {
         Ok(())
     }
 
-    fn take_end(&mut self, now: &Clock, of: Incarnation, at: EntryId, item: &[u8]) -> Result<Pending, Unfinished> {
+    fn take_end(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        at: EntryId,
+        item: &[u8],
+        former_bytes: &mut Option<usize>,
+    ) -> Result<Pending, Unfinished> {
         let slot = &self.streams[&of];
         if !slot.draft.pending().is_none() || !slot.draft.is_accounted_for() {
             self.expedite(of);
             return Err(Unfinished::Later);
         }
         let is_memory = slot.stream.config().is_memory();
-        require(is_memory || self.log.has_room_for_state(item.len()), Unfinished::Later)?;
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        if !is_memory && !self.log.has_room_for_state(item.len(), 0) {
+            let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer().len());
+            require(self.log.has_room_for_state(item.len(), former), Unfinished::Later)?;
+        }
         let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
         if matches!(dropped, Err(Misfit::Diverged)) {
             self.report_divergence(of, at.index);
