@@ -38,6 +38,8 @@ pub(super) struct Following {
     campaign: Campaign,
     /// Campaigns since there was a leader. A vote for another counts as one.
     attempts: u32,
+    /// The longest flush that the next wait for votes allows for.
+    flush_ns_max: i64,
     /// When [`Event::QuorumLost`] is due.
     quorum_lost_at: Option<Tick>,
 }
@@ -52,6 +54,7 @@ impl Following {
             campaign_at: now,
             campaign: Campaign::PreVote,
             attempts: 0,
+            flush_ns_max: STALL_NS,
             quorum_lost_at: Some(now + QUORUM_LOST_NS),
         }
     }
@@ -75,9 +78,11 @@ impl Following {
     }
 
     /// Leaves an election the time that it needs: two flushes that take as long as the last one here. One that has lasted
-    /// through a stall or a failure of the disk says nothing about the next.
+    /// through a stall or a failure of the disk says nothing about the next, so slowness is believed step by step.
     pub(super) fn await_votes(&mut self, cx: &mut Context<'_>, flush_ns: i64) {
-        let wait_ns = ELECTION_NS + cx.common.random.i64(0..ELECTION_NS) + 2 * flush_ns.min(STALL_NS);
+        let flush_ns = flush_ns.min(self.flush_ns_max);
+        self.flush_ns_max = self.flush_ns_max.max(2 * flush_ns);
+        let wait_ns = ELECTION_NS + cx.common.random.i64(0..ELECTION_NS) + 2 * flush_ns;
         self.campaign_at = self.campaign_at.max(cx.now + wait_ns);
     }
 }
