@@ -99,6 +99,7 @@ impl Groups {
             events: VecDeque::new(),
             flushes: VecDeque::new(),
             turn: 0,
+            taken_bytes: 0,
             is_stalled: false,
             free_transfers: 0,
             has_advanced: false,
@@ -428,7 +429,7 @@ impl Groups {
     fn visit_dirty(&mut self, now: &Clock, store: &mut Store) {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.drain(..).for_each(|of| self.visit(now, store, of, 0));
-        self.dirty = dirty;
+        (self.dirty, self.common.taken_bytes) = (dirty, 0);
         while self.transfers < TRANSFERS_MAX
             && let Some(of) = self.awaiting_transfer.pop_front()
         {

@@ -236,7 +236,7 @@ impl Store {
         }
     }
 
-    fn measure_checkpoint(&mut self) -> u64 {
+    pub(super) fn measure_checkpoint(&mut self) -> u64 {
         let all = self.checkpointed().collect::<Vec<_>>();
         let snapshots = all.into_iter().filter_map(|of| self.frame_snapshot(of));
         let bytes = snapshots.map(|snapshot| snapshot.cutter.bytes_left() as u64).sum();

@@ -50,6 +50,8 @@ pub(super) struct Common {
     pub(super) flushes: VecDeque<(Pending, Tick, Incarnation)>,
     /// Counts the turns.
     pub(super) turn: u64,
+    /// Of the entries that followers have taken in this turn. The store gets them only with their visits.
+    pub(super) taken_bytes: usize,
     /// The log does not flush.
     pub(super) is_stalled: bool,
     /// Transfers that may still be begun.

@@ -32,7 +32,7 @@ impl Group {
             return entries.len();
         }
         let known = entries.iter().take_while(|entry| self.node.entries().has(entry.id)).count();
-        known + cx.store.count_fitting_entries(self.of, &entries[known..])
+        known + cx.store.count_fitting_entries(self.of, &entries[known..], &mut cx.common.taken_bytes)
     }
 
     /// The meta group may use up a disk, as streams are deleted through it.

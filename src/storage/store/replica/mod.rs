@@ -346,11 +346,13 @@ impl Store {
 
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
     /// without messages may take what is kept for removals, and new consumers what they may on a single server.
-    pub fn count_fitting_entries(&mut self, of: Incarnation, entries: &[RaftEntry]) -> usize {
-        let mut bytes = 0;
+    /// `taken` are the bytes of entries that were taken and are yet to be appended; these are added.
+    pub fn count_fitting_entries(&mut self, of: Incarnation, entries: &[RaftEntry], taken: &mut usize) -> usize {
         let fits = |entry: &&RaftEntry| {
-            bytes += entry.data.len();
-            bytes == 0 || self.log.has_room() && self.has_space_for_entry(of, entry, bytes)
+            let bytes = *taken + entry.data.len();
+            let fits = entry.data.is_empty() || self.log.has_room() && self.has_space_for_entry(of, entry, bytes);
+            *taken = if fits { bytes } else { *taken };
+            fits
         };
         entries.iter().take_while(fits).count()
     }

@@ -116,11 +116,14 @@ impl Outgoing {
 impl Replica {
     /// A transfer to `at` has begun. A log without that entry will apply none of those that it has, and needs their ids
     /// only, for its votes. Their messages would be part of each checkpoint, for which a full disk has no space.
-    fn forget_overtaken_messages(&mut self, at: EntryId) {
+    /// Returns whether it had any.
+    fn forget_overtaken_messages(&mut self, at: EntryId) -> bool {
+        let before = self.unapplied_bytes();
         if self.id_at(at.index) != Some(at) {
             let entries = self.unapplied.iter_mut().map(|unapplied| &mut unapplied.entry);
             entries.filter(|entry| Body::of(&entry.data).count > 0).for_each(|entry| entry.data.clear());
         }
+        self.unapplied_bytes() < before
     }
 }
 
@@ -312,7 +315,9 @@ impl Store {
         // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
         let is_recorded = begun.is_some_and(|(_, pending)| self.is_flushed(pending));
         require(is_recorded, Unfinished::Later)?;
-        self.replica_mut(of).forget_overtaken_messages(at);
+        if self.replica_mut(of).forget_overtaken_messages(at) && self.log.is_full() && !self.log.is_checkpointing() {
+            self.measure_checkpoint();
+        }
         require(is_memory || self.log.has_room_for_removals(item.len()), Unfinished::Later)?;
         if !is_receiving {
             self.replica_mut(of).role = Role::Receiver;
