@@ -35,7 +35,7 @@ use self::scan::{Depth, Plan, Proven, Scan, ScanEnd, Step};
 use super::aligned::AlignedBuf;
 use super::checkpoint::{CheckpointEnd, Checkpoints};
 use super::format::batch::Next;
-use super::format::flaw::{Defect, Flaw};
+use super::format::flaw::Flaw;
 use super::format::note::Note;
 use super::format::run::PlacedRun;
 use super::format::segment::{SegmentHead, StoreId};
@@ -264,17 +264,15 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
         empty.map(|spare| spare.slot).collect()
     }
 
-    /// Tells of damaged heads of segments that were flushed. One that the checkpoint has given up may have been on its way
-    /// to being filled with zeros.
+    /// Tells of damaged heads of segments that were flushed. The file of one that the checkpoint has given up may have
+    /// been on its way to being filled with zeros, or to holding another.
     fn tell_heads(&mut self, content: Option<&CheckpointEnd>) {
         let is_given_up = |segment: SegmentNo| {
             let is_before = |content: &CheckpointEnd| content.floor.is_some_and(|floor| segment < floor.segment());
             content.is_some_and(|content| is_before(content) && !content.lists(segment))
         };
         for (segment, found) in &self.segments {
-            if let Some(flaw) =
-                found.flaw.filter(|flaw| !matches!(flaw.defect, Defect::Blank) || !is_given_up(*segment))
-            {
+            if let Some(flaw) = found.flaw.filter(|_| !is_given_up(*segment)) {
                 self.repairs.push(Repair::DamagedHead { slot: found.slot, segment: *segment, flaw });
             }
         }
