@@ -64,6 +64,13 @@ impl Stream {
         }
     }
 
+    /// Accounts for a message that is owed, without a record of that. One that comes later has no effect.
+    pub(crate) fn settle_account(&mut self, message: &Message<'_>, observer: &mut impl Observer) {
+        let subject = self.config.accounting.subject_of(message.subject);
+        let Stored { seq, size, record, .. } = self.config.stored(&Message { subject, ..*message });
+        self.apply_recorded(Change::Account { seq, size, record, subject, cause: Cause::Other }, observer);
+    }
+
     /// All messages and changes of a replica's entry have been told.
     pub(crate) fn end_entry(&mut self, observer: &mut impl Observer) {
         self.apply_early(u64::MAX, observer);

@@ -79,6 +79,11 @@ impl Stream {
         self.owed.len()
     }
 
+    /// Their numbers.
+    pub(crate) fn owed_seqs(&self) -> impl Iterator<Item = u64> {
+        self.owed.ranges().flatten()
+    }
+
     /// Appends which those are.
     pub(crate) fn encode_owed(&self, out: &mut Vec<u8>) {
         self.owed.encode(out);

@@ -172,6 +172,9 @@ impl Store {
             let (stream, _, mut observer) = self.observe(of).expect("a group has its replica");
             is_sound = replay_changes(stream, &body, &mut observer);
         }
+        if body.controls().any(|control| control.kind == Kind::RaftMark) {
+            self.settle_accounts_in_memory(of);
+        }
         for run in runs.iter().flatten() {
             self.replicas.unpin(run);
             self.place(run);
@@ -186,6 +189,21 @@ impl Store {
             }
             self.has_found = true;
         }
+    }
+
+    /// A new leader may never send the accounts that a follower owes. One in memory needs no transfer for them, during
+    /// which it could not lead: it may have the only copy left by then.
+    fn settle_accounts_in_memory(&mut self, of: Incarnation) {
+        let slot = &self.streams[&of];
+        if !slot.is_follower() || !slot.stream.config().is_memory() {
+            return;
+        }
+        let owed = Vec::from_iter(slot.stream.owed_seqs().filter_map(|seq| slot.memory.first_from(seq).cloned()));
+        let (stream, _, mut observer) = self.observe(of).expect("a group has its replica");
+        for (message, _) in owed.iter().filter_map(|run| run.get(0)) {
+            stream.settle_account(&message, &mut observer);
+        }
+        stream.end_entry(&mut observer);
     }
 
     /// Tells the operator, once until a transfer succeeds.

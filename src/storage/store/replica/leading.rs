@@ -232,7 +232,7 @@ impl Store {
         slot.resume(now);
         slot.admit_consumers(false);
         if copy.may_owe_less {
-            // A follower that owes other accounts would never get them. It asks for a transfer, which settles its own.
+            // A follower that owes other accounts would never get them. It settles them itself, or by a transfer.
             let mut owed = Vec::new();
             slot.stream.encode_owed(&mut owed);
             let leader = slot.replica.as_mut().and_then(|it| it.leader_mut()).expect("it has just begun to lead");
