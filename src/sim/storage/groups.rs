@@ -449,6 +449,33 @@ fn replicas_in_memory_go_on_empty_only_when_all_have_restarted() {
 }
 
 #[test]
+fn a_report_does_not_outlast_the_restart_of_another_server() {
+    let mut trials = 0;
+    for ms in 1..20 {
+        let mut cluster = Cluster::with_group(Limits::default(), Durability::Memory);
+        cluster.store(4, 100);
+        (1..3).for_each(|server| cluster.kill(server));
+        (1..3).for_each(|server| cluster.restart(server));
+        cluster.run(ms);
+        cluster.servers[1].is_frozen = true;
+        cluster.run(300);
+        if [1, 2].map(|server| cluster.last_seq(server)) != [0, 4] {
+            continue;
+        }
+        // Server 2 has reported that it is empty, and now has the only copy.
+        trials += 1;
+        cluster.kill(0);
+        cluster.restart(0);
+        (cluster.servers[1].is_frozen, cluster.servers[2].is_frozen) = (false, true);
+        cluster.run(300);
+        assert!(cluster.status(1).is_in_doubt);
+        cluster.servers[2].is_frozen = false;
+        cluster.await_rest(2000, 4);
+    }
+    assert!(trials > 0);
+}
+
+#[test]
 fn members_join_one_at_a_time() {
     let mut cluster = Cluster::new(5, Limits::default());
     (0..3).for_each(|server| cluster.create(server, GROUP, Birth::Fresh, Durability::Flushed));

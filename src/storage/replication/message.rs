@@ -75,11 +75,14 @@ pub(super) enum Body {
     /// The sender takes part, and waits to hear from a leader or a candidate.
     Hello,
     /// The sender has started, and asks what it may have forgotten.
-    Inquiry,
-    /// Answers the inquiry of a `boot`. The sender knows that entry `committed` is, and may not have it. `matched` is what
-    /// the sender, as leader, knew of the asker's log.
+    Inquiry {
+        round: u64,
+    },
+    /// Answers the inquiry of a `boot` and `round`. The sender knows that entry `committed` is, and may not have it.
+    /// `matched` is what the sender, as leader, knew of the asker's log.
     Report {
         boot: u64,
+        round: u64,
         last: EntryId,
         committed: EntryId,
         matched: u64,
@@ -174,9 +177,9 @@ impl Message {
                 put_server(out, successor);
             }
             Body::Hello => numbers(out, &[HELLO]),
-            Body::Inquiry => numbers(out, &[INQUIRY]),
-            Body::Report { boot, last, committed, matched, members } => {
-                numbers(out, &[REPORT, boot, last.term, last.index, committed.term, committed.index, matched]);
+            Body::Inquiry { round } => numbers(out, &[INQUIRY, round]),
+            Body::Report { boot, round, last, committed, matched, members } => {
+                numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index, matched]);
                 members.put(out);
             }
             Body::Transfer(transfer, Step::Offer) => numbers(out, &[OFFER, transfer]),
@@ -231,9 +234,10 @@ impl Message {
             VOTE => Body::Vote { is_pre_vote: take_flag(reader)?, is_granted: take_flag(reader)? },
             RESIGN => Body::Resign { successor: take_server(reader)? },
             HELLO => Body::Hello,
-            INQUIRY => Body::Inquiry,
+            INQUIRY => Body::Inquiry { round: number(reader)? },
             REPORT => Body::Report {
                 boot: number(reader)?,
+                round: number(reader)?,
                 last: entry_id(reader)?,
                 committed: entry_id(reader)?,
                 matched: take_counter(reader)?,

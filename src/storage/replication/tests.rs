@@ -83,9 +83,10 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         }
         11..17 => Body::Vote { is_pre_vote: random.bool(), is_granted: random.u8(..8) > 0 },
         17 | 18 => Body::Resign { successor: ServerId::new(random.u64(..3)) },
-        19 => [Body::Hello, Body::Inquiry][random.usize(..2)].clone(),
+        19 => [Body::Hello, Body::Inquiry { round: 0 }][random.usize(..2)].clone(),
         20 => Body::Report {
             boot: 0,
+            round: random.u64(..3),
             last: id(random),
             committed: id(random),
             matched: index(random),

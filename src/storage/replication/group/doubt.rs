@@ -12,8 +12,12 @@
 //!   its group, or a leader knows more of its log than it has.
 //!
 //! A replica that no report names as a voter needs only a majority of reports: had it ever been promoted, one of these
-//! would have the entry. The report of a server that restarts is replaced by a new one, so that replicas in memory go
-//! on empty when all of them have restarted.
+//! would have the entry.
+//!
+//! Reports come at different times. In between, the only replica with an entry may pass it to one that has reported, and
+//! restart without it. So a replica in doubt asks in **rounds**, and believes only one in which it has met no server for
+//! the first time since that server's start. A later restart begins another round, whose result replaces the earlier
+//! one, so that replicas in memory go on empty when all of them have restarted.
 //!
 //! **If nobody has an entry that is known to be committed, the group stops.** That takes losses on a majority. A replica
 //! knows of such an entry by a commit record behind damage, or as the end of a transfer that broke off. It records and
@@ -33,8 +37,13 @@ use crate::storage::store::EntryId;
 pub(super) struct Doubt {
     /// Those who are asked.
     servers: Vec<Asked>,
-    /// It takes no part yet.
-    is_waiting: bool,
+    round: u64,
+    /// This round has met a new boot of a server.
+    has_met_start: bool,
+    /// The best of the last round that was believed. Until there is one, the replica takes no part.
+    goal: Option<Report>,
+    /// The highest that was reported.
+    term: u64,
     /// Somebody knows this replica as a voter.
     is_voter: bool,
     /// What this replica itself knows to be committed.
@@ -49,27 +58,38 @@ struct Asked {
     id: ServerId,
     /// Somebody knows it as a voter.
     is_voter: bool,
+    boot: Option<u64>,
+    /// Of this round.
     report: Option<Report>,
-    /// It has restarted since its report.
-    is_outdated: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Report {
-    boot: u64,
-    term: u64,
     last: EntryId,
     committed: EntryId,
+}
+
+impl Report {
+    fn is_met_by(self, last: EntryId) -> bool {
+        is_as_good(last, self.committed) && is_as_good(last, self.last)
+    }
 }
 
 impl Doubt {
     /// Returns `None` if there are too many.
     fn server(&mut self, id: ServerId) -> Option<&mut Asked> {
         if self.servers.len() < MEMBERS_MAX && self.servers.iter().all(|asked| asked.id != id) {
-            self.servers.push(Asked { id, is_voter: false, report: None, is_outdated: false });
+            self.servers.push(Asked { id, is_voter: false, boot: None, report: None });
             self.ask_at = Tick::MIN;
         }
         self.servers.iter_mut().find(|asked| asked.id == id)
+    }
+
+    /// Returns whether the boot is a new one.
+    fn meet(&mut self, id: ServerId, boot: u64) -> bool {
+        let is_new = self.server(id).is_some_and(|asked| asked.boot.replace(boot) != Some(boot));
+        self.has_met_start |= is_new;
+        is_new
     }
 
     fn learn_voters(&mut self, me: ServerId, voters: &[ServerId]) {
@@ -88,26 +108,40 @@ impl Doubt {
         if self.is_voter { answered == count } else { answered * 2 > count }
     }
 
-    /// Those of voters. What only a learner has was not committed, and nobody could be elected with it.
-    fn reports(&self) -> impl Iterator<Item = Report> {
-        self.servers.iter().filter(|asked| asked.is_voter).filter_map(|asked| asked.report)
+    /// Believes a round that has enough reports, or begins the next. Without a sign of loss the first is good enough.
+    fn end_round(&mut self, is_in_doubt: bool) {
+        if std::mem::take(&mut self.has_met_start) && (is_in_doubt || self.goal.is_some()) {
+            self.servers.iter_mut().for_each(|asked| asked.report = None);
+            (self.round, self.ask_at) = (self.round + 1, Tick::MIN);
+            return;
+        }
+        // What only a learner has was not committed, and nobody could be elected with it.
+        let reports = self.servers.iter().filter(|asked| asked.is_voter).filter_map(|asked| asked.report);
+        self.goal = Some(reports.fold(Report { last: ORIGIN, committed: self.committed }, |best, report| Report {
+            last: best.last.max(report.last),
+            committed: best.committed.max(report.committed),
+        }));
     }
 
     fn is_met_by(&self, last: EntryId) -> bool {
-        is_as_good(last, self.latest_commit()) && self.reports().all(|report| is_as_good(last, report.last))
-    }
-
-    fn latest_commit(&self) -> EntryId {
-        self.reports().map(|report| report.committed).fold(self.committed, EntryId::max)
+        self.goal.is_some_and(|goal| goal.is_met_by(last))
     }
 }
 
 impl Group {
     /// Asks the voters, and `others`, who may know them.
     pub(super) fn begin_doubt(&mut self, cx: &Context<'_>, others: &[ServerId]) {
-        let (committed, until) = (self.known_commit(cx), cx.now + CAUTION_NS);
-        let mut doubt =
-            Doubt { servers: Vec::new(), is_waiting: true, is_voter: false, committed, until, ask_at: cx.now };
+        let mut doubt = Doubt {
+            servers: Vec::new(),
+            round: 0,
+            has_met_start: false,
+            goal: None,
+            term: 0,
+            is_voter: false,
+            committed: self.known_commit(cx),
+            until: cx.now + CAUTION_NS,
+            ask_at: cx.now,
+        };
         doubt.learn_voters(self.state.me, &self.node.members().voters);
         others.iter().filter(|other| **other != self.state.me).for_each(|other| _ = doubt.server(*other));
         self.doubt = Some(Box::new(doubt));
@@ -120,14 +154,14 @@ impl Group {
 
     /// Tells the operator if the group has stopped for want of a committed entry.
     pub(super) fn report_lost_commit(&self, cx: &Context<'_>) {
-        let Some(doubt) = self.doubt.as_ref().filter(|doubt| doubt.has_enough_reports()) else { return };
-        let best = doubt.reports().map(|report| report.last).fold(self.node.entries().last(), EntryId::max);
-        if !is_as_good(best, doubt.latest_commit()) {
+        let Some(goal) = self.doubt.as_ref().and_then(|doubt| doubt.goal) else { return };
+        let best = goal.last.max(self.node.entries().last());
+        if !is_as_good(best, goal.committed) {
             tracing::error!(
                 "JetStream: log {}: stream {} stops: entry {} was committed, and the best replica ends at entry {}",
                 cx.store.log().id().0,
                 self.of.get(),
-                doubt.latest_commit().index,
+                goal.committed.index,
                 best.index
             );
         }
@@ -138,7 +172,7 @@ impl Group {
     }
 
     pub(super) fn is_waiting_for_reports(&self) -> bool {
-        self.doubt.as_ref().is_some_and(|doubt| doubt.is_waiting)
+        self.doubt.as_ref().is_some_and(|doubt| doubt.goal.is_none())
     }
 
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
@@ -158,13 +192,11 @@ impl Group {
     }
 
     /// `matched` is from before the asker's progress was forgotten.
-    pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, matched: u64) {
+    pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, round: u64, matched: u64) {
         let (last, members) = (self.reported_last(cx), Box::new(self.node.members().clone()));
-        self.send(cx, from, Body::Report { boot, last, committed: self.known_commit(cx), matched, members });
-        let Some(asked) = self.doubt.as_mut().and_then(|doubt| doubt.server(from)) else { return };
-        if asked.report.is_none_or(|report| report.boot != boot) {
-            asked.is_outdated = true;
-            self.send(cx, from, Body::Inquiry);
+        self.send(cx, from, Body::Report { boot, round, last, committed: self.known_commit(cx), matched, members });
+        if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {
+            self.send(cx, from, Body::Inquiry { round });
         }
     }
 
@@ -184,14 +216,17 @@ impl Group {
     }
 
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
-        let Body::Report { boot: asker, last, committed, matched, members } = message.body else { return };
+        let Body::Report { boot: asker, round, last, committed, matched, members } = message.body else { return };
         let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
         doubt.learn_voters(self.state.me, &members.voters);
-        // A later report of the same boot would only move the goal.
-        if let Some(asked) = doubt.server(from).filter(|asked| asked.report.is_none_or(|report| report.boot != boot)) {
-            (asked.report, asked.is_outdated) = (Some(Report { boot, term: message.term, last, committed }), false);
+        doubt.meet(from, boot);
+        doubt.term = doubt.term.max(message.term);
+        let is_of_round = round == doubt.round;
+        if let Some(asked) = doubt.server(from).filter(|_| is_of_round) {
+            // A later report would only move the goal.
+            asked.report.get_or_insert(Report { last, committed });
         }
-        if doubt.is_waiting && message.term >= self.node.term() && matched > self.node.entries().last().index {
+        if doubt.goal.is_none() && message.term >= self.node.term() && matched > self.node.entries().last().index {
             self.record_doubt();
         }
     }
@@ -200,14 +235,17 @@ impl Group {
     pub(super) fn review_doubt(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
         let Some(mut doubt) = self.doubt.take() else { return };
         let is_over = !self.state.is_in_doubt && cx.now >= doubt.until || broken(Rule::NoDoubt);
-        if doubt.is_waiting && (is_over || doubt.has_enough_reports()) {
-            doubt.is_waiting = false;
-            self.node.spend_vote(doubt.reports().map(|report| report.term).max().unwrap_or(0));
+        let was_waiting = doubt.goal.is_none();
+        if doubt.has_enough_reports() {
+            doubt.end_round(self.state.is_in_doubt);
+        }
+        if was_waiting && (is_over || doubt.goal.is_some()) {
+            self.node.spend_vote(doubt.term);
             doubt.servers.iter().for_each(|asked| self.send(cx, asked.id, Body::Hello));
             // A leader answers the greeting sooner.
             self.schedule_campaign(cx, None, if doubt.servers.is_empty() { 0 } else { STAGGER_NS / 2 });
         }
-        if is_over || (!doubt.is_waiting && doubt.is_met_by(self.node.entries().last())) {
+        if is_over || doubt.is_met_by(self.node.entries().last()) {
             // The entries and the vote go to the log before the record that relies on them.
             self.write(cx);
             self.is_state_changed |= std::mem::take(&mut self.state.is_in_doubt);
@@ -216,13 +254,12 @@ impl Group {
         if !self.state.is_in_doubt {
             wants.wake_at(doubt.until);
         }
-        let lacks = |asked: &&Asked| asked.is_outdated || (doubt.is_waiting && asked.report.is_none());
-        let unanswered = doubt.servers.iter().filter(lacks).map(|asked| asked.id);
+        let unanswered = doubt.servers.iter().filter(|asked| asked.report.is_none()).map(|asked| asked.id);
         let unanswered = unanswered.filter(|id| self.is_reachable(&cx.common.links, *id)).collect::<Vec<_>>();
-        if !unanswered.is_empty() {
+        if !doubt.has_enough_reports() && !unanswered.is_empty() {
             if doubt.ask_at <= cx.now {
                 doubt.ask_at = cx.now + RETRY_NS;
-                unanswered.into_iter().for_each(|id| self.send(cx, id, Body::Inquiry));
+                unanswered.into_iter().for_each(|id| self.send(cx, id, Body::Inquiry { round: doubt.round }));
             }
             wants.wake_at(doubt.ask_at);
         }

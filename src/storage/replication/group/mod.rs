@@ -225,7 +225,7 @@ impl Group {
         self.meet(from, sender);
         let term = message.term;
         match message.body {
-            Body::Inquiry => self.answer_inquiry(cx, from, sender.boot, matched),
+            Body::Inquiry { round } => self.answer_inquiry(cx, from, sender.boot, round, matched),
             Body::Report { .. } => self.take_report(cx, from, sender.boot, message),
             _ if self.is_waiting_for_reports() => self.ask_too(cx.now, from),
             Body::Hello => self.take_hello(cx, from),
