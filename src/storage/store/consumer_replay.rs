@@ -8,6 +8,9 @@ use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint::Reader;
 use crate::storage::stream::Stream;
 
+/// A leader lets a configuration vary by less than this on any disk, as that of a copier does with its subject.
+const SLACK_BYTES: usize = 64;
+
 /// The consumers of a stream, which are not open.
 pub(super) struct ConsumerReplay<'a> {
     pub(super) stream: &'a Stream,
@@ -16,10 +19,13 @@ pub(super) struct ConsumerReplay<'a> {
     pub(super) doubtful: &'a mut Candidates,
 }
 
-/// Whether a record makes a consumer that is new to a stream whose next one has this number. An update has the same form.
-pub(super) fn creates_consumer(record: &[u8], next_consumer: u32) -> bool {
+/// Whether a record adds to these consumers, or gives one of them a larger configuration.
+pub(super) fn enlarges(consumers: &BTreeMap<u32, Box<ConsumerSlot>>, record: &[u8]) -> bool {
     let mut reader = Reader::new(record);
-    reader.small().is_ok_and(|number| number >= next_consumer) && reader.array().is_ok_and(|form| form == [CREATE])
+    let (Ok(number), Ok([CREATE])) = (reader.small(), reader.array()) else { return false };
+    reader
+        .bytes()
+        .is_ok_and(|meta| consumers.get(&number).is_none_or(|slot| meta.len() > slot.meta.len() + SLACK_BYTES))
 }
 
 impl ConsumerReplay<'_> {

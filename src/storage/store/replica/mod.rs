@@ -32,7 +32,7 @@ pub(super) use self::leading::Leadership;
 pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
-use super::consumer_replay::creates_consumer;
+use super::consumer_replay::enlarges;
 use super::format_state::FormatState;
 use super::{Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick};
@@ -345,7 +345,7 @@ impl Store {
     }
 
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
-    /// without messages may take what is kept for removals, and new consumers what they may on a single server.
+    /// without messages may take what is kept for removals, and new or larger consumers what they may on one server.
     /// `taken` are the bytes of entries that were taken and are yet to be appended; these are added.
     pub fn count_fitting_entries(&mut self, of: Incarnation, entries: &[RaftEntry], taken: &mut usize) -> usize {
         let fits = |entry: &&RaftEntry| {
@@ -363,9 +363,9 @@ impl Store {
             return true;
         }
         self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
-        let (body, next_consumer) = (Body::of(&entry.data), self.replica_mut(of).committed.next_consumer);
+        let (body, consumers) = (Body::of(&entry.data), &self.replica_mut(of).committed.consumers);
         let mut of_consumers = body.controls().filter(|control| control.kind == Kind::Consumer);
-        let grows = of_consumers.any(|control| creates_consumer(control.content, next_consumer));
+        let grows = of_consumers.any(|control| enlarges(consumers, control.content));
         let has_room = if grows { self.log.has_room_to_grow() } else { !self.log.is_exhausted() };
         body.count == 0 && has_room && self.log.has_room_for_removals(bytes)
     }
