@@ -48,6 +48,7 @@ pub(super) struct Greeting {
     pub(super) deadline: Instant,
     /// A line that has been read, and is the shard's.
     put_back: Vec<u8>,
+    awaits_pong: bool,
 }
 
 /// Why a handshake has failed.
@@ -137,7 +138,16 @@ impl Greeting {
 
     pub(super) fn over(node: &Node, kind: Kind, connection: Connection) -> Self {
         let (id, address, began) = (node.next_id(), connection.peer(), Instant::now());
-        Self { id, connection, address, kind, began, deadline: began + HANDSHAKE_TIME, put_back: Vec::new() }
+        Self {
+            id,
+            connection,
+            address,
+            kind,
+            began,
+            deadline: began + HANDSHAKE_TIME,
+            put_back: Vec::new(),
+            awaits_pong: false,
+        }
     }
 
     /// Begins with a connection that has been accepted. A failure is logged.
@@ -228,12 +238,14 @@ impl Greeting {
     /// Says the last lines of the dialling side, and waits until the other server shows that it has taken them.
     pub(super) async fn conclude(&mut self, lines: &[u8]) -> Result<(), Failure> {
         self.say(&[lines, b"PING\r\n"].concat()).await?;
+        self.awaits_pong = true;
         let line = match self.read_line().await {
             // Only a subscription can be that long, and a server sends those when it has agreed. The shard reads on.
             Err(_) if self.connection.unread_bytes() > LINE_BYTES_MAX => return Ok(()),
             line => line?,
         };
-        if after(&line, "PONG").is_none() {
+        self.awaits_pong = after(&line, "PONG").is_none();
+        if self.awaits_pong {
             self.put_back = [&line[..], b"\r\n"].concat();
         }
         Ok(())
@@ -274,7 +286,7 @@ impl Greeting {
     pub(super) fn finish(self) -> Finished {
         let mut finished = self.connection.finish();
         finished.unread.splice(..0, self.put_back);
-        finished
+        Finished { awaits_pong: self.awaits_pong, ..finished }
     }
 }
 

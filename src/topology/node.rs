@@ -104,8 +104,8 @@ impl Node {
     ) -> (Adopted, mpsc::Receiver<Event>) {
         let shard = shard % self.shards.orders.len();
         let (events, heard) = mpsc::channel(EVENTS_QUEUED);
-        let Finished { link, unread, tls, peer } = connection;
-        let established = Established { id, peer, tls, settings: link_settings, unread, events };
+        let Finished { link, unread, awaits_pong, tls, peer } = connection;
+        let established = Established { id, peer, tls, settings: link_settings, unread, awaits_pong, events };
         self.shards.order(shard, Order::AdoptNeighbour(link, Box::new(established)));
         (Adopted { id, shard }, heard)
     }

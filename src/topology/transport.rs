@@ -52,6 +52,8 @@ pub(crate) struct Finished {
     pub(crate) link: Link,
     /// Protocol text behind the last line that was read.
     pub(crate) unread: Vec<u8>,
+    /// A PING of the handshake is yet to be answered.
+    pub(crate) awaits_pong: bool,
     pub(crate) tls: Option<Arc<TlsFacts>>,
     pub(crate) peer: SocketAddr,
 }
@@ -262,7 +264,13 @@ impl Connection {
     }
 
     pub(crate) fn finish(self) -> Finished {
-        Finished { link: self.link.expect(HAS_LINK), unread: self.unread, tls: self.tls, peer: self.peer }
+        Finished {
+            link: self.link.expect(HAS_LINK),
+            unread: self.unread,
+            awaits_pong: false,
+            tls: self.tls,
+            peer: self.peer,
+        }
     }
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct Established {
     pub(crate) settings: LinkSettings,
     /// Protocol text that was received behind the handshake.
     pub(crate) unread: Vec<u8>,
+    /// The handshake's PING is yet to be answered.
+    pub(crate) awaits_pong: bool,
     /// Closes when the connection has ended and its interest is withdrawn. If it is full the connection is closed.
     pub(crate) events: mpsc::Sender<Event>,
 }

@@ -11,6 +11,7 @@ use crate::shard::connection::conn::{ClientOptions, Conn, Stage};
 use crate::shard::connection::timers::Timer;
 use crate::shard::io::Io;
 use crate::shard::rules::{Rule, broken};
+use crate::shard::service::RouteEvent;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{NeighbourSnapshot, Want};
 use crate::shard::{Shard, nanos};
@@ -24,7 +25,7 @@ const FAREWELL_TIME: u64 = 2_000_000_000;
 impl Shard {
     /// Takes over a connection to another server.
     pub(crate) fn adopt_neighbour<I: Io>(&mut self, io: &mut I, established: Established) -> ConnSlot {
-        let Established { id, peer, tls, settings, unread, events } = established;
+        let Established { id, peer, tls, settings, unread, awaits_pong, events } = established;
         self.now = io.now();
         self.look(io);
         let mut conn = Conn { tls, ..Conn::new(id, peer, Stage::Open, self.now) };
@@ -35,7 +36,7 @@ impl Shard {
         let is_known = conn.account.index() < self.config.access.accounts().len();
         let first_ping = FIRST_PING.min(nanos(settings.ping_interval));
         let card = Card::new(self.id(), Address::new(id, self.next_slot()), settings);
-        conn.neighbour = Some(Box::new(Neighbour::new(card, events)));
+        conn.neighbour = Some(Box::new(Neighbour::new(card, awaits_pong, events)));
         let slot = self.local.conns.insert(conn);
         if !is_known {
             // It was let in by a configuration that this shard is yet to get, and will come again.
@@ -51,6 +52,8 @@ impl Shard {
         self.advise_connection(slot, None);
         let at = self.now + first_ping + self.rng.u64(..=first_ping / 5);
         self.timers.set(at, (slot, id, Timer::Ping));
+        self.report_route(slot, RouteEvent::Opened);
+        self.attend_service(io);
         let used = self.run_neighbour(io, slot, &unread);
         self.keep(slot, &unread, used);
         self.make_ready(slot);
@@ -112,10 +115,10 @@ impl Shard {
             return self.close(io, slot, CloseReason::StaleConnection);
         }
         self.timers.set_coarse(self.now, self.now + nanos(settings.ping_interval), (slot, conn.cid, Timer::Ping));
-        self.send_ping(slot);
+        self.send_own_ping(slot);
     }
 
-    pub(super) fn take_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+    pub(super) fn take_own_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         let pings = &mut self.local.conns[slot].pings;
         let is_of_last = pings.outstanding == 1;
         pings.outstanding = pings.outstanding.saturating_sub(1);
@@ -157,7 +160,7 @@ impl Shard {
                 self.close(io, slot, CloseReason::ServerShutdown);
             } else if is_answered {
                 *farewell = Some((sent, since));
-                self.send_ping(slot);
+                self.send_own_ping(slot);
             }
         }
         self.neighbours.slots.len()
@@ -177,6 +180,7 @@ impl Shard {
         tracing::info!("{label} - {kind} connection closed: {text}{account} - Remote: {remote}");
         self.neighbours.slots.remove(&id);
         self.shared.directory.remove(&neighbour.card);
+        self.report_route(slot, RouteEvent::Closed);
         self.leave_audiences(slot);
         if !broken(Rule::InterestOutlivesLink) {
             self.detach_interest(slot);

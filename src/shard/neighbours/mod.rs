@@ -9,6 +9,7 @@
 //! | [`card`] | what all shards know of a neighbour; who may get what from whom |
 //! | `filter` | permissions between servers |
 //! | `life` | adoption, instructions, pings, the end |
+//! | `pings` | what a service learns of routes by pings of its own |
 //! | `commands` | executing what a neighbour says |
 //! | `hearing` | its interest |
 //! | `telling` | the interest that it is told |
@@ -39,6 +40,7 @@ mod filter;
 pub(crate) mod handover;
 mod hearing;
 mod life;
+mod pings;
 pub(crate) mod replies;
 mod telling;
 
@@ -51,6 +53,7 @@ use self::card::Card;
 use self::filter::Filter;
 use self::handover::{Event, Role, RouteAccounts};
 use self::hearing::Heard;
+use self::pings::Unanswered;
 use self::replies::Replies;
 use self::telling::Audience;
 use super::service::Purpose;
@@ -85,6 +88,7 @@ pub(crate) struct Neighbour {
     /// `None` once the end has been reported.
     events: Option<mpsc::Sender<Event>>,
     heard: Heard,
+    unanswered: Unanswered,
     /// The mode of compression since the last pong, which may not be the one of the settings.
     compression: Option<&'static str>,
     /// The account of its last message, and how the next one begins if it is of the same.
@@ -99,13 +103,14 @@ pub(crate) struct Neighbour {
 }
 
 impl Neighbour {
-    fn new(card: Card, events: mpsc::Sender<Event>) -> Self {
+    fn new(card: Card, awaits_pong: bool, events: mpsc::Sender<Event>) -> Self {
         Self {
             dialect: dialect(&card.settings.role),
             imports: Filter::new(&card.settings.imports),
             card: Arc::new(card),
             events: Some(events),
             heard: Heard::default(),
+            unanswered: Unanswered::new(awaits_pong),
             compression: None,
             last_account: None,
             purpose_heard: None,

@@ -75,6 +75,7 @@ impl Hosted {
                 ServiceInput::Stall { flow } => service.stalled(now, flow),
                 ServiceInput::Turn => {}
                 ServiceInput::Lag { cid, lag } => service.set_lag(cid, lag),
+                ServiceInput::Route { cid, event } => service.route_changed(cid, event, outbox),
             }
         }
         self.mail.clear();
@@ -378,6 +379,7 @@ impl Shard {
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
+                ServiceAction::PingRoutes(number) => self.ping_routes(number),
                 ServiceAction::Stall { source, millis } if source.shard == self.id() => {
                     self.local.stall(source.conn, source.cid, millis);
                 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::{LagState, ServiceMessage, ShownSubject, Source, Subscription};
+use super::{LagState, RouteEvent, ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
 use crate::shard::routing::crossing::Awaited;
@@ -52,6 +52,7 @@ enum Kind {
     Relay { from: u16 },
     Stall { flow: u64 },
     Lag { cid: u64, lag: LagState },
+    Route { cid: u64, event: RouteEvent },
     Turn,
 }
 
@@ -62,6 +63,7 @@ pub(crate) enum ServiceInput<'a> {
     Relay { from: u16, source: Source, said: &'a [u8] },
     Stall { flow: u64 },
     Lag { cid: u64, lag: LagState },
+    Route { cid: u64, event: RouteEvent },
     Turn,
 }
 
@@ -115,6 +117,12 @@ impl Intake {
     pub(crate) fn push_lag(&mut self, cid: u64, lag: LagState) {
         let source = Source::of_service(0);
         self.waiting.entries.push(IntakeEntry { source, kind: Kind::Lag { cid, lag }, bytes: 0 });
+    }
+
+    /// Takes note of what has happened to a route.
+    pub(crate) fn push_route(&mut self, cid: u64, event: RouteEvent) {
+        let source = Source::of_service(0);
+        self.waiting.entries.push(IntakeEntry { source, kind: Kind::Route { cid, event }, bytes: 0 });
     }
 
     /// Brings the service a turn, although there is nothing to tell it.
@@ -177,6 +185,7 @@ impl Waiting {
             }
             Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },
             Kind::Stall { flow } => ServiceInput::Stall { flow },
+            Kind::Route { cid, event } => ServiceInput::Route { cid, event },
             Kind::Turn => ServiceInput::Turn,
             Kind::Lag { cid, lag } => ServiceInput::Lag { cid, lag },
         })

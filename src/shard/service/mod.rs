@@ -196,6 +196,17 @@ pub enum LagState {
     Closed,
 }
 
+/// What happens to a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteEvent {
+    /// Comes before its first message.
+    Opened,
+    /// It has answered the [PING](Outbox::ping_routes) with this number: what it brings from now on was sent after that.
+    Answered(u64),
+    /// Comes behind its last message.
+    Closed,
+}
+
 /// What a service finds around it in its turn.
 pub struct Surroundings<'a> {
     /// Whether there is room for deliveries in rings. If not, what has to be sent now is sent, and everything else
@@ -255,6 +266,11 @@ pub trait Service {
     /// has caught up, or gone.
     fn set_lag(&mut self, cid: u64, lag: LagState) {
         let _ = (cid, lag);
+    }
+
+    /// Something has happened to the route with this id, which is a connection of this shard.
+    fn route_changed(&mut self, cid: u64, event: RouteEvent, out: &mut Outbox) {
+        let _ = (cid, event, out);
     }
 
     /// Somebody has begun or ceased to listen to a subject that is [watched](Outbox::watch).

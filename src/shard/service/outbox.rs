@@ -24,6 +24,7 @@ enum RecordedAction {
     Publish(RecordedLetter),
     Relay { to: Option<u16>, source: Source, said_bytes: u32 },
     Frame { to: ServerId, frame_bytes: u32 },
+    PingRoutes(u64),
     Stall { source: Source, millis: u8 },
     SetSuspended { source: Source, is_on: bool },
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
@@ -65,6 +66,8 @@ pub(crate) enum ServiceAction<'a> {
     },
     /// Send a frame to a peer.
     Frame { to: ServerId, frame: &'a [u8] },
+    /// Send a PING on each route of this shard.
+    PingRoutes(u64),
     /// Read a connection more slowly.
     Stall {
         /// Which.
@@ -226,6 +229,12 @@ impl Outbox {
         self.entries.push(RecordedAction::Relay { to, source, said_bytes });
     }
 
+    /// Has each route of this shard sent a PING, whose PONG is [told](super::RouteEvent::Answered) with this number. A
+    /// route that is far behind skips numbers, but never the last.
+    pub(crate) fn ping_routes(&mut self, number: u64) {
+        self.entries.push(RecordedAction::PingRoutes(number));
+    }
+
     /// Has a connection read more slowly.
     pub(crate) fn stall(&mut self, source: Source, millis: u8) {
         self.entries.push(RecordedAction::Stall { source, millis });
@@ -337,6 +346,7 @@ impl Outbox {
                 ServiceAction::Relay { to, source, said: part(said_bytes) }
             }
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
+            RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
             RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
             RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {

@@ -176,7 +176,8 @@ impl Server {
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
         let (shard, world) = &mut self.0.shards[index];
         world.open(shard.next_slot());
-        let established = Established { id, peer, tls: None, settings, unread: Vec::new(), events: sender };
+        let established =
+            Established { id, peer, tls: None, settings, unread: Vec::new(), awaits_pong: false, events: sender };
         let place = (index, shard.adopt_neighbour(world, established));
         self.settle();
         Link { name, place, dialect, events, has_sent: false }

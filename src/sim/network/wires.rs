@@ -179,7 +179,10 @@ impl Network {
         };
         let (id, (events, heard)) = (self.nodes[node].shared.next_id(), mpsc::channel(4));
         let place = self.open(node, |shard, world, peer| {
-            shard.adopt_neighbour(world, Established { id, peer, tls: None, settings, unread, events })
+            shard.adopt_neighbour(
+                world,
+                Established { id, peer, tls: None, settings, unread, awaits_pong: false, events },
+            )
         });
         End::Open(place, id, heard)
     }

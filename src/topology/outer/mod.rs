@@ -169,7 +169,15 @@ impl Bridge {
         // The only event is the end.
         let (events, heard) = mpsc::channel(1);
         let (id, unread) = (self.shards.state.next_id(), translate::OPENING.to_vec());
-        let established = Established { id, peer: session.peer, tls: None, settings: link_settings, unread, events };
+        let established = Established {
+            id,
+            peer: session.peer,
+            tls: None,
+            settings: link_settings,
+            unread,
+            awaits_pong: false,
+            events,
+        };
         self.shards.order(0, Order::AdoptNeighbour(link, Box::new(established)));
         Ok((ours, heard))
     }
