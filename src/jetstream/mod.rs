@@ -104,4 +104,5 @@ struct Server {
     serves_streaming: bool,
     membership: cluster::Membership,
     alternates: cluster::Alternates,
+    fences: cluster::Fences,
 }

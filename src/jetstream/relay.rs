@@ -1,7 +1,7 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
 use super::catalog::{Abandoned, ChannelNews, Command};
-use super::cluster::{HomeReport, Membership, Mirror};
+use super::cluster::{HomeReport, Membership, Mirror, RouteProgress};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
@@ -27,6 +27,8 @@ const HOME: u8 = KINDS + 14;
 const MEMBERSHIP: u8 = KINDS + 15;
 const FRAME: u8 = KINDS + 16;
 const MIRROR: u8 = KINDS + 17;
+const FENCE_RAISED: u8 = KINDS + 18;
+const ROUTE: u8 = KINDS + 19;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +81,10 @@ pub(super) enum RelayMessage<'a> {
     Mirror(Box<[Option<Mirror>; 2]>),
     /// To the catalog's shard: what a server has sent to its JetStream.
     Frame { from: ServerId, frame: &'a [u8] },
+    /// To all: routes are to be sent a PING.
+    FenceRaised,
+    /// To all: a route has opened, passed a fence or closed.
+    Route(RouteProgress),
 }
 
 impl<'a> RelayMessage<'a> {
@@ -123,6 +129,11 @@ impl<'a> RelayMessage<'a> {
             Self::Home(report) => {
                 out.push(HOME);
                 serde_json::to_writer(out, report).expect("plain strings and numbers always serialise");
+            }
+            Self::FenceRaised => out.push(FENCE_RAISED),
+            Self::Route(progress) => {
+                out.push(ROUTE);
+                serde_json::to_writer(out, progress).expect("plain strings and numbers always serialise");
             }
             Self::Mirror(change) => {
                 out.push(MIRROR);
@@ -176,6 +187,8 @@ impl<'a> RelayMessage<'a> {
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
             HOME => Self::Home(serde_json::from_slice(rest).ok()?),
+            FENCE_RAISED => Self::FenceRaised,
+            ROUTE => Self::Route(serde_json::from_slice(rest).ok()?),
             MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),

@@ -19,7 +19,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::shard;
 use crate::shard::memory::Figures;
 use crate::shard::service::{
-    Due, LagState, Letter, Outbox, Purpose, ServiceMessage, Source, Subscription, Surroundings,
+    Due, LagState, Letter, Outbox, Purpose, RouteEvent, ServiceMessage, Source, Subscription, Surroundings,
 };
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{Incarnation, LogId, Pending};
@@ -218,6 +218,8 @@ impl JetStream {
                 let context = context!(self, now, logs[place as usize], out);
                 if tag & COPIES != 0 {
                     home.copied(context, of, mail);
+                } else if self.server.fences.may_predate(source, || home.fence(of)) {
+                    context.out.refuse(account, source, subject, reply);
                 } else if source.purpose_in_cluster().is_none_or(|purpose| home.stores_from_server(of, purpose, mail)) {
                     home.publish(context, of, mail);
                 }
@@ -291,7 +293,7 @@ impl JetStream {
                 }
             }
             Some(RelayMessage::PurgeRequest(passed)) if self.server.membership.mode != Mode::Standalone => {
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.purge_account(desk, passed));
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.purge_account(desk, source, passed));
             }
             Some(RelayMessage::PurgeRequest(passed)) => {
                 let office = office!(self, out);
@@ -318,6 +320,8 @@ impl JetStream {
                 self.cluster.iter_mut().for_each(|cluster| cluster.answered(number, answer, out));
             }
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
+            Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
+            Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
@@ -489,10 +493,19 @@ impl JetStream {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
-        let is_led = |stream| self.homes[place].leads(account, stream);
+        let is_led = |stream: &str| {
+            let home = &self.homes[place];
+            let fence = || home.find(account, stream.as_bytes()).map(|of| home.fence(of)).unwrap_or_default();
+            home.leads(account, stream) && !(call.is_change() && self.server.fences.may_predate(source, fence))
+        };
         if self.server.membership.mode != Mode::Standalone && !call.at_home_of().is_some_and(is_led) {
             if is_for_messages {
                 return out.refuse(account, source, subject, reply);
+            }
+            if call.at_home_of().is_none() {
+                // In a relay it could be overtaken by the news that its route has passed a fence.
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, passed));
+                return;
             }
             return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
         }
@@ -586,6 +599,11 @@ impl JetStream {
     /// A client has fallen behind with what it has asked for, has caught up, or has gone.
     pub(crate) fn set_lag(&mut self, client: u64, lag: LagState) {
         self.homes.iter_mut().for_each(|home| home.set_lag(client, lag));
+    }
+
+    /// Something has happened to a route of this shard.
+    pub(crate) fn route_changed(&self, cid: u64, event: RouteEvent, out: &mut Outbox) {
+        self.server.fences.tell(self.shard, cid, event, out);
     }
 
     /// Somebody has begun or ceased to listen where a push consumer delivers to.

@@ -10,7 +10,7 @@ use super::accounts::{Accounts, Ledger};
 use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::StreamConfig;
 use super::catalog::{CATALOG, Catalog, place_key};
-use super::cluster::{Cluster, Membership};
+use super::cluster::{Cluster, FenceCount, Fences, Membership};
 use super::home::channel_config;
 use super::records::KnownStream;
 use super::{JetStream, Server};
@@ -146,6 +146,7 @@ pub(super) struct KnownChannel {
 pub(crate) struct Instances<'a> {
     options: Arc<Options>,
     ledger: Ledger,
+    fence_count: FenceCount,
     places: &'a Arc<Places>,
     known: Vec<Known>,
     named: Named,
@@ -166,6 +167,7 @@ impl<'a> Instances<'a> {
         Self {
             options: Arc::new(options.clone()),
             ledger: Ledger::default(),
+            fence_count: FenceCount::default(),
             places,
             named: named(&known),
             known,
@@ -193,6 +195,7 @@ impl<'a> Instances<'a> {
             serves_streaming: self.serves_streaming,
             membership: self.membership.clone(),
             alternates: Default::default(),
+            fences: Fences::new(self.fence_count.clone()),
         };
         let is_here = |channel: &mut KnownChannel| logs.iter().any(|log| log.id == channel.log);
         let channels = self.channels.extract_if(.., is_here).collect::<Vec<_>>();

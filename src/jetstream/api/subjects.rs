@@ -175,6 +175,37 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Whether it may change a stream, a consumer or a leader. Pulling is no such change.
+    pub(crate) fn is_change(&self) -> bool {
+        match self {
+            Self::AccountInfo
+            | Self::StreamNames
+            | Self::StreamList
+            | Self::StreamInfo(_)
+            | Self::SnapshotStream(_)
+            | Self::GetMessage(_)
+            | Self::DirectGet { .. }
+            | Self::ConsumerNames(_)
+            | Self::ConsumerList(_)
+            | Self::ConsumerInfo { .. }
+            | Self::Next { .. }
+            | Self::OfCluster(_) => false,
+            Self::CreateStream(_)
+            | Self::UpdateStream(_)
+            | Self::DeleteStream(_)
+            | Self::RestoreStream(_)
+            | Self::PurgeStream(_)
+            | Self::DeleteMessage(_)
+            | Self::CreateConsumer { .. }
+            | Self::CreateDurable { .. }
+            | Self::DeleteConsumer { .. }
+            | Self::ResetConsumer { .. }
+            | Self::PauseConsumer { .. }
+            | Self::UnpinConsumer { .. }
+            | Self::StepDown { .. } => true,
+        }
+    }
+
     /// The stream that it names, if any.
     pub(crate) fn stream(&self) -> Option<&'a str> {
         match *self {

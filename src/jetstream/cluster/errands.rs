@@ -3,8 +3,8 @@
 //! A stream's leader answers the client itself, so that the answer follows its subscriptions on the route: a publish
 //! right after the creation finds the stream. The meta leader gets a copy. Until then it asks each new leader.
 //!
-//! The client's subscription to the answer travels on another route than its request, and may be later. If the stream's
-//! leader does not know it yet, the meta leader sends the answer.
+//! The client's subscription to the answer travels on another route than its request, and may be later. The stream's
+//! leader waits for it, but not for long. If it does not know it by then, the meta leader sends the answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -24,11 +24,13 @@
 //! | `unserved.rs` | the streams that this server must not go on leading |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
+//! | `fences.rs` | which requests and publishes are older than their leader |
 
 mod alternates;
 mod assignment;
 mod directory;
 mod errands;
+mod fences;
 mod founding;
 mod leader;
 mod membership;
@@ -52,6 +54,7 @@ pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
 use self::errands::{Errands, Part};
+pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
@@ -189,6 +192,8 @@ pub(super) struct Cluster {
     found: Vec<(u64, StreamName)>,
     listens_to_system: bool,
     leader: Option<Leader>,
+    /// Raised when this server was last elected in the meta group.
+    fence: Fence,
     errands: Errands,
     replicas: Replicas,
     unserved: Unserved,
@@ -226,6 +231,7 @@ impl Cluster {
             found: streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect(),
             listens_to_system: false,
             leader: None,
+            fence: Fence::default(),
             errands: Errands::new(),
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }),
@@ -300,7 +306,7 @@ impl Cluster {
             }
             Event::LeaderChanged(_) => match desk.log.groups.leader(of) {
                 None => tracing::info!("JetStream cluster no metadata leader"),
-                Some(leader) if leader == self.peers.me => {}
+                Some(leader) if leader == self.peers.me => self.fence = desk.server.fences.raise(desk.out),
                 Some(leader) => {
                     let name = self.membership.name_of(leader).map_or_else(|| leader.to_string(), str::to_owned);
                     tracing::info!("JetStream cluster new metadata leader: {name}/{}", self.membership.cluster_name);
@@ -344,7 +350,9 @@ impl Cluster {
                 }
             }
             _ if !self.peers.is_online(from) => {}
-            Message::Ask { ticket, assignment, question } => self.replicas.asked((from, ticket), assignment, question),
+            Message::Ask { ticket, assignment, question } => {
+                self.replicas.asked(desk, (from, ticket), assignment, question);
+            }
             Message::Answered { ticket, answer, is_sent } => {
                 self.errands.answered(desk, &self.peers, (from, ticket), answer, is_sent);
             }
@@ -433,7 +441,7 @@ impl Cluster {
     /// Takes a message to one of the cluster's subscriptions. Its subject names no domain.
     pub(super) fn message(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
         if desk.server.accounts.system() == Some(passed.account) {
-            self.system_request(desk, passed);
+            self.system_request(desk, source, passed);
         } else {
             self.mirrors.asked(desk, source, passed);
         }
@@ -445,7 +453,7 @@ impl Cluster {
             return None;
         }
         self.follow_directory(desk);
-        self.replicas.pass_questions(desk, &self.directory, interest);
+        let questions = self.replicas.pass_questions(desk, &self.directory, interest);
         let condition = (is_full(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let is_outdated = self.hello.as_ref().is_some_and(|it| (it.is_full, it.is_leaving, it.has_offers) != condition);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
@@ -474,7 +482,7 @@ impl Cluster {
         self.report_unknown_streams(desk);
         let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
         let handover = self.unserved.turn(desk, &self.directory, &self.peers);
-        deadlines.into_iter().chain([handover, self.founding.deadline()]).flatten().min()
+        deadlines.into_iter().chain([questions, handover, self.founding.deadline()]).flatten().min()
     }
 
     /// Whether there is something to do at once, after what log 0 has done in this turn.

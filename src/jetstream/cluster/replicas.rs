@@ -1,11 +1,12 @@
 //! This server's share of the directory: what its homes are told, and what the other servers are told of them.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Message, Offer, Question};
 use super::peers::Peers;
-use super::{Assignment, Desk, Origin};
+use super::{Assignment, Desk, Fence, Origin};
+use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::audit;
@@ -19,6 +20,20 @@ use crate::shard::service::{Interest, Outbox};
 const QUESTION: u64 = 1 << 63;
 /// Questions that are remembered. A home drops those that come when it has ceased to lead.
 const QUESTIONS_MAX: usize = 200_000;
+/// How long the answer to a change waits for a route.
+const FENCE_NS: i64 = 500_000_000;
+
+/// A question of the meta leader.
+#[derive(Debug)]
+struct Asked {
+    /// Who has asked, and under which ticket.
+    by: (ServerId, u64),
+    assignment: Box<Assignment>,
+    question: Question,
+    /// It waits for the routes to pass this, until then at most.
+    fence: Fence,
+    due: Tick,
+}
 
 /// Whether the number of an audited request, or of a list, is that of another server's question.
 pub(in crate::jetstream) fn is_question(number: u64) -> bool {
@@ -41,8 +56,10 @@ pub(super) struct Replicas {
     offers: BTreeMap<StreamName, Offer>,
     /// Shards that have yet to tell which such streams they have. They do when the server has entered the cluster.
     pub(super) shards_to_offer: u16,
-    /// Questions of this turn, each with who has asked and under which ticket.
-    asked: Vec<((ServerId, u64), Box<Assignment>, Question)>,
+    /// Questions that no home has yet, in order.
+    asked: VecDeque<Asked>,
+    /// The last fence that was waited for in vain. Routes are not waited for again until they have passed it.
+    overdue: Fence,
     /// Who has asked those that homes have, and whether the home answers the client.
     questions: BTreeMap<u64, ((ServerId, u64), bool)>,
     last_question: u64,
@@ -175,28 +192,46 @@ impl Replicas {
         }
     }
 
-    pub(super) fn asked(&mut self, by: (ServerId, u64), assignment: Box<Assignment>, question: Question) {
-        self.asked.push((by, assignment, question));
-    }
-
-    /// Passes the questions of the meta leader to the homes that lead their streams. The others are for other servers.
-    pub(super) fn pass_questions(&mut self, desk: &mut Desk<'_>, directory: &Directory, interest: &mut dyn Interest) {
-        for (by, assignment, question) in std::mem::take(&mut self.asked) {
-            let known = directory.find(&assignment.account, &assignment.config.name);
-            if known.is_some_and(|known| known.number == assignment.number && known.servers == assignment.servers) {
-                self.pass_question(desk, interest, by, assignment, question);
-            }
-        }
-    }
-
-    fn pass_question(
+    /// A client is answered when all routes have passed a new fence. Its subscription to the answer is known here by
+    /// then, and its next request is not taken for one that is older than the stream.
+    pub(super) fn asked(
         &mut self,
         desk: &mut Desk<'_>,
-        interest: &mut dyn Interest,
         by: (ServerId, u64),
         assignment: Box<Assignment>,
         question: Question,
     ) {
+        let is_of_list = matches!(question, Question::Describe);
+        let fence = if is_of_list { Fence::default() } else { desk.server.fences.raise(desk.out) };
+        self.asked.push_back(Asked { by, assignment, question, fence, due: desk.now.tick() + FENCE_NS });
+    }
+
+    /// Passes the questions of the meta leader to the homes that lead their streams. The others are for other servers.
+    /// Returns when the next one is due.
+    pub(super) fn pass_questions(
+        &mut self,
+        desk: &mut Desk<'_>,
+        directory: &Directory,
+        interest: &mut dyn Interest,
+    ) -> Option<Tick> {
+        while let Some(&Asked { fence, due, .. }) = self.asked.front() {
+            if !desk.server.fences.is_passed(fence, self.overdue) {
+                if desk.now.tick() < due {
+                    return Some(due);
+                }
+                self.overdue = fence;
+            }
+            let asked = self.asked.pop_front()?;
+            let Assignment { account, config, number, servers, .. } = &*asked.assignment;
+            if directory.find(account, &config.name).is_some_and(|it| it.number == *number && it.servers == *servers) {
+                self.pass_question(desk, interest, asked);
+            }
+        }
+        None
+    }
+
+    fn pass_question(&mut self, desk: &mut Desk<'_>, interest: &mut dyn Interest, asked: Asked) {
+        let Asked { by, assignment, question, .. } = asked;
         let account = desk.server.accounts.number_of(&assignment.account);
         let Some(account) = account.filter(|_| self.leads(assignment.number)) else { return };
         if self.questions.len() >= QUESTIONS_MAX {

@@ -8,6 +8,8 @@
 //! | any other, while the meta group has a leader | the meta leader |
 //! | any other | the server with the lowest id among those that reach each other, with error 10008 |
 //!
+//! A change that is [older than its leader](super::fences) is refused by that leader's server, with 10008 too.
+//!
 //! While a server is bringing streams along, the meta leader puts off what is for its catalog, and calls no stream absent.
 
 use std::collections::BTreeMap;
@@ -123,10 +125,11 @@ impl Cluster {
         let number = stream.map(|stream| stream.number);
         let is_absent = |leader: &&mut Leader| number.is_none_or(|number| leader.draft.unborn.contains(&number));
         let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
-        let Some(leader) = self.leader.as_mut().filter(|leader| is_absent(leader) && !awaits_offers) else {
+        let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(desk, source);
+        let Some(leader) = self.leader.as_mut().filter(|leader| is_absent(leader) && !awaits_offers && !is_late) else {
             let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
             // The server that will lead a stream has dropped the requests about it.
-            let is_put_off = awaits_offers && call.at_home_of().is_none();
+            let is_put_off = awaits_offers && call.at_home_of().is_none() && !is_late;
             if is_put_off { RelayMessage::Unled(passed) } else { RelayMessage::Request(passed) }.encode(&mut request);
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
@@ -141,6 +144,11 @@ impl Cluster {
             Some(_) => session.refuse(&asker, &errors::STREAM_NOT_FOUND),
             None => catalog.request(&mut session, call, asker, passed.payload),
         }
+    }
+
+    /// Whether a request may have been sent before this server was elected in the meta group.
+    pub(super) fn is_late(&self, desk: &Desk<'_>, source: Source) -> bool {
+        desk.server.fences.may_predate(source, || self.fence)
     }
 
     /// Whether this server answers what no stream's leader does.

@@ -19,7 +19,7 @@ use crate::jetstream::catalog::Executive as _;
 use crate::jetstream::home::{Asker, post};
 use crate::jetstream::listening::api_subjects;
 use crate::jetstream::relay::Passed;
-use crate::shard::service::{Letter, Subscription};
+use crate::shard::service::{Letter, Source, Subscription};
 use crate::storage::replication::{MemberStatus, Status};
 
 const STEP_DOWN: &str = "META.LEADER.STEPDOWN";
@@ -78,7 +78,7 @@ pub(super) fn announce(desk: &mut Desk<'_>, account: AccountNo, me: ServerId, st
 
 impl Cluster {
     /// Takes a request of the system account. Its subject names no domain.
-    pub(super) fn system_request(&mut self, desk: &mut Desk<'_>, passed: Passed<'_>) {
+    pub(super) fn system_request(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
         let call = passed.subject.strip_prefix(API).unwrap_or_default();
         let known = REQUESTS
             .iter()
@@ -90,6 +90,7 @@ impl Cluster {
         let outcome = match self.leader {
             None if !self.answers_for_all(desk) => return,
             None => Err(errors::UNAVAILABLE),
+            Some(_) if self.is_late(desk, source) => Err(errors::UNAVAILABLE),
             Some(_) if *subject == STEP_DOWN => self.step_down(desk, passed.payload),
             Some(_) => Err(errors::FIXED_PEERS),
         };
@@ -137,10 +138,11 @@ impl Cluster {
     }
 
     /// Takes a request to delete all streams of an account. They go after the answer.
-    pub(in crate::jetstream) fn purge_account(&mut self, desk: &mut Desk<'_>, passed: Passed<'_>) {
+    pub(in crate::jetstream) fn purge_account(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
         let Some(account) = account_purge::account(passed) else { return };
         let (asker, server) = (Asker::of_type(passed.account, passed.reply, account_purge::ANSWER_TYPE), desk.server);
-        let Some(leader) = &mut self.leader else {
+        let is_late = self.is_late(desk, source);
+        let Some(leader) = self.leader.as_mut().filter(|_| !is_late) else {
             if self.answers_for_all(desk) {
                 desk.refuse(&asker, &errors::UNAVAILABLE);
             }

@@ -116,6 +116,7 @@ impl Home {
         let known = known.expect("a stream is assigned with its record");
         let mut entry = StreamEntry::found(known, context.server.options.domain.as_deref());
         entry.is_replica = context.is_replica(of);
+        entry.fence = context.server.fences.raise(context.out);
         entry.schedules = super::Schedules::from_notes(self.schedule_notes.of_stream(&context.store, of));
         if entry.is_restoring {
             self.leader.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));

@@ -87,6 +87,7 @@ pub(super) use self::streams::shown as shown_config;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
+use super::cluster::Fence;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
@@ -179,6 +180,8 @@ struct StreamEntry {
     revision: Option<u64>,
     /// It is the leading replica of a group.
     is_replica: bool,
+    /// Raised when this server of a cluster began to answer for it.
+    fence: Fence,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
     /// Numbers of the consumers, by name.
@@ -395,6 +398,11 @@ impl Home {
     #[inline]
     pub(super) fn is_acknowledged_plainly(&self, key: ConsumerKey) -> bool {
         self.consumers.get(&key).is_some_and(|entry| entry.is_acknowledged_plainly())
+    }
+
+    /// What was sent before this must not change the stream.
+    pub(super) fn fence(&self, of: Incarnation) -> Fence {
+        self.streams.get(&of).map(|entry| entry.fence).unwrap_or_default()
     }
 
     /// Whether a stream stores a message that a server has sent to one of its subjects. Whoever may read one stream

@@ -19,6 +19,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, is_channel};
+use crate::jetstream::cluster::Fence;
 use crate::jetstream::cluster::Mode;
 use crate::jetstream::listening::{self, Pattern};
 use crate::jetstream::records::{KnownStream, StreamRecord};
@@ -75,6 +76,7 @@ impl StreamEntry {
             number: None,
             revision: None,
             is_replica: false,
+            fence: Fence::default(),
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
             copiers: 0,

@@ -13,7 +13,7 @@ use crate::monitor::{ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::memory::{Budget, Figures, Use};
 use crate::shard::service::{
-    Due, Joined, LagState, Outbox, Roster, Service, ServiceMessage, Source, Subscription, Surroundings,
+    Due, Joined, LagState, Outbox, Roster, RouteEvent, Service, ServiceMessage, Source, Subscription, Surroundings,
 };
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
@@ -97,6 +97,12 @@ impl Service for Persistence {
     fn set_lag(&mut self, cid: u64, lag: LagState) {
         if let Some(jetstream) = &mut self.jetstream {
             jetstream.set_lag(cid, lag);
+        }
+    }
+
+    fn route_changed(&mut self, cid: u64, event: RouteEvent, out: &mut Outbox) {
+        if let Some(jetstream) = &mut self.jetstream {
+            jetstream.route_changed(cid, event, out);
         }
     }
 

@@ -8,6 +8,7 @@ mod clients;
 mod features;
 mod founding;
 mod full_disks;
+mod late_routes;
 mod manual;
 mod monitoring;
 mod placement;

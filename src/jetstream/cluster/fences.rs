@@ -1,0 +1,101 @@
+//! Keeps a leader from acting on what was sent before it led.
+//!
+//! Each request reaches all servers, and a route may be far behind the links that carry elections. A purge could thus
+//! come to a new leader long after the former one has carried it out, or the meta leader has refused it. So could a
+//! publish that a subscriber has drawn to this server.
+//!
+//! A server that begins to lead therefore raises a *fence*: it takes a number, and each route is sent a PING. What comes
+//! on a route before the PONG may be older than the fence, and changes nothing. The PING travels ahead of the leader's
+//! subscriptions and answers, so whoever knows of the leader from those is not refused.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use serde::{Deserialize, Serialize};
+
+use crate::jetstream::catalog::CATALOG;
+use crate::jetstream::relay::RelayMessage;
+use crate::shard::service::{Outbox, RouteEvent, Source};
+
+/// Later ones are greater. All routes have passed the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Fence(u64);
+
+/// Counts the fences of a server.
+pub(in crate::jetstream) type FenceCount = Arc<AtomicU64>;
+
+/// How far a route has come. Each shard hears of that behind the messages that the route has brought before.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct RouteProgress {
+    shard: u16,
+    cid: u64,
+    /// `None` when it has closed.
+    passed: Option<Fence>,
+}
+
+/// What one shard knows.
+#[derive(Debug)]
+pub(in crate::jetstream) struct Fences {
+    count: FenceCount,
+    routes: Vec<RouteProgress>,
+    /// The least that those have passed.
+    slowest: Option<Fence>,
+    /// The latest that the routes of this shard were sent a PING for.
+    pinged: Fence,
+}
+
+impl Fences {
+    pub(in crate::jetstream) fn new(count: FenceCount) -> Self {
+        Self { count, routes: Vec::new(), slowest: None, pinged: Fence::default() }
+    }
+
+    fn latest(&self) -> Fence {
+        Fence(self.count.load(Ordering::Acquire))
+    }
+
+    pub(in crate::jetstream) fn raise(&self, out: &mut Outbox) -> Fence {
+        let fence = Fence(self.count.fetch_add(1, Ordering::AcqRel) + 1);
+        out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::FenceRaised.encode(bytes));
+        fence
+    }
+
+    /// One PING stands for all fences so far.
+    pub(in crate::jetstream) fn ping_routes(&mut self, out: &mut Outbox) {
+        let latest = self.latest();
+        if std::mem::replace(&mut self.pinged, latest) < latest {
+            out.ping_routes(latest.0);
+        }
+    }
+
+    /// Tells all shards what has happened to a route of this one.
+    pub(in crate::jetstream) fn tell(&self, shard: u16, cid: u64, event: RouteEvent, out: &mut Outbox) {
+        let passed = match event {
+            RouteEvent::Opened => Some(self.latest()),
+            RouteEvent::Answered(number) => Some(Fence(number)),
+            RouteEvent::Closed => None,
+        };
+        let progress = RelayMessage::Route(RouteProgress { shard, cid, passed });
+        out.relay(None, Source::of_service(shard), |bytes| progress.encode(bytes));
+    }
+
+    pub(in crate::jetstream) fn learn(&mut self, progress: RouteProgress) {
+        self.routes.retain(|route| (route.shard, route.cid) != (progress.shard, progress.cid));
+        self.routes.extend(progress.passed.map(|_| progress));
+        self.slowest = self.routes.iter().filter_map(|route| route.passed).min();
+    }
+
+    /// Whether a message that has just come to this shard may have been sent before a fence was raised.
+    #[inline]
+    pub(in crate::jetstream) fn may_predate(&self, source: Source, fence: impl FnOnce() -> Fence) -> bool {
+        if self.slowest.is_none_or(|slowest| slowest == self.latest()) || source.purpose().is_some() {
+            return false;
+        }
+        let route = self.routes.iter().find(|route| (route.shard, route.cid) == (source.shard, source.cid));
+        route.and_then(|route| route.passed).is_some_and(|passed| passed < fence())
+    }
+
+    /// Whether all routes have passed a fence, but for those that have not even passed `overdue`.
+    pub(super) fn is_passed(&self, fence: Fence, overdue: Fence) -> bool {
+        self.routes.iter().filter_map(|route| route.passed).all(|passed| passed >= fence || passed < overdue)
+    }
+}

@@ -1,0 +1,115 @@
+//! A route that is far behind brings requests which an earlier leader has answered. The test plays such a route.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, TcpStream};
+
+use serde_json::{Value, json};
+
+use super::{contents, create, fill, texts};
+use crate::support::cluster::{Caller, Cluster, ELECTION, number_of, preferring};
+use crate::support::js_api::error_of;
+use crate::support::{skip_on_peer, wait_until};
+
+/// Of a server without JetStream. It answers no PING until it catches up.
+struct LateRoute {
+    socket: BufReader<TcpStream>,
+    pings: usize,
+    /// A client of the same server, which takes the answers.
+    listener: Caller,
+}
+
+impl LateRoute {
+    fn to(cluster: &mut Cluster, number: usize) -> Self {
+        let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, cluster.settings(number).route_port)).expect("listens");
+        socket.set_read_timeout(Some(ELECTION)).expect("a socket can do so");
+        let mut route = Self { socket: BufReader::new(socket), pings: 0, listener: cluster.caller(number) };
+        route.listener.client.subscribe(&format!("answers.{number}"), "answers");
+        route.listener.client.fence();
+        let connect = json!({"verbose": false, "headers": true, "name": "LATE", "cluster": "C"});
+        let info = json!({"server_id": "LATE", "server_name": "late", "proto": 1, "headers": true, "cluster": "C"});
+        route.send(&format!("CONNECT {connect}\r\nINFO {info}\r\n"));
+        route
+    }
+
+    /// Returns when the server has read it.
+    fn send(&mut self, text: &str) {
+        self.socket.get_mut().write_all(format!("{text}PING\r\n").as_bytes()).expect("the route is open");
+        let lines = (&mut self.socket).lines().map(|line| line.expect("the route is open"));
+        self.pings += lines.take_while(|line| line != "PONG").filter(|line| line == "PING").count();
+    }
+
+    fn catch_up(&mut self) {
+        self.send("");
+        let pongs = "PONG\r\n".repeat(std::mem::take(&mut self.pings));
+        self.send(&pongs);
+    }
+
+    /// The error with which server `number` answers, 0 for none.
+    fn request(&mut self, number: usize, call: &str) -> u64 {
+        self.send(&format!("RMSG A $JS.API.{call} answers.{number} 0\r\n\r\n"));
+        let answer = self.listener.client.next_msg_within(ELECTION).expect("it is answered");
+        error_of(&serde_json::from_slice::<Value>(&answer.payload).expect("a document"))
+    }
+}
+
+fn start() -> Option<(Cluster, Vec<LateRoute>)> {
+    if skip_on_peer("it carries out whatever arrives") {
+        return None;
+    }
+    let mut cluster = Cluster::start(&[2, 2, 2]);
+    let routes = (0..3).map(|number| LateRoute::to(&mut cluster, number)).collect();
+    Some((cluster, routes))
+}
+
+#[test]
+fn a_new_leader_is_changed_by_nothing_that_was_sent_before() {
+    let Some((cluster, mut routes)) = start() else { return };
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    let next = (cluster.await_leader("S") + 1) % 3;
+    let route = &mut routes[next];
+    route.catch_up();
+    fill(&mut caller, "S", 1..=3);
+    cluster.make_leader("S", next);
+
+    route.send("RMSG A S 3\r\nold\r\n");
+    assert_eq!(route.request(next, "STREAM.PURGE.S"), 10008);
+    assert_eq!(route.request(next, "STREAM.INFO.S"), 0, "reading does no harm");
+    assert_eq!(contents(&mut caller, "S"), texts(1..=3));
+
+    route.catch_up();
+    assert_eq!(route.request(next, "STREAM.PURGE.S"), 0);
+    route.send("RMSG A S 3\r\nnew\r\n");
+    wait_until("the route's message is stored", ELECTION, || contents(&mut caller, "S") == ["new"]);
+}
+
+#[test]
+fn a_new_stream_is_not_purged_by_a_request_from_before() {
+    let Some((cluster, mut routes)) = start() else { return };
+    let mut caller = cluster.caller(0);
+    for (stream, replicas) in [("ONE", 1), ("THREE", 3)] {
+        let created = create(&mut caller, stream, &json!({"num_replicas": replicas}));
+        let leader = number_of(&created["cluster"]["leader"]).expect("the leader answers");
+        fill(&mut caller, stream, 1..=3);
+        assert_eq!(routes[leader].request(leader, &format!("STREAM.PURGE.{stream}")), 10008);
+        assert_eq!(contents(&mut caller, stream), texts(1..=3));
+    }
+}
+
+#[test]
+fn a_new_meta_leader_deletes_nothing_by_a_request_from_before() {
+    let Some((cluster, mut routes)) = start() else { return };
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    fill(&mut caller, "S", 1..=3);
+    let next = (cluster.await_meta_leader() + 1) % 3;
+    routes[next].catch_up();
+    cluster.system_caller(0).expect("META.LEADER.STEPDOWN", &preferring(next));
+    wait_until("the meta leader has changed", ELECTION, || cluster.await_meta_leader() == next);
+    caller.expect("STREAM.NAMES", &Value::Null);
+
+    assert_eq!(routes[next].request(next, "STREAM.DELETE.S"), 10008);
+    assert_eq!(contents(&mut caller, "S"), texts(1..=3));
+    routes[next].catch_up();
+    assert_eq!(routes[next].request(next, "STREAM.DELETE.S"), 0);
+}
