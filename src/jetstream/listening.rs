@@ -17,6 +17,10 @@ pub(crate) const TAGS: u64 = 1 << 60;
 pub(super) const REQUESTS: u64 = TAGS;
 const ACKS: u64 = 2 << 60;
 const FLOW_CONTROLS: u64 = 3 << 60;
+/// The bits in which those three differ.
+pub(super) const KINDS: u64 = 3 << 60;
+/// Beside one of them: only a stream's leader subscribes, and the tag names that stream as those of its subjects do.
+pub(super) const OF_LEADER: u64 = 1 << 63;
 
 /// Subjects that clients publish to under the name of a domain, too.
 pub(super) const BUCKETS: [&[u8]; 2] = [b"$KV.", b"$OBJ."];

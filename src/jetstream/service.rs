@@ -9,7 +9,7 @@ use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
 use super::cluster::{self, Cluster, Membership, Mode};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
-use super::listening::{BUCKETS, REQUESTS, Scope};
+use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::start::{KnownChannel, Named, known_streams};
@@ -212,20 +212,24 @@ impl JetStream {
     pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
         let ServiceMessage { account, tag, source, subject, reply, headers, payload, .. } = *mail;
         if tag & STREAMS != 0 {
-            let place = (tag & !STREAMS & !COPIES) >> LOG_BITS;
+            let place = ((tag & !STREAMS & !KINDS & !OF_LEADER) >> LOG_BITS) as usize;
             let of = Incarnation::new(tag & ((1 << LOG_BITS) - 1));
-            if let (Some(home), Some(of)) = (self.homes.get_mut(place as usize), of) {
-                let context = context!(self, now, logs[place as usize], out);
-                if tag & COPIES != 0 {
-                    home.copied(context, of, mail);
-                } else if self.server.fences.may_predate(source, || home.fence(of)) {
-                    context.out.refuse(account, source, subject, reply);
-                } else if source.purpose_in_cluster().is_none_or(|purpose| home.stores_from_server(of, purpose, mail)) {
+            let (Some(home), Some(of)) = (self.homes.get_mut(place), of) else { return };
+            let context = context!(self, now, logs[place], out);
+            if tag & (OF_LEADER | COPIES) == COPIES {
+                return home.copied(context, of, mail);
+            }
+            if self.server.fences.may_predate(source, || home.fence_of_subject(of, subject)) {
+                return context.out.refuse(account, source, subject, reply);
+            }
+            if tag & OF_LEADER == 0 {
+                if source.purpose_in_cluster().is_none_or(|purpose| home.stores_from_server(of, purpose, mail)) {
                     home.publish(context, of, mail);
                 }
+                return;
             }
-            return;
         }
+        let tag = if tag & OF_LEADER == 0 { tag } else { tag & KINDS };
         if !source.may_request() {
             return;
         }
@@ -495,7 +499,7 @@ impl JetStream {
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
         let is_led = |stream: &str| {
             let home = &self.homes[place];
-            let fence = || home.find(account, stream.as_bytes()).map(|of| home.fence(of)).unwrap_or_default();
+            let fence = || home.fence(account, stream);
             home.leads(account, stream) && !(call.is_change() && self.server.fences.may_predate(source, fence))
         };
         if self.server.membership.mode != Mode::Standalone && !call.at_home_of().is_some_and(is_led) {

@@ -175,7 +175,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Whether it may change a stream, a consumer or a leader. Pulling is no such change.
+    /// Whether it reaches all servers of a cluster, and may change a stream, a consumer or a leader.
     pub(crate) fn is_change(&self) -> bool {
         match self {
             Self::AccountInfo

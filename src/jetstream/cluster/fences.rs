@@ -2,11 +2,12 @@
 //!
 //! Each request reaches all servers, and a route may be far behind the links that carry elections. A purge could thus
 //! come to a new leader long after the former one has carried it out, or the meta leader has refused it. So could a
-//! publish that a subscriber has drawn to this server.
+//! publish or an acknowledgement that a subscriber has drawn to this server. A hub, too, sends each server of a cluster
+//! its own copy, so the connection to one counts as a route here.
 //!
-//! A server that begins to lead therefore raises a *fence*: it takes a number, and each route is sent a PING. What comes
-//! on a route before the PONG may be older than the fence, and changes nothing. The PING travels ahead of the leader's
-//! subscriptions and answers, so whoever knows of the leader from those is not refused.
+//! A server that begins to lead, or to take further subjects, therefore raises a *fence*: it takes a number, and each route
+//! is sent a PING. What comes on a route before the PONG may be older than the fence, and changes nothing. The PING
+//! travels ahead of the leader's subscriptions and answers, so whoever knows of the leader from those is not refused.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -95,7 +96,7 @@ impl Fences {
     }
 
     /// Whether all routes have passed a fence, but for those that have not even passed `overdue`.
-    pub(super) fn is_passed(&self, fence: Fence, overdue: Fence) -> bool {
+    pub(in crate::jetstream) fn is_passed(&self, fence: Fence, overdue: Fence) -> bool {
         self.routes.iter().filter_map(|route| route.passed).all(|passed| passed >= fence || passed < overdue)
     }
 }

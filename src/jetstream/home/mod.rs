@@ -88,9 +88,11 @@ use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
 use super::cluster::Fence;
+use super::listening::Pattern;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
+use crate::base::subject;
 use crate::shard::memory::{Figures, Use};
 use crate::shard::service::{Backpressure, Outbox, Purpose, ServiceMessage, Surroundings};
 use crate::storage::log::{Durable, Incarnation, LogId, Pending};
@@ -182,6 +184,7 @@ struct StreamEntry {
     is_replica: bool,
     /// Raised when this server of a cluster began to answer for it.
     fence: Fence,
+    widening: Option<Box<Widening>>,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
     /// Numbers of the consumers, by name.
@@ -196,6 +199,14 @@ struct StreamEntry {
     republisher: Option<Box<Republisher>>,
     schedules: Schedules,
     intake: Intake,
+}
+
+/// The latest update by which a stream of a cluster has got other subjects.
+#[derive(Debug)]
+struct Widening {
+    fence: Fence,
+    /// The subscriptions that the fence does not concern.
+    former: Vec<Pattern>,
 }
 
 /// What is on its way into a stream, and what is remembered of that to save reads.
@@ -401,8 +412,15 @@ impl Home {
     }
 
     /// What was sent before this must not change the stream.
-    pub(super) fn fence(&self, of: Incarnation) -> Fence {
-        self.streams.get(&of).map(|entry| entry.fence).unwrap_or_default()
+    pub(super) fn fence(&self, account: AccountNo, stream: &str) -> Fence {
+        self.find(account, stream.as_bytes()).map(|of| self.streams[&of].fence).unwrap_or_default()
+    }
+
+    /// The same for what comes by one of its subscriptions, which may be newer.
+    pub(super) fn fence_of_subject(&self, of: Incarnation, subject: &[u8]) -> Fence {
+        let Some(entry) = self.streams.get(&of) else { return Fence::default() };
+        let is_new = |it: &&Widening| !it.former.iter().any(|(_, pattern)| subject::matches(pattern, subject));
+        entry.widening.as_deref().filter(is_new).map_or(entry.fence, |widening| widening.fence)
     }
 
     /// Whether a stream stores a message that a server has sent to one of its subjects. Whoever may read one stream

@@ -7,10 +7,11 @@ use super::operations::{Applied, Denied, Operation, Outcome};
 use super::publish::republish::Republisher;
 use super::quota::Charge;
 use super::sourcing::Occasion;
-use super::{Asker, Context, Home, StreamEntry, Task};
+use super::{Asker, Context, Home, StreamEntry, Task, Widening};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::version;
+use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StorageType, StreamConfig};
@@ -19,9 +20,8 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, is_channel};
-use crate::jetstream::cluster::Fence;
-use crate::jetstream::cluster::Mode;
-use crate::jetstream::listening::{self, Pattern};
+use crate::jetstream::cluster::{Fence, Mode};
+use crate::jetstream::listening::{self, OF_LEADER, Pattern};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::shard::service::Subscription;
 use crate::storage::log::{Incarnation, Pending};
@@ -77,6 +77,7 @@ impl StreamEntry {
             revision: None,
             is_replica: false,
             fence: Fence::default(),
+            widening: None,
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
             copiers: 0,
@@ -208,6 +209,15 @@ impl Home {
         pending
     }
 
+    /// What a stream listens to.
+    fn patterns(&self, server: &Server, account: AccountNo, of: Incarnation, config: &StreamConfig) -> Vec<Pattern> {
+        let tag = self.tag | of.get();
+        let in_cluster = server.accounts.get(account).filter(|_| server.membership.mode == Mode::Clustered);
+        let of_leader = in_cluster.into_iter().flat_map(|known| listening::of_leader(server, &known.name, config));
+        let subjects = config.subjects.iter().map(|subject| (tag, subject.clone().into_bytes()));
+        subjects.chain(of_leader.map(|(kind, pattern)| (tag | OF_LEADER | kind, pattern))).collect()
+    }
+
     /// Listens to what a stream takes with the configuration `new`, instead of `old`.
     pub(super) fn resubscribe(
         &self,
@@ -217,14 +227,7 @@ impl Home {
         old: Option<&StreamConfig>,
         new: Option<&StreamConfig>,
     ) {
-        let (server, tag) = (context.server, self.tag | of.get());
-        let in_cluster = server.accounts.get(account).filter(|_| server.membership.mode == Mode::Clustered);
-        let patterns = |config: &StreamConfig| {
-            let mut patterns: Vec<_> =
-                config.subjects.iter().map(|subject| (tag, subject.clone().into_bytes())).collect();
-            patterns.extend(in_cluster.into_iter().flat_map(|known| listening::of_leader(server, &known.name, config)));
-            patterns
-        };
+        let patterns = |config| self.patterns(context.server, account, of, config);
         let [old, new] = [old, new].map(|config| config.map(patterns).unwrap_or_default());
         for (tag, pattern) in without(&new, &old).cloned() {
             context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
@@ -271,6 +274,12 @@ impl Home {
         }
         if !entry.config.allow_batched {
             entry.intake.fast_batches.clear();
+        }
+        if entry.number.is_some() && entry.config.subjects != old.subjects {
+            let unpassed =
+                entry.widening.take().filter(|it| !context.server.fences.is_passed(it.fence, Fence::default()));
+            let former = unpassed.map_or_else(|| self.patterns(context.server, account, of, &old), |it| it.former);
+            entry.widening = Some(Box::new(Widening { fence: context.server.fences.raise(context.out), former }));
         }
         self.resubscribe(context, account, of, Some(&old), Some(&entry.config));
         let pending = self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Updated);

@@ -1,4 +1,5 @@
-//! PINGs that a service has asked for, to learn when a route has brought all that was sent before.
+//! PINGs that a service has asked for, to learn when a route has brought all that was sent before. The connection to a
+//! hub counts as a route: on both, other servers of this cluster may get the same message.
 
 use std::collections::VecDeque;
 
@@ -27,12 +28,20 @@ impl Unanswered {
     }
 }
 
+fn brings_copies(role: &Role) -> bool {
+    match role {
+        Role::Route(_) => true,
+        Role::Leafnode(leaf) => leaf.is_spoke,
+        Role::OutboundGateway { .. } | Role::InboundGateway { .. } => false,
+    }
+}
+
 impl Shard {
     /// See [`Outbox::ping_routes`](crate::shard::service::Outbox::ping_routes).
     pub(crate) fn ping_routes(&mut self, number: u64) {
         for slot in self.neighbours.slots.clone().into_values() {
             let neighbour = self.local.neighbour(slot);
-            if matches!(neighbour.role(), Role::Route(_)) {
+            if brings_copies(neighbour.role()) {
                 neighbour.unanswered.waiting = Some(number);
                 self.send_waiting_ping(slot);
             }
@@ -67,7 +76,7 @@ impl Shard {
 
     /// Tells the service, if there is one and this is a route.
     pub(super) fn report_route(&mut self, slot: ConnSlot, event: RouteEvent) {
-        if self.local.hosts_service && matches!(self.local.neighbour(slot).role(), Role::Route(_)) {
+        if self.local.hosts_service && brings_copies(self.local.neighbour(slot).role()) {
             self.local.intake.push_route(self.local.conns[slot].cid, event);
         }
     }

@@ -196,7 +196,7 @@ pub enum LagState {
     Closed,
 }
 
-/// What happens to a route.
+/// What happens to a route, or to the connection to a hub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteEvent {
     /// Comes before its first message.

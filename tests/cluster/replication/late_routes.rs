@@ -5,10 +5,12 @@ use std::net::{Ipv4Addr, TcpStream};
 
 use serde_json::{Value, json};
 
-use super::{contents, create, fill, texts};
+use super::{contents, create, create_consumer, fetch, fill, info, texts};
+use crate::network::{Flow, Network};
 use crate::support::cluster::{Caller, Cluster, ELECTION, number_of, preferring};
+use crate::support::config::Config;
 use crate::support::js_api::error_of;
-use crate::support::{skip_on_peer, wait_until};
+use crate::support::{Server, free_port, skip_on_peer, wait_until};
 
 /// Of a server without JetStream. It answers no PING until it catches up.
 struct LateRoute {
@@ -56,7 +58,7 @@ fn start() -> Option<(Cluster, Vec<LateRoute>)> {
     if skip_on_peer("it carries out whatever arrives") {
         return None;
     }
-    let mut cluster = Cluster::start(&[2, 2, 2]);
+    let mut cluster = Cluster::start_with(&[2, 2, 2], |_, settings| settings.jetstream = Some("domain: D".to_owned()));
     let routes = (0..3).map(|number| LateRoute::to(&mut cluster, number)).collect();
     Some((cluster, routes))
 }
@@ -97,6 +99,40 @@ fn a_new_stream_is_not_purged_by_a_request_from_before() {
 }
 
 #[test]
+fn late_acknowledgements_and_values_change_no_new_stream() {
+    let Some((cluster, mut routes)) = start() else { return };
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"subjects": ["S", "$KV.b.>"], "retention": "workqueue"}));
+    create_consumer(&mut caller, "S", "c");
+    fill(&mut caller, "S", 1..=1);
+    let ack = fetch(&mut caller, "S", "c").reply.expect("a delivery has a reply subject");
+    let leader = cluster.await_leader("S");
+    let route = &mut routes[leader];
+
+    route.send(&format!("RMSG A {ack} 0\r\n\r\nRMSG A $JS.D.API.$KV.b.key 3\r\nold\r\n"));
+    assert_eq!(route.request(leader, "STREAM.INFO.S"), 0);
+    assert_eq!(contents(&mut caller, "S"), ["1"]);
+
+    route.catch_up();
+    route.send(&format!("RMSG A {ack} 0\r\n\r\nRMSG A $JS.D.API.$KV.b.key 3\r\nnew\r\n"));
+    wait_until("both have had their effect", ELECTION, || contents(&mut caller, "S") == ["new"]);
+}
+
+#[test]
+fn a_new_subject_takes_nothing_from_before_and_an_old_one_goes_on() {
+    let Some((cluster, mut routes)) = start() else { return };
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"subjects": ["a"]}));
+    let leader = cluster.await_leader("S");
+    routes[leader].catch_up();
+    caller.expect("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["a", "b"], "num_replicas": 3}));
+
+    routes[leader].send("RMSG A b 1\r\nb\r\nRMSG A a 1\r\na\r\n");
+    wait_until("a message is stored", ELECTION, || info(&mut caller, "S")["state"]["last_seq"] != 0);
+    assert_eq!(contents(&mut caller, "S"), ["a"]);
+}
+
+#[test]
 fn a_new_meta_leader_deletes_nothing_by_a_request_from_before() {
     let Some((cluster, mut routes)) = start() else { return };
     let mut caller = cluster.caller(0);
@@ -112,4 +148,33 @@ fn a_new_meta_leader_deletes_nothing_by_a_request_from_before() {
     assert_eq!(contents(&mut caller, "S"), texts(1..=3));
     routes[next].catch_up();
     assert_eq!(routes[next].request(next, "STREAM.DELETE.S"), 0);
+}
+
+#[test]
+fn the_copy_that_a_hub_sends_each_server_is_carried_out_once() {
+    if skip_on_peer("it carries out whatever arrives") {
+        return;
+    }
+    let (network, port) = (Network::new(), free_port());
+    let config = Config::new(&format!("leafnodes {{ listen: \"127.0.0.1:{port}\", no_advertise: true }}"));
+    let hub = Server::builder().monitor().args(&["-c", config.path()]).start();
+    let ports = [port, port, network.proxy(0, port)];
+    let cluster = Cluster::start_with(&[2, 2, 2], |number, settings| {
+        settings.jetstream = Some("domain: D".to_owned());
+        let remote = format!("{{ url: \"nats://127.0.0.1:{}\", account: A }}", ports[number]);
+        settings.top += &format!("\nleafnodes {{ remotes: [{remote}] }}");
+    });
+    let (mut caller, mut at_hub) = (cluster.caller(0), Caller::new(hub.requester()));
+    create(&mut caller, "S", &json!({}));
+    for leader in [2, 1] {
+        cluster.make_leader("S", leader);
+        at_hub.insist("$JS.D.API.STREAM.INFO.S", &[], "");
+    }
+
+    network.set([Flow::Cut; 2]);
+    assert_eq!(error_of(&at_hub.insist("$JS.D.API.STREAM.PURGE.S", &[], "")), 0);
+    fill(&mut caller, "S", 1..=3);
+    cluster.make_leader("S", 2);
+    network.set([Flow::Free; 2]);
+    assert_eq!(at_hub.insist("$JS.D.API.STREAM.INFO.S", &[], "")["state"]["messages"], 3);
 }
