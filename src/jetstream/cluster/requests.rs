@@ -122,8 +122,11 @@ impl Cluster {
         }
         let error = stream.and_then(|stream| unreachable(&self.peers, &stream.servers));
         // Who looks for a stream while another client creates it is to go on and create it too, and not to give up.
+        // A change may yet be carried out by the stream's first leader.
         let number = stream.map(|stream| stream.number);
-        let is_absent = |leader: &&mut Leader| number.is_none_or(|number| leader.draft.unborn.contains(&number));
+        let is_absent = |leader: &&mut Leader| {
+            number.is_none_or(|number| leader.draft.unborn.contains(&number) && !call.is_change())
+        };
         let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
         let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(desk, source);
         let Some(leader) = self.leader.as_mut().filter(|leader| is_absent(leader) && !awaits_offers && !is_late) else {

@@ -116,7 +116,6 @@ impl Home {
         let known = known.expect("a stream is assigned with its record");
         let mut entry = StreamEntry::found(known, context.server.options.domain.as_deref());
         entry.is_replica = context.is_replica(of);
-        entry.fence = context.server.fences.raise(context.out);
         entry.schedules = super::Schedules::from_notes(self.schedule_notes.of_stream(&context.store, of));
         if entry.is_restoring {
             self.leader.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
@@ -164,6 +163,7 @@ impl Home {
     /// Serves a stream of the cluster, and announces it if no leader has done that.
     pub(super) fn serve_assigned(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        (entry.fence, entry.widening) = (context.server.fences.raise(context.out), None);
         if entry.revision.is_some() {
             self.serve(context, of, account, Occasion::Found(Pending::NONE));
         } else {

@@ -182,7 +182,7 @@ struct StreamEntry {
     revision: Option<u64>,
     /// It is the leading replica of a group.
     is_replica: bool,
-    /// Raised when this server of a cluster began to answer for it.
+    /// Raised when this server of a cluster began to serve it.
     fence: Fence,
     widening: Option<Box<Widening>>,
     /// What acknowledgements of publishes begin with.

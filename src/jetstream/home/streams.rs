@@ -276,9 +276,12 @@ impl Home {
             entry.intake.fast_batches.clear();
         }
         if entry.number.is_some() && entry.config.subjects != old.subjects {
-            let unpassed =
-                entry.widening.take().filter(|it| !context.server.fences.is_passed(it.fence, Fence::default()));
-            let former = unpassed.map_or_else(|| self.patterns(context.server, account, of, &old), |it| it.former);
+            let mut former = self.patterns(context.server, account, of, &old);
+            let is_unpassed = |earlier: &&Widening| !context.server.fences.is_passed(earlier.fence, Fence::default());
+            if let Some(earlier) = entry.widening.as_deref().filter(is_unpassed) {
+                let known = HashSet::<_>::from_iter(&earlier.former);
+                former.retain(|pattern| known.contains(pattern));
+            }
             entry.widening = Some(Box::new(Widening { fence: context.server.fences.raise(context.out), former }));
         }
         self.resubscribe(context, account, of, Some(&old), Some(&entry.config));
