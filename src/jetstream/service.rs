@@ -7,7 +7,7 @@ use super::account_purge::{self, AccountPurges};
 use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
-use super::cluster::{self, Cluster, Membership, Mode};
+use super::cluster::{self, Claim, Claims, Cluster, Membership, Mode, Sighting};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
@@ -51,6 +51,7 @@ pub(crate) struct JetStream {
     /// Where the last acknowledgement belonged: the next one often belongs there too.
     last_ack: Option<AckPlace>,
     audits: Audits,
+    claims: Claims,
     purges: AccountPurges,
     /// All chance in what the homes decide.
     random: fastrand::Rng,
@@ -130,6 +131,7 @@ impl JetStream {
             scopes: Vec::new(),
             last_ack: None,
             audits: Audits::default(),
+            claims: Claims::default(),
             purges: AccountPurges::default(),
             // Forked from the thread's, so that `fastrand::seed` decides it.
             random: fastrand::Rng::new(),
@@ -326,6 +328,7 @@ impl JetStream {
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
             Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
+            Some(RelayMessage::Claim(claim)) => _ = self.claims.pair(claim, Sighting::Claim),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
@@ -496,6 +499,10 @@ impl JetStream {
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
+        let claim = Claim::of(&self.server, source, &call, passed);
+        if claim.is_some_and(|claim| self.claims.pair(claim, Sighting::Copy)) {
+            return;
+        }
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
         let is_led = |stream: &str| {
             let home = &self.homes[place];
@@ -513,6 +520,7 @@ impl JetStream {
             }
             return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
         }
+        claim.into_iter().for_each(|claim| claim.make(out));
         let asker = Asker::of(account, reply, &call);
         let Some(log) = logs.get_mut(place) else { return };
         if !is_for_messages {

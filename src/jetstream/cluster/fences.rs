@@ -30,6 +30,7 @@ pub(in crate::jetstream) type FenceCount = Arc<AtomicU64>;
 pub(in crate::jetstream) struct RouteProgress {
     shard: u16,
     cid: u64,
+    is_hub: bool,
     /// `None` when it has closed.
     passed: Option<Fence>,
 }
@@ -71,18 +72,28 @@ impl Fences {
     /// Tells all shards what has happened to a route of this one.
     pub(in crate::jetstream) fn tell(&self, shard: u16, cid: u64, event: RouteEvent, out: &mut Outbox) {
         let passed = match event {
-            RouteEvent::Opened => Some(self.latest()),
+            RouteEvent::Opened { .. } => Some(self.latest()),
             RouteEvent::Answered(number) => Some(Fence(number)),
             RouteEvent::Closed => None,
         };
-        let progress = RelayMessage::Route(RouteProgress { shard, cid, passed });
+        let is_hub = event == RouteEvent::Opened { is_hub: true };
+        let progress = RelayMessage::Route(RouteProgress { shard, cid, is_hub, passed });
         out.relay(None, Source::of_service(shard), |bytes| progress.encode(bytes));
     }
 
-    pub(in crate::jetstream) fn learn(&mut self, progress: RouteProgress) {
+    pub(in crate::jetstream) fn learn(&mut self, mut progress: RouteProgress) {
+        progress.is_hub |= self.route(progress.shard, progress.cid).is_some_and(|known| known.is_hub);
         self.routes.retain(|route| (route.shard, route.cid) != (progress.shard, progress.cid));
         self.routes.extend(progress.passed.map(|_| progress));
         self.slowest = self.routes.iter().filter_map(|route| route.passed).min();
+    }
+
+    fn route(&self, shard: u16, cid: u64) -> Option<&RouteProgress> {
+        self.routes.iter().find(|route| (route.shard, route.cid) == (shard, cid))
+    }
+
+    pub(super) fn is_hub(&self, source: Source) -> bool {
+        source.purpose().is_none() && self.route(source.shard, source.cid).is_some_and(|route| route.is_hub)
     }
 
     /// Whether a message that has just come to this shard may have been sent before a fence was raised.
@@ -91,8 +102,7 @@ impl Fences {
         if self.slowest.is_none_or(|slowest| slowest == self.latest()) || source.purpose().is_some() {
             return false;
         }
-        let route = self.routes.iter().find(|route| (route.shard, route.cid) == (source.shard, source.cid));
-        route.and_then(|route| route.passed).is_some_and(|passed| passed < fence())
+        self.route(source.shard, source.cid).and_then(|route| route.passed).is_some_and(|passed| passed < fence())
     }
 
     /// Whether all routes have passed a fence, but for those that have not even passed `overdue`.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::Assignment;
 use super::directory::ServerRecord;
 use super::founding::Standing;
+use super::{Assignment, Claim};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::accounts::Figures;
@@ -33,6 +33,8 @@ pub(super) enum Message {
     Leads { is_complete: bool, gained: Vec<u64>, lost: Vec<u64> },
     /// To all: the bytes that the sender holds on disk and in memory, and accounts whose figures have changed.
     Usage { held: [i64; 2], accounts: Vec<(String, Figures)> },
+    /// To all: the sender has taken up a request from a hub.
+    Claim(Claim),
     /// To a stream's leader.
     Ask { ticket: u64, assignment: Box<Assignment>, question: Question },
     /// Back to who has asked: the description, or the answer for the client, and whether that has been sent to it.

@@ -24,10 +24,11 @@
 //! | `unserved.rs` | the streams that this server must not go on leading |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
-//! | `fences.rs` | which requests and publishes are older than their leader |
+//! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 
 mod alternates;
 mod assignment;
+mod claims;
 mod directory;
 mod errands;
 mod fences;
@@ -52,6 +53,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
+pub(super) use self::claims::{Claim, Claims, Sighting};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
 use self::errands::{Errands, Part};
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
@@ -98,6 +100,7 @@ pub(super) enum HomeReport {
     Offer(Box<Offer>),
     AllOffered,
     UsageChanged,
+    Claim(Claim),
 }
 
 /// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
@@ -356,6 +359,10 @@ impl Cluster {
             Message::Answered { ticket, answer, is_sent } => {
                 self.errands.answered(desk, &self.peers, (from, ticket), answer, is_sent);
             }
+            Message::Claim(_) if from == self.peers.me => {}
+            Message::Claim(claim) => {
+                desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claim(claim).encode(bytes));
+            }
             Message::Withdrawn(numbers) => {
                 for number in numbers {
                     self.errands.withdrawn(desk, from, number);
@@ -421,6 +428,7 @@ impl Cluster {
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
+            HomeReport::Claim(claim) => self.peers.broadcast(&Message::Claim(claim), desk.out),
         }
     }
 

@@ -52,7 +52,8 @@ impl Shard {
         self.advise_connection(slot, None);
         let at = self.now + first_ping + self.rng.u64(..=first_ping / 5);
         self.timers.set(at, (slot, id, Timer::Ping));
-        self.report_route(slot, RouteEvent::Opened);
+        let is_hub = matches!(self.local.neighbour(slot).role(), Role::Leafnode(_));
+        self.report_route(slot, RouteEvent::Opened { is_hub });
         self.attend_service(io);
         let used = self.run_neighbour(io, slot, &unread);
         self.keep(slot, &unread, used);

@@ -200,7 +200,10 @@ pub enum LagState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteEvent {
     /// Comes before its first message.
-    Opened,
+    Opened {
+        /// It is no route proper.
+        is_hub: bool,
+    },
     /// It has answered the [PING](Outbox::ping_routes) with this number: what it brings from now on was sent after that.
     Answered(u64),
     /// Comes behind its last message.

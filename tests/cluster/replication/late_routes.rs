@@ -150,15 +150,14 @@ fn a_new_meta_leader_deletes_nothing_by_a_request_from_before() {
     assert_eq!(routes[next].request(next, "STREAM.DELETE.S"), 0);
 }
 
-#[test]
-fn the_copy_that_a_hub_sends_each_server_is_carried_out_once() {
-    if skip_on_peer("it carries out whatever arrives") {
-        return;
-    }
-    let (network, port) = (Network::new(), free_port());
-    let config = Config::new(&format!("leafnodes {{ listen: \"127.0.0.1:{port}\", no_advertise: true }}"));
-    let hub = Server::builder().monitor().args(&["-c", config.path()]).start();
-    let ports = [port, port, network.proxy(0, port)];
+/// A hub that takes leafnodes on this port.
+fn start_hub(port: u16, more: &str) -> Server {
+    let config = Config::new(&format!("leafnodes {{ listen: \"127.0.0.1:{port}\", no_advertise: true }}\n{more}"));
+    Server::builder().args(&["-c", config.path()]).start()
+}
+
+/// The servers of a cluster dial these ports, and `network` carries what a client of `hub` sends to the last of them.
+fn assert_purged_once(hub: &Server, ports: [u16; 3], network: &Network) {
     let cluster = Cluster::start_with(&[2, 2, 2], |number, settings| {
         settings.jetstream = Some("domain: D".to_owned());
         let remote = format!("{{ url: \"nats://127.0.0.1:{}\", account: A }}", ports[number]);
@@ -177,4 +176,26 @@ fn the_copy_that_a_hub_sends_each_server_is_carried_out_once() {
     cluster.make_leader("S", 2);
     network.set([Flow::Free; 2]);
     assert_eq!(at_hub.insist("$JS.D.API.STREAM.INFO.S", &[], "")["state"]["messages"], 3);
+}
+
+#[test]
+fn the_copy_that_a_hub_sends_each_server_is_carried_out_once() {
+    if skip_on_peer("it carries out whatever arrives") {
+        return;
+    }
+    let (network, port) = (Network::new(), free_port());
+    assert_purged_once(&start_hub(port, ""), [port, port, network.proxy(0, port)], &network);
+}
+
+#[test]
+fn a_copy_that_is_held_up_between_hubs_is_not_carried_out() {
+    if skip_on_peer("it carries out whatever arrives") {
+        return;
+    }
+    let (network, [near, far, route, other]) = (Network::new(), [(); 4].map(|()| free_port()));
+    let cluster =
+        |port, routes| format!("cluster {{ name: H, listen: \"127.0.0.1:{port}\", no_advertise: true, {routes} }}");
+    let hub = start_hub(near, &cluster(route, String::new()));
+    let _far = start_hub(far, &cluster(other, format!("routes: [\"nats://127.0.0.1:{}\"]", network.proxy(0, route))));
+    assert_purged_once(&hub, [near, near, far], &network);
 }
