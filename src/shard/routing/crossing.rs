@@ -221,10 +221,10 @@ fn is_zero(number: &u64) -> bool {
 /// On whose behalf a service is asked.
 #[derive(Clone, Copy)]
 enum Caller<'a> {
-    /// A client of the account that imports the service.
-    Client,
+    /// A client of the account that imports the service, on this side.
+    Client(Side),
     /// Somebody whose request another service has passed on.
-    Passed(&'a Asker),
+    Passed(&'a Asker, Side),
     /// Whoever answers a request to `service` of account `of`: where the answer is wanted there is a service again.
     Answer { by: Answerer<'a>, of: AccountNo, service: &'a Asked },
 }
@@ -300,7 +300,7 @@ impl Shard {
         }
         let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
         if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_for_groups_only {
-            spread += self.ask_services(account, publisher, &message, status, Caller::Client, 0);
+            spread += self.ask_services(account, publisher, &message, status, Caller::Client(passage.from), 0);
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
             spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message, 0);
@@ -314,12 +314,13 @@ impl Shard {
     fn publish_in(
         &mut self,
         account: AccountNo,
+        from: Side,
         publisher: &Publisher,
         message: &Message<'_>,
         status: Status,
     ) -> Spread {
         let leg = self.leg(account, message.destination().to_vec());
-        self.publish_on(&[leg], publisher, message, &Passage::OWN, status)
+        self.publish_on(&[leg], publisher, message, &Passage { from, ..Passage::OWN }, status)
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
@@ -430,6 +431,9 @@ impl Shard {
             .is_empty()
             .then(|| self.built_in_service(account, publisher, message.destination(), caller))
             .flatten();
+        // A hub gives each server of the cluster its own copy, so none passes that on to the others.
+        let is_from_hub = matches!(caller, Caller::Client(Side::Hub) | Caller::Passed(_, Side::Hub));
+        let from = if is_from_hub { Side::Hub } else { Side::Own };
         for service in imported.iter().copied().chain(&built_in).filter(|_| depth < CHAIN_MAX) {
             let asker = match caller {
                 // It would ask itself.
@@ -448,22 +452,23 @@ impl Shard {
                         Err(_) => Asker { acc: access.account(of).name.to_string(), ..Asker::default() },
                     }
                 }
-                Caller::Passed(first) => {
+                Caller::Passed(first, _) => {
                     // Where only a later service may see who asks, it is told the server.
                     let server = service.share.then(|| self.config.info.server_name.clone());
                     let server = server.or_else(|| first.server.clone());
                     let cluster = self.cluster.name.clone().filter(|_| server.is_some());
                     Asker { svc: Some(facts.name.to_string()), server, cluster, ..first.clone() }
                 }
-                Caller::Client => self.asker(publisher, facts.name.to_string(), service.share),
+                Caller::Client(_) => self.asker(publisher, facts.name.to_string(), service.share),
             };
             let subject = service.carry(message.destination());
             let subject = self.map(service.to, &subject).unwrap_or(subject);
             let (id, reply) = self.await_answer(account, service, message.reply());
             let request = Owned::request(message, reply.as_deref(), &asker);
             let request = request.message(message.subject, message.to).redirected(&subject);
-            let mut asked = self.publish_in(service.to, publisher, &request, status);
-            asked += self.ask_services(service.to, publisher, &request, status, Caller::Passed(&asker), depth + 1);
+            let mut asked = self.publish_in(service.to, from, publisher, &request, status);
+            asked +=
+                self.ask_services(service.to, publisher, &request, status, Caller::Passed(&asker, from), depth + 1);
             if asked.is_nowhere() {
                 self.awaited.by_id.remove(&id);
             }
@@ -491,7 +496,7 @@ impl Shard {
         } else {
             // The other end of a leafnode connection has a system account of its own.
             let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));
-            matches!(caller, Caller::Client) && conn.is_some_and(|conn| conn.neighbour.is_none())
+            matches!(caller, Caller::Client(_)) && conn.is_some_and(|conn| conn.neighbour.is_none())
         };
         is_served.then_some(service)
     }
@@ -634,7 +639,7 @@ impl Shard {
         let conn = purpose.unwrap_or(Purpose::Publication).slot();
         let unauthorised = &Publisher { origin: Source { shard: self.id(), conn, cid: 0 }, ..*publisher };
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
-        let mut spread = self.publish_in(asking, publisher, &answer, Status::Unwanted);
+        let mut spread = self.publish_in(asking, Side::Own, publisher, &answer, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
             spread.taken += self.answer_by(by, asking, publisher, &answer, depth + 1);
         } else {

@@ -199,3 +199,29 @@ fn a_copy_that_is_held_up_between_hubs_is_not_carried_out() {
     let _far = start_hub(far, &cluster(other, format!("routes: [\"nats://127.0.0.1:{}\"]", network.proxy(0, route))));
     assert_purged_once(&hub, [near, near, far], &network);
 }
+
+#[test]
+fn what_a_hub_sends_through_a_service_import_is_stored_once() {
+    let port = free_port();
+    let hub = start_hub(port, "");
+    let cluster = Cluster::start_with(&[2, 2, 2], |_, settings| {
+        settings.top = format!(
+            r#"accounts {{
+              A {{ jetstream: enabled, users: [{{user: A, password: x}}], exports: [{{service: ">"}}] }}
+              B {{ imports: [{{service: {{account: A, subject: ">"}}, to: "of_a.>"}}] }}
+              SYS {{ users: [{{user: SYS, password: x}}] }}
+            }}
+            system_account: SYS
+            no_auth_user: A
+            leafnodes {{ remotes: [{{ url: "nats://127.0.0.1:{port}", account: B }}] }}"#
+        );
+    });
+    let mut at_hub = Caller::new(hub.requester());
+    create(&mut cluster.caller(0), "S", &json!({}));
+    for leader in 0..3 {
+        cluster.make_leader("S", leader);
+        at_hub.insist("of_a.$JS.API.STREAM.INFO.S", &[], "");
+        at_hub.insist("of_a.S", &[], &(leader + 1).to_string());
+    }
+    assert_eq!(contents(&mut cluster.caller(0), "S"), texts(1..=3));
+}
