@@ -29,7 +29,7 @@ const FRAME: u8 = KINDS + 16;
 const MIRROR: u8 = KINDS + 17;
 const FENCE_RAISED: u8 = KINDS + 18;
 const ROUTE: u8 = KINDS + 19;
-const CLAIM: u8 = KINDS + 20;
+const CLAIMS: u8 = KINDS + 20;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,8 +86,8 @@ pub(super) enum RelayMessage<'a> {
     FenceRaised,
     /// To all: a route has opened, passed a fence or closed.
     Route(RouteProgress),
-    /// To all: another server has taken up a request from a hub.
-    Claim(Claim),
+    /// To all: other servers have taken up these requests from a hub.
+    Claims(Vec<Claim>),
 }
 
 impl<'a> RelayMessage<'a> {
@@ -138,9 +138,9 @@ impl<'a> RelayMessage<'a> {
                 out.push(ROUTE);
                 serde_json::to_writer(out, progress).expect("plain strings and numbers always serialise");
             }
-            Self::Claim(claim) => {
-                out.push(CLAIM);
-                serde_json::to_writer(out, claim).expect("plain strings and numbers always serialise");
+            Self::Claims(claims) => {
+                out.push(CLAIMS);
+                serde_json::to_writer(out, claims).expect("plain strings and numbers always serialise");
             }
             Self::Mirror(change) => {
                 out.push(MIRROR);
@@ -196,7 +196,7 @@ impl<'a> RelayMessage<'a> {
             HOME => Self::Home(serde_json::from_slice(rest).ok()?),
             FENCE_RAISED => Self::FenceRaised,
             ROUTE => Self::Route(serde_json::from_slice(rest).ok()?),
-            CLAIM => Self::Claim(serde_json::from_slice(rest).ok()?),
+            CLAIMS => Self::Claims(serde_json::from_slice(rest).ok()?),
             MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),

@@ -7,7 +7,7 @@ use super::account_purge::{self, AccountPurges};
 use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
-use super::cluster::{self, Claim, Claims, Cluster, Membership, Mode, Sighting};
+use super::cluster::{self, Claim, Claims, Cluster, Membership, Mode};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
@@ -51,6 +51,7 @@ pub(crate) struct JetStream {
     /// Where the last acknowledgement belonged: the next one often belongs there too.
     last_ack: Option<AckPlace>,
     audits: Audits,
+    /// Of other servers.
     claims: Claims,
     purges: AccountPurges,
     /// All chance in what the homes decide.
@@ -328,7 +329,7 @@ impl JetStream {
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
             Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
-            Some(RelayMessage::Claim(claim)) => _ = self.claims.pair(claim, Sighting::Claim),
+            Some(RelayMessage::Claims(claims)) => self.claims.add(now.tick(), &claims),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
@@ -500,7 +501,7 @@ impl JetStream {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
         let claim = Claim::of(&self.server, source, &call, passed);
-        if claim.is_some_and(|claim| self.claims.pair(claim, Sighting::Copy)) {
+        if claim.is_some_and(|claim| self.claims.take(now.tick(), claim)) {
             return;
         }
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);

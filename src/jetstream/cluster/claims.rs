@@ -2,24 +2,26 @@
 //!
 //! A [fence](super::fences) sees only the last hop, and a copy may be held up between the servers of the hub. So whoever
 //! takes up a change from a hub *claims* it with the other servers, which drop their copy when that comes later. A request
-//! is known by its subjects: clients use a reply subject once.
+//! is known by its content: clients use a reply subject once. A server that was away is told the latest claims.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{HomeReport, Mode, report};
+use crate::base::clock::Tick;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::relay::Passed;
 use crate::jetstream::{Server, audit};
 use crate::shard::service::{Outbox, Source};
 
-/// Claims and copies that a shard remembers.
-const UNPAIRED_MAX: usize = 16 << 10;
+/// So many claims are remembered, for so long.
+const CLAIMS_MAX: usize = 16 << 10;
+const CLAIM_NS: i64 = 120_000_000_000;
 
 /// A request, as all servers know it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(in crate::jetstream) struct Claim(u64);
 
 impl Claim {
@@ -36,7 +38,10 @@ impl Claim {
             return None;
         }
         let account = server.accounts.get(passed.account)?.name.as_bytes();
-        let digest = Sha256::digest([account, passed.subject, reply].join(&b' '));
+        // An import has given the request a reply subject of this server.
+        let path = passed.return_path();
+        let reply = path.as_ref().map_or(reply, |path| &path.inbox);
+        let digest = Sha256::digest([account, passed.subject, reply, passed.payload].join(&b' '));
         digest.first_chunk().map(|bytes| Self(u64::from_le_bytes(*bytes)))
     }
 
@@ -46,30 +51,35 @@ impl Claim {
     }
 }
 
-/// Which of the two has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::jetstream) enum Sighting {
-    Claim,
-    Copy,
-}
-
-/// What one shard has seen. Either of a pair may come first.
+/// The latest claims.
 #[derive(Debug, Default)]
 pub(in crate::jetstream) struct Claims {
-    unpaired: VecDeque<(Claim, Sighting)>,
+    by_age: VecDeque<(Tick, Claim)>,
+    /// Those of them that have met no copy.
+    open: HashSet<Claim>,
 }
 
 impl Claims {
-    /// Returns whether the other of the pair has come before.
-    pub(in crate::jetstream) fn pair(&mut self, claim: Claim, sighting: Sighting) -> bool {
-        let other = self.unpaired.iter().rposition(|(seen, kind)| *seen == claim && *kind != sighting);
-        if other.and_then(|at| self.unpaired.remove(at)).is_some() {
-            return true;
+    fn expire(&mut self, now: Tick) {
+        let expired = self.by_age.partition_point(|(since, _)| now - *since >= CLAIM_NS);
+        for (_, claim) in self.by_age.drain(..expired.max(self.by_age.len().saturating_sub(CLAIMS_MAX))) {
+            self.open.remove(&claim);
         }
-        if self.unpaired.len() == UNPAIRED_MAX {
-            self.unpaired.pop_front();
-        }
-        self.unpaired.push_back((claim, sighting));
-        false
+    }
+
+    pub(in crate::jetstream) fn add(&mut self, now: Tick, claims: &[Claim]) {
+        self.by_age.extend(claims.iter().filter(|claim| self.open.insert(**claim)).map(|claim| (now, *claim)));
+        self.expire(now);
+    }
+
+    /// Returns whether a copy is to be dropped. The next one is not, should a client use its reply subject again.
+    pub(in crate::jetstream) fn take(&mut self, now: Tick, claim: Claim) -> bool {
+        self.expire(now);
+        self.open.remove(&claim)
+    }
+
+    pub(super) fn all(&mut self, now: Tick) -> Vec<Claim> {
+        self.expire(now);
+        self.by_age.iter().map(|(_, claim)| *claim).collect()
     }
 }

@@ -25,7 +25,7 @@ const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Message {
-    /// The sender's link has come up. It wants a `Hello`, and complete `Leads` and `Usage`.
+    /// The sender's link has come up. It wants a `Hello`, and complete `Claims`, `Leads` and `Usage`.
     Linked,
     /// To all, when it has changed.
     Hello(Hello),
@@ -33,8 +33,8 @@ pub(super) enum Message {
     Leads { is_complete: bool, gained: Vec<u64>, lost: Vec<u64> },
     /// To all: the bytes that the sender holds on disk and in memory, and accounts whose figures have changed.
     Usage { held: [i64; 2], accounts: Vec<(String, Figures)> },
-    /// To all: the sender has taken up a request from a hub.
-    Claim(Claim),
+    /// To all: requests from a hub that have been taken up.
+    Claims(Vec<Claim>),
     /// To a stream's leader.
     Ask { ticket: u64, assignment: Box<Assignment>, question: Question },
     /// Back to who has asked: the description, or the answer for the client, and whether that has been sent to it.

@@ -53,7 +53,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
-pub(super) use self::claims::{Claim, Claims, Sighting};
+pub(super) use self::claims::{Claim, Claims};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
 use self::errands::{Errands, Part};
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
@@ -202,6 +202,8 @@ pub(super) struct Cluster {
     unserved: Unserved,
     mirrors: Mirrors,
     delayed: Delayed,
+    /// Of all servers.
+    claims: Claims,
     reporter: Reporter,
 }
 
@@ -241,6 +243,7 @@ impl Cluster {
             unserved: Unserved::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
+            claims: Claims::default(),
             reporter: Reporter::default(),
         }
     }
@@ -352,16 +355,17 @@ impl Cluster {
                     usage::reported(&desk.server.accounts, &mut self.peers, from, held, accounts);
                 }
             }
+            Message::Claims(claims) if from == self.peers.me || claims.is_empty() => {}
+            Message::Claims(claims) => {
+                self.claims.add(desk.now.tick(), &claims);
+                desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claims(claims).encode(bytes));
+            }
             _ if !self.peers.is_online(from) => {}
             Message::Ask { ticket, assignment, question } => {
                 self.replicas.asked(desk, (from, ticket), assignment, question);
             }
             Message::Answered { ticket, answer, is_sent } => {
                 self.errands.answered(desk, &self.peers, (from, ticket), answer, is_sent);
-            }
-            Message::Claim(_) if from == self.peers.me => {}
-            Message::Claim(claim) => {
-                desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claim(claim).encode(bytes));
             }
             Message::Withdrawn(numbers) => {
                 for number in numbers {
@@ -428,7 +432,10 @@ impl Cluster {
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
-            HomeReport::Claim(claim) => self.peers.broadcast(&Message::Claim(claim), desk.out),
+            HomeReport::Claim(claim) => {
+                self.claims.add(desk.now.tick(), &[claim]);
+                self.peers.broadcast(&Message::Claims(vec![claim]), desk.out);
+            }
         }
     }
 
@@ -640,6 +647,7 @@ impl Cluster {
         for to in std::mem::take(&mut self.owed) {
             self.peers.send(to, &hello, desk.out);
             if self.replica.is_some() {
+                self.peers.send(to, &Message::Claims(self.claims.all(desk.now.tick())), desk.out);
                 self.peers.send(to, &self.replicas.all_leads(), desk.out);
                 self.peers.send(to, &usage::complete(&desk.server.accounts), desk.out);
             }

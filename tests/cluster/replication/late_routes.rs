@@ -157,8 +157,9 @@ fn start_hub(port: u16, more: &str) -> Server {
 }
 
 /// The servers of a cluster dial these ports, and `network` carries what a client of `hub` sends to the last of them.
-fn assert_purged_once(hub: &Server, ports: [u16; 3], network: &Network) {
-    let cluster = Cluster::start_with(&[2, 2, 2], |number, settings| {
+/// That one may be killed while its copy is on the way.
+fn assert_purged_once(hub: &Server, ports: [u16; 3], network: &Network, restarts: bool) {
+    let mut cluster = Cluster::start_with(&[2, 2, 2], |number, settings| {
         settings.jetstream = Some("domain: D".to_owned());
         let remote = format!("{{ url: \"nats://127.0.0.1:{}\", account: A }}", ports[number]);
         settings.top += &format!("\nleafnodes {{ remotes: [{remote}] }}");
@@ -173,6 +174,10 @@ fn assert_purged_once(hub: &Server, ports: [u16; 3], network: &Network) {
     network.set([Flow::Cut; 2]);
     assert_eq!(error_of(&at_hub.insist("$JS.D.API.STREAM.PURGE.S", &[], "")), 0);
     fill(&mut caller, "S", 1..=3);
+    if restarts {
+        cluster.restart(2);
+        wait_until("the hub is connected", ELECTION, || cluster[2].get_json("/leafz")["leafnodes"] == 1);
+    }
     cluster.make_leader("S", 2);
     network.set([Flow::Free; 2]);
     assert_eq!(at_hub.insist("$JS.D.API.STREAM.INFO.S", &[], "")["state"]["messages"], 3);
@@ -184,7 +189,7 @@ fn the_copy_that_a_hub_sends_each_server_is_carried_out_once() {
         return;
     }
     let (network, port) = (Network::new(), free_port());
-    assert_purged_once(&start_hub(port, ""), [port, port, network.proxy(0, port)], &network);
+    assert_purged_once(&start_hub(port, ""), [port, port, network.proxy(0, port)], &network, false);
 }
 
 #[test]
@@ -197,7 +202,9 @@ fn a_copy_that_is_held_up_between_hubs_is_not_carried_out() {
         |port, routes| format!("cluster {{ name: H, listen: \"127.0.0.1:{port}\", no_advertise: true, {routes} }}");
     let hub = start_hub(near, &cluster(route, String::new()));
     let _far = start_hub(far, &cluster(other, format!("routes: [\"nats://127.0.0.1:{}\"]", network.proxy(0, route))));
-    assert_purged_once(&hub, [near, near, far], &network);
+    for restarts in [false, true] {
+        assert_purged_once(&hub, [near, near, far], &network, restarts);
+    }
 }
 
 #[test]
