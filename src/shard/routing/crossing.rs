@@ -221,10 +221,10 @@ fn is_zero(number: &u64) -> bool {
 /// On whose behalf a service is asked.
 #[derive(Clone, Copy)]
 enum Caller<'a> {
-    /// A client of the account that imports the service, on this side.
-    Client(Side),
+    /// A client of the account that imports the service, and the way that its request counts as having come.
+    Client(&'a Passage<'a>),
     /// Somebody whose request another service has passed on.
-    Passed(&'a Asker, Side),
+    Passed(&'a Asker, &'a Passage<'a>),
     /// Whoever answers a request to `service` of account `of`: where the answer is wanted there is a service again.
     Answer { by: Answerer<'a>, of: AccountNo, service: &'a Asked },
 }
@@ -300,7 +300,12 @@ impl Shard {
         }
         let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
         if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_for_groups_only {
-            spread += self.ask_services(account, publisher, &message, status, Caller::Client(passage.from), 0);
+            // A hub gives each server of the cluster its own copy, which goes neither to the others nor back to that hub.
+            let passage = match *passage {
+                Passage { from: from @ Side::Hub, origin, .. } => Passage { from, origin, ..Passage::OWN },
+                _ => Passage::OWN,
+            };
+            spread += self.ask_services(account, publisher, &message, status, Caller::Client(&passage), 0);
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
             spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message, 0);
@@ -314,13 +319,13 @@ impl Shard {
     fn publish_in(
         &mut self,
         account: AccountNo,
-        from: Side,
         publisher: &Publisher,
         message: &Message<'_>,
+        passage: &Passage<'_>,
         status: Status,
     ) -> Spread {
         let leg = self.leg(account, message.destination().to_vec());
-        self.publish_on(&[leg], publisher, message, &Passage { from, ..Passage::OWN }, status)
+        self.publish_on(&[leg], publisher, message, passage, status)
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
@@ -431,9 +436,10 @@ impl Shard {
             .is_empty()
             .then(|| self.built_in_service(account, publisher, message.destination(), caller))
             .flatten();
-        // A hub gives each server of the cluster its own copy, so none passes that on to the others.
-        let is_from_hub = matches!(caller, Caller::Client(Side::Hub) | Caller::Passed(_, Side::Hub));
-        let from = if is_from_hub { Side::Hub } else { Side::Own };
+        let passage = match caller {
+            Caller::Client(passage) | Caller::Passed(_, passage) => passage,
+            Caller::Answer { .. } => &Passage::OWN,
+        };
         for service in imported.iter().copied().chain(&built_in).filter(|_| depth < CHAIN_MAX) {
             let asker = match caller {
                 // It would ask itself.
@@ -466,9 +472,9 @@ impl Shard {
             let (id, reply) = self.await_answer(account, service, message.reply());
             let request = Owned::request(message, reply.as_deref(), &asker);
             let request = request.message(message.subject, message.to).redirected(&subject);
-            let mut asked = self.publish_in(service.to, from, publisher, &request, status);
+            let mut asked = self.publish_in(service.to, publisher, &request, passage, status);
             asked +=
-                self.ask_services(service.to, publisher, &request, status, Caller::Passed(&asker, from), depth + 1);
+                self.ask_services(service.to, publisher, &request, status, Caller::Passed(&asker, passage), depth + 1);
             if asked.is_nowhere() {
                 self.awaited.by_id.remove(&id);
             }
@@ -639,7 +645,7 @@ impl Shard {
         let conn = purpose.unwrap_or(Purpose::Publication).slot();
         let unauthorised = &Publisher { origin: Source { shard: self.id(), conn, cid: 0 }, ..*publisher };
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
-        let mut spread = self.publish_in(asking, Side::Own, publisher, &answer, Status::Unwanted);
+        let mut spread = self.publish_in(asking, publisher, &answer, &Passage::OWN, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
             spread.taken += self.answer_by(by, asking, publisher, &answer, depth + 1);
         } else {

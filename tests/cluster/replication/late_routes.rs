@@ -208,10 +208,15 @@ fn a_copy_that_is_held_up_between_hubs_is_not_carried_out() {
 }
 
 #[test]
-fn what_a_hub_sends_through_a_service_import_is_stored_once() {
-    let port = free_port();
-    let hub = start_hub(port, "");
+fn what_a_hub_sends_through_a_service_import_is_stored_once_and_does_not_return() {
+    let (port, route) = (free_port(), free_port());
+    let accounts = "accounts { A { users: [{user: A, password: x}] }, B { users: [{user: B, password: x}] } }";
+    let hub =
+        start_hub(port, &format!("{accounts}\nno_auth_user: B\ncluster {{ name: H, listen: \"127.0.0.1:{route}\" }}"));
     let cluster = Cluster::start_with(&[2, 2, 2], |_, settings| {
+        settings.jetstream = Some("domain: D".to_owned());
+        let [a, b] =
+            ["A", "B"].map(|name| format!(r#"{{ url: "nats://{name}:x@127.0.0.1:{port}", account: {name} }}"#));
         settings.top = format!(
             r#"accounts {{
               A {{ jetstream: enabled, users: [{{user: A, password: x}}], exports: [{{service: ">"}}] }}
@@ -220,15 +225,21 @@ fn what_a_hub_sends_through_a_service_import_is_stored_once() {
             }}
             system_account: SYS
             no_auth_user: A
-            leafnodes {{ remotes: [{{ url: "nats://127.0.0.1:{port}", account: B }}] }}"#
+            leafnodes {{ remotes: [{a}, {b}] }}"#
         );
     });
-    let mut at_hub = Caller::new(hub.requester());
+    let mut importer = Caller::new(hub.requester());
+    let mut exporter = Caller::new(hub.connect().login(&json!({"verbose": false, "user": "A", "pass": "x"})));
+    let mut onlooker = hub.connect().login(&json!({"verbose": false, "user": "A", "pass": "x"}));
+    onlooker.subscribe("S", "1");
     create(&mut cluster.caller(0), "S", &json!({}));
     for leader in 0..3 {
         cluster.make_leader("S", leader);
-        at_hub.insist("of_a.$JS.API.STREAM.INFO.S", &[], "");
-        at_hub.insist("of_a.S", &[], &(leader + 1).to_string());
+        // These answers come by the leader's two connections to the hub.
+        exporter.insist("$JS.D.API.STREAM.INFO.S", &[], "");
+        importer.insist("of_a.$JS.API.STREAM.INFO.S", &[], "");
+        importer.insist("of_a.S", &[], &(leader + 1).to_string());
     }
     assert_eq!(contents(&mut cluster.caller(0), "S"), texts(1..=3));
+    assert_eq!(onlooker.messages_to_fence().len(), 0);
 }
