@@ -329,7 +329,7 @@ impl JetStream {
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
             Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
-            Some(RelayMessage::Claims(claims)) => self.claims.add(now.tick(), &claims),
+            Some(RelayMessage::Claims(claims)) => _ = self.claims.add(now.tick(), claims),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
             Some(RelayMessage::Answered { number, answer }) => {

@@ -2,7 +2,8 @@
 //!
 //! A [fence](super::fences) sees only the last hop, and a copy may be held up between the servers of the hub. So whoever
 //! takes up a change from a hub *claims* it with the other servers, which drop their copy when that comes later. A request
-//! is known by its content: clients use a reply subject once. A server that was away is told the latest claims.
+//! is known by its content: clients use a reply subject once. All servers pass claims on, and tell the latest to one
+//! that was away.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -67,9 +68,12 @@ impl Claims {
         }
     }
 
-    pub(in crate::jetstream) fn add(&mut self, now: Tick, claims: &[Claim]) {
-        self.by_age.extend(claims.iter().filter(|claim| self.open.insert(**claim)).map(|claim| (now, *claim)));
+    /// Returns those that are new.
+    pub(in crate::jetstream) fn add(&mut self, now: Tick, mut claims: Vec<Claim>) -> Vec<Claim> {
+        claims.retain(|claim| self.open.insert(*claim));
+        self.by_age.extend(claims.iter().map(|claim| (now, *claim)));
         self.expire(now);
+        claims
     }
 
     /// Returns whether a copy is to be dropped. The next one is not, should a client use its reply subject again.

@@ -355,10 +355,10 @@ impl Cluster {
                     usage::reported(&desk.server.accounts, &mut self.peers, from, held, accounts);
                 }
             }
-            Message::Claims(claims) if from == self.peers.me || claims.is_empty() => {}
             Message::Claims(claims) => {
-                self.claims.add(desk.now.tick(), &claims);
-                desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claims(claims).encode(bytes));
+                if let Some(new) = self.spread_claims(desk, claims) {
+                    desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claims(new).encode(bytes));
+                }
             }
             _ if !self.peers.is_online(from) => {}
             Message::Ask { ticket, assignment, question } => {
@@ -390,6 +390,13 @@ impl Cluster {
             }
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
         }
+    }
+
+    /// Tells the other servers those that are new, and returns them if there are any.
+    fn spread_claims(&mut self, desk: &mut Desk<'_>, claims: Vec<Claim>) -> Option<Vec<Claim>> {
+        let new = Some(self.claims.add(desk.now.tick(), claims)).filter(|new| !new.is_empty())?;
+        self.peers.broadcast(&Message::Claims(new.clone()), desk.out);
+        Some(new)
     }
 
     fn greeted(&mut self, from: ServerId, hello: Hello) {
@@ -432,10 +439,7 @@ impl Cluster {
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
-            HomeReport::Claim(claim) => {
-                self.claims.add(desk.now.tick(), &[claim]);
-                self.peers.broadcast(&Message::Claims(vec![claim]), desk.out);
-            }
+            HomeReport::Claim(claim) => _ = self.spread_claims(desk, vec![claim]),
         }
     }
 
