@@ -81,9 +81,10 @@ impl Card {
         Self { shard, address, side, settings: Arc::new(settings), exports, hash, rtt: AtomicU64::new(u64::MAX) }
     }
 
-    /// The cluster at the other end of a leafnode connection; empty for others.
+    /// The cluster at the other end of a leafnode connection; empty for others. A hub that is in none counts as one.
     pub(crate) fn leaf_cluster(&self) -> &[u8] {
         match &self.settings.role {
+            Role::Leafnode(leaf) if leaf.is_spoke && leaf.cluster.is_empty() => self.settings.server_id.as_bytes(),
             // The name stands in lines of the protocol.
             Role::Leafnode(leaf) if is_token(&leaf.cluster) => leaf.cluster.as_bytes(),
             _ => b"",

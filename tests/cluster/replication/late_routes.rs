@@ -209,10 +209,9 @@ fn a_copy_that_is_held_up_between_hubs_is_not_carried_out() {
 
 #[test]
 fn what_a_hub_sends_through_a_service_import_is_stored_once_and_does_not_return() {
-    let (port, route) = (free_port(), free_port());
+    let port = free_port();
     let accounts = "accounts { A { users: [{user: A, password: x}] }, B { users: [{user: B, password: x}] } }";
-    let hub =
-        start_hub(port, &format!("{accounts}\nno_auth_user: B\ncluster {{ name: H, listen: \"127.0.0.1:{route}\" }}"));
+    let hub = start_hub(port, &format!("{accounts}\nno_auth_user: B"));
     let cluster = Cluster::start_with(&[2, 2, 2], |_, settings| {
         settings.jetstream = Some("domain: D".to_owned());
         let [a, b] =
