@@ -81,10 +81,9 @@ impl Card {
         Self { shard, address, side, settings: Arc::new(settings), exports, hash, rtt: AtomicU64::new(u64::MAX) }
     }
 
-    /// The cluster at the other end of a leafnode connection; empty for others. A hub that is in none counts as one.
+    /// The cluster at the other end of a leafnode connection; empty for others.
     pub(crate) fn leaf_cluster(&self) -> &[u8] {
         match &self.settings.role {
-            Role::Leafnode(leaf) if leaf.is_spoke && leaf.cluster.is_empty() => self.settings.server_id.as_bytes(),
             // The name stands in lines of the protocol.
             Role::Leafnode(leaf) if is_token(&leaf.cluster) => leaf.cluster.as_bytes(),
             _ => b"",
@@ -181,6 +180,8 @@ pub(crate) struct Passage<'a> {
     pub(crate) is_imported: bool,
     /// Nobody outside of its queue groups is to get it.
     pub(crate) is_for_groups_only: bool,
+    /// Each server of the cluster has it, so a hub would get it from each.
+    pub(crate) is_on_each_server: bool,
 }
 
 impl Passage<'_> {
@@ -193,6 +194,7 @@ impl Passage<'_> {
         reply_prefix: b"",
         is_imported: false,
         is_for_groups_only: false,
+        is_on_each_server: false,
     };
 
     /// Whether it enters the cluster here for queue groups, whose members on this server are no nearer to its publisher
@@ -215,6 +217,7 @@ impl Passage<'_> {
             return card.side == Side::Spoke;
         }
         self.from.forwards_to(card.side)
+            && !(self.is_on_each_server && card.side == Side::Hub)
             && (self.id != card.address.id() || !card.side.is_leaf())
             && (self.origin.is_empty() || self.origin != holder.origin() || broken(Rule::OriginIgnored))
     }

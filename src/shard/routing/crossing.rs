@@ -300,9 +300,11 @@ impl Shard {
         }
         let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
         if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_for_groups_only {
-            // A hub gives each server of the cluster its own copy, which goes neither to the others nor back to that hub.
+            // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
             let passage = match *passage {
-                Passage { from: from @ Side::Hub, origin, .. } => Passage { from, origin, ..Passage::OWN },
+                Passage { from: from @ Side::Hub, origin, .. } => {
+                    Passage { from, origin, is_on_each_server: self.cluster.name.is_some(), ..Passage::OWN }
+                }
                 _ => Passage::OWN,
             };
             spread += self.ask_services(account, publisher, &message, status, Caller::Client(&passage), 0);
