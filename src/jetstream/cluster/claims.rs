@@ -2,8 +2,8 @@
 //!
 //! A [fence](super::fences) sees only the last hop, and a copy may be held up between the servers of the hub. So whoever
 //! takes up a change from a hub *claims* it with the other servers, which drop their copy when that comes later. A request
-//! is known by its content: clients use a reply subject once. All servers pass claims on, and tell the latest to one
-//! that was away.
+//! is known by its content: clients use a reply subject once. Each server passes a claim on once, in case a link has
+//! stalled, and tells the latest to one that was away.
 
 use std::collections::{HashSet, VecDeque};
 

@@ -33,7 +33,9 @@ pub(super) enum Message {
     Leads { is_complete: bool, gained: Vec<u64>, lost: Vec<u64> },
     /// To all: the bytes that the sender holds on disk and in memory, and accounts whose figures have changed.
     Usage { held: [i64; 2], accounts: Vec<(String, Figures)> },
-    /// To all: requests from a hub that have been taken up.
+    /// To all: the sender has taken up a request from a hub.
+    Claim(Claim),
+    /// To all: the sender has heard of these. They go no further, or forgotten ones would circle.
     Claims(Vec<Claim>),
     /// To a stream's leader.
     Ask { ticket: u64, assignment: Box<Assignment>, question: Question },

@@ -355,11 +355,11 @@ impl Cluster {
                     usage::reported(&desk.server.accounts, &mut self.peers, from, held, accounts);
                 }
             }
-            Message::Claims(claims) => {
-                if let Some(new) = self.spread_claims(desk, claims) {
-                    desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claims(new).encode(bytes));
-                }
+            Message::Claim(claim) => {
+                self.learn_claims(desk, vec![claim]);
+                self.peers.broadcast(&Message::Claims(vec![claim]), desk.out);
             }
+            Message::Claims(claims) => self.learn_claims(desk, claims),
             _ if !self.peers.is_online(from) => {}
             Message::Ask { ticket, assignment, question } => {
                 self.replicas.asked(desk, (from, ticket), assignment, question);
@@ -392,11 +392,12 @@ impl Cluster {
         }
     }
 
-    /// Tells the other servers those that are new, and returns them if there are any.
-    fn spread_claims(&mut self, desk: &mut Desk<'_>, claims: Vec<Claim>) -> Option<Vec<Claim>> {
-        let new = Some(self.claims.add(desk.now.tick(), claims)).filter(|new| !new.is_empty())?;
-        self.peers.broadcast(&Message::Claims(new.clone()), desk.out);
-        Some(new)
+    /// Tells the shards those that are new. This server's own are not.
+    fn learn_claims(&mut self, desk: &mut Desk<'_>, claims: Vec<Claim>) {
+        let new = self.claims.add(desk.now.tick(), claims);
+        if !new.is_empty() {
+            desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claims(new).encode(bytes));
+        }
     }
 
     fn greeted(&mut self, from: ServerId, hello: Hello) {
@@ -439,7 +440,10 @@ impl Cluster {
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
-            HomeReport::Claim(claim) => _ = self.spread_claims(desk, vec![claim]),
+            HomeReport::Claim(claim) => {
+                self.claims.add(desk.now.tick(), vec![claim]);
+                self.peers.broadcast(&Message::Claim(claim), desk.out);
+            }
         }
     }
 
