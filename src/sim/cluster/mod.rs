@@ -84,9 +84,9 @@ fn crashes() {
 #[test]
 fn failing_disks() {
     // Offers of transfers to a follower that takes no part yet; a vote that is flushed after a long failure; an index of a
-    // segment that the log has left and goes on in.
+    // segment that the log has left and goes on in; two elections whose votes are flushed after one stall.
     let faults = [OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS, OF_DISKS, &[Fault::Wipe; 3]];
-    withstands(&faults, &[1_003_182, 1_012_321, 1_012_542]);
+    withstands(&faults, &[1_003_182, 1_012_321, 1_012_542, 1_119_212]);
 }
 
 #[test]

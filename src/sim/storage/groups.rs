@@ -417,6 +417,22 @@ fn a_wiped_replica_waits_for_the_one_that_remembers() {
 }
 
 #[test]
+fn disks_that_always_take_seconds_come_to_a_leader() {
+    let mut cluster = Cluster::plain();
+    cluster.store(1, 100);
+    cluster.await_rest(300, 1);
+    cluster.kill(0);
+    let has_leader = (0..20).any(|_| {
+        for (is_stalled, ms) in [(true, 3000), (false, 1)] {
+            cluster.servers.iter_mut().for_each(|server| server.is_disk_stalled = is_stalled);
+            cluster.run(ms);
+        }
+        cluster.leader_of(GROUP).is_some()
+    });
+    assert!(has_leader, "{:?}", [1, 2].map(|server| cluster.status(server)));
+}
+
+#[test]
 fn a_sound_majority_starts_alone() {
     let mut cluster = Cluster::plain();
     cluster.store(4, 100);

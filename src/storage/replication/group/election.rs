@@ -38,8 +38,9 @@ pub(super) struct Following {
     campaign: Campaign,
     /// Campaigns since there was a leader. A vote for another counts as one.
     attempts: u32,
-    /// The longest flush that the next wait for votes allows for.
+    /// The longest flush that the waits of this campaign allow for, and those of the next.
     flush_ns_max: i64,
+    next_flush_ns_max: i64,
     /// When [`Event::QuorumLost`] is due.
     quorum_lost_at: Option<Tick>,
 }
@@ -55,6 +56,7 @@ impl Following {
             campaign: Campaign::PreVote,
             attempts: 0,
             flush_ns_max: STALL_NS,
+            next_flush_ns_max: STALL_NS,
             quorum_lost_at: Some(now + QUORUM_LOST_NS),
         }
     }
@@ -78,10 +80,11 @@ impl Following {
     }
 
     /// Leaves an election the time that it needs: two flushes that take as long as the last one here. One that has lasted
-    /// through a stall or a failure of the disk says nothing about the next, so slowness is believed step by step.
+    /// through a stall or a failure of the disk says nothing about the next, so slowness is believed step by step,
+    /// one for each campaign.
     pub(super) fn await_votes(&mut self, cx: &mut Context<'_>, flush_ns: i64) {
         let flush_ns = flush_ns.min(self.flush_ns_max);
-        self.flush_ns_max = self.flush_ns_max.max(2 * flush_ns);
+        self.next_flush_ns_max = self.next_flush_ns_max.max(2 * flush_ns);
         let wait_ns = ELECTION_NS + cx.common.random.i64(0..ELECTION_NS) + 2 * flush_ns;
         self.campaign_at = self.campaign_at.max(cx.now + wait_ns);
     }
@@ -256,6 +259,7 @@ impl Group {
         let wait_ns = STAGGER_NS << self.following.attempts.min(DOUBLINGS_MAX);
         self.following.campaign_at = cx.now + wait_ns + cx.common.random.i64(0..wait_ns / 2);
         self.following.attempts = self.following.attempts.saturating_add(1);
+        self.following.flush_ns_max = self.following.next_flush_ns_max;
         let has_log = !self.is_incomplete && self.doubt.is_none() && self.node.is_flushed();
         if has_log && self.node.members().is_voter(self.state.me) {
             self.node.campaign(campaign);
