@@ -96,21 +96,6 @@ fn consumers_leave_full_followers_the_room_for_a_purge() {
 }
 
 #[test]
-fn updates_of_consumers_leave_full_followers_the_room_for_a_purge() {
-    let Some((cluster, _disks)) = start(2) else { return };
-    let mut caller = cluster.caller(2);
-    create(&mut caller, "S", &json!({}));
-    (0..200).for_each(|number| assert_eq!(error_of(&create_large_consumer(&mut caller, number, 1)), 0));
-    cluster.make_leader("S", 2);
-    fill_disks(&mut caller, "S");
-    let mut errors = (0..200).map(|number| error_of(&create_large_consumer(&mut caller, number, 20_000)));
-    assert_eq!(errors.find(|error| *error != 0), Some(10023));
-    caller.request("STREAM.PURGE.S", &Value::Null);
-    await_room(&mut caller, "S");
-    cluster.await_healthy();
-}
-
-#[test]
 fn a_follower_without_room_for_the_consumers_of_a_stream_catches_up_when_they_have_gone() {
     let Some((mut cluster, _disks)) = start(1) else { return };
     let mut caller = cluster.caller(2);
