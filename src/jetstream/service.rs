@@ -514,8 +514,8 @@ impl JetStream {
             if is_for_messages {
                 return out.refuse(account, source, subject, reply);
             }
-            if call.at_home_of().is_none() {
-                // In a relay it could be overtaken by the news that its route has passed a fence.
+            if shard == CATALOG {
+                // In a relay it could be overtaken by later requests, or by the news that its route has passed a fence.
                 self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, passed));
                 return;
             }
