@@ -181,6 +181,10 @@ impl World {
     /// An erasure overwrites the place that the stream knows, so messages that were written again are left out. A
     /// compressed copy cannot be seen.
     fn check_erasures(&mut self) {
+        // One that is not flushed yet may hold a copy of an entry that was not applied when it began.
+        self.await_that(30, "checkpoints end", |world| {
+            world.sound_stores().all(|(_, store)| !store.log().is_checkpointing())
+        });
         let mut left = Vec::new();
         for serial in
             self.histories.iter().filter(|it| !it.is_deleted && !it.compresses).flat_map(|history| &history.erased)

@@ -72,7 +72,8 @@ fn withstands(faults: &[&[Fault]], rare: &[u64]) {
 
 #[test]
 fn partitions() {
-    withstands(&[OF_NETWORK, OF_OPERATORS], &[]);
+    // An erased message in a checkpoint that is flushed late.
+    withstands(&[OF_NETWORK, OF_OPERATORS], &[1_124_872]);
 }
 
 #[test]
