@@ -7,7 +7,7 @@ use super::account_purge::{self, AccountPurges};
 use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
-use super::cluster::{self, Claim, Claims, Cluster, Membership, Mode};
+use super::cluster::{self, Claims, Cluster, Fingerprint, Membership, Mode};
 use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
@@ -500,8 +500,8 @@ impl JetStream {
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
-        let claim = Claim::of(&self.server, source, &call, passed);
-        if claim.is_some_and(|claim| self.claims.take(now.tick(), claim)) {
+        let fingerprint = Fingerprint::of(&self.server, source, &call, passed);
+        if fingerprint.is_some_and(|request| self.claims.take(now.tick(), request)) {
             return;
         }
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
@@ -521,7 +521,7 @@ impl JetStream {
             }
             return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
         }
-        claim.into_iter().for_each(|claim| claim.make(out));
+        fingerprint.into_iter().for_each(|request| request.claim(out));
         let asker = Asker::of(account, reply, &call);
         let Some(log) = logs.get_mut(place) else { return };
         if !is_for_messages {

@@ -2,16 +2,17 @@
 //!
 //! A [fence](super::fences) sees only the last hop, and a copy may be held up between the servers of the hub. So whoever
 //! takes up a change from a hub *claims* it with the other servers, which drop their copy when that comes later. A request
-//! is known by its content: clients use a reply subject once. Each server passes a claim on once, in case a link has
-//! stalled, and tells the latest to one that was away.
+//! is known by its content, and each claim drops one copy. A claim that comes after its copy stays open, and could drop a later
+//! request with the same content at a new leader: that is safe, and clients use a reply subject once. Each server passes a
+//! claim on once, in case a link has stalled, and tells the latest to one that was away.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{HomeReport, Mode, report};
-use crate::base::clock::Tick;
+use crate::base::clock::{Clock, Tick};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::relay::Passed;
 use crate::jetstream::{Server, audit};
@@ -22,32 +23,38 @@ const CLAIMS_MAX: usize = 16 << 10;
 const CLAIM_NS: i64 = 120_000_000_000;
 
 /// A request, as all servers know it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(in crate::jetstream) struct Claim(u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Fingerprint(u64);
 
-impl Claim {
-    /// `None` for a request that needs none, or cannot be told from others.
+/// That a server has taken a request up. Equal requests have a claim each, and later ones a greater number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Claim {
+    request: Fingerprint,
+    number: i64,
+}
+
+impl Fingerprint {
+    /// `None` for a request that needs no claim.
     pub(in crate::jetstream) fn of(
         server: &Server,
         source: Source,
         call: &Call<'_>,
         passed: Passed<'_>,
     ) -> Option<Self> {
-        let reply = audit::client(passed.reply);
         let is_clustered = server.membership.mode == Mode::Clustered;
-        if !is_clustered || !call.is_change() || reply.is_empty() || !server.fences.is_hub(source) {
+        if !is_clustered || !call.is_change() || !server.fences.is_hub(source) {
             return None;
         }
         let account = server.accounts.get(passed.account)?.name.as_bytes();
         // An import has given the request a reply subject of this server.
         let path = passed.return_path();
-        let reply = path.as_ref().map_or(reply, |path| &path.inbox);
+        let reply = path.as_ref().map_or(audit::client(passed.reply), |path| &path.inbox);
         let digest = Sha256::digest([account, passed.subject, reply, passed.payload].join(&b' '));
         digest.first_chunk().map(|bytes| Self(u64::from_le_bytes(*bytes)))
     }
 
     /// Has the other servers told.
-    pub(in crate::jetstream) fn make(self, out: &mut Outbox) {
+    pub(in crate::jetstream) fn claim(self, out: &mut Outbox) {
         report(out, HomeReport::Claim(self));
     }
 }
@@ -57,7 +64,9 @@ impl Claim {
 pub(in crate::jetstream) struct Claims {
     by_age: VecDeque<(Tick, Claim)>,
     /// Those of them that have met no copy.
-    open: HashSet<Claim>,
+    open: BTreeSet<Claim>,
+    /// That of this server's latest.
+    number: i64,
 }
 
 impl Claims {
@@ -68,6 +77,14 @@ impl Claims {
         }
     }
 
+    /// Adds one of this server.
+    pub(super) fn make(&mut self, now: &Clock, request: Fingerprint) -> Claim {
+        self.number = now.time().max(self.number + 1);
+        let claim = Claim { request, number: self.number };
+        self.add(now.tick(), vec![claim]);
+        claim
+    }
+
     /// Returns those that are new.
     pub(in crate::jetstream) fn add(&mut self, now: Tick, mut claims: Vec<Claim>) -> Vec<Claim> {
         claims.retain(|claim| self.open.insert(*claim));
@@ -76,10 +93,11 @@ impl Claims {
         claims
     }
 
-    /// Returns whether a copy is to be dropped. The next one is not, should a client use its reply subject again.
-    pub(in crate::jetstream) fn take(&mut self, now: Tick, claim: Claim) -> bool {
+    /// Returns whether a copy is to be dropped. That uses up the oldest claim to its request.
+    pub(in crate::jetstream) fn take(&mut self, now: Tick, request: Fingerprint) -> bool {
         self.expire(now);
-        self.open.remove(&claim)
+        let first = self.open.range(Claim { request, number: i64::MIN }..).next().copied();
+        first.is_some_and(|claim| claim.request == request && self.open.remove(&claim))
     }
 
     pub(super) fn all(&mut self, now: Tick) -> Vec<Claim> {

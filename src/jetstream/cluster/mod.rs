@@ -53,7 +53,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
-pub(super) use self::claims::{Claim, Claims};
+pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
 use self::errands::{Errands, Part};
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
@@ -100,7 +100,7 @@ pub(super) enum HomeReport {
     Offer(Box<Offer>),
     AllOffered,
     UsageChanged,
-    Claim(Claim),
+    Claim(Fingerprint),
 }
 
 /// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
@@ -440,8 +440,8 @@ impl Cluster {
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
-            HomeReport::Claim(claim) => {
-                self.claims.add(desk.now.tick(), vec![claim]);
+            HomeReport::Claim(request) => {
+                let claim = self.claims.make(desk.now, request);
                 self.peers.broadcast(&Message::Claim(claim), desk.out);
             }
         }

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use super::errands::unreachable;
 use super::founding::Standing;
 use super::leader::Leader;
-use super::{Claim, Cluster, Desk, Mode};
+use super::{Cluster, Desk, Fingerprint, Mode};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -116,7 +116,7 @@ impl Cluster {
         if !is_led_here && (is_led_elsewhere || !self.answers_for_all(desk)) {
             return;
         }
-        Claim::of(desk.server, source, &call, passed).into_iter().for_each(|claim| claim.make(desk.out));
+        Fingerprint::of(desk.server, source, &call, passed).into_iter().for_each(|request| request.claim(desk.out));
         if let Some(error) = barred(desk.server, &asker, passed.headers) {
             desk.count(&asker);
             return desk.refuse(&asker, &error);

@@ -173,6 +173,9 @@ fn assert_purged_once(hub: &Server, ports: [u16; 3], network: &Network, restarts
 
     network.set([Flow::Cut; 2]);
     assert_eq!(error_of(&at_hub.insist("$JS.D.API.STREAM.PURGE.S", &[], "")), 0);
+    // Nothing tells these apart.
+    at_hub.client.send("PUB $JS.D.API.STREAM.PURGE.S 0\r\n\r\n".repeat(2));
+    at_hub.insist("$JS.D.API.STREAM.INFO.S", &[], "");
     fill(&mut caller, "S", 1..=3);
     if restarts {
         cluster.restart(2);
