@@ -15,32 +15,53 @@ fn world_to_fill(seed: u64) -> World {
     (seed << 10..).map(World::new).find(fits).expect("there are seeds without end")
 }
 
+/// The disks of a majority are full.
+fn full_world(seed: u64) -> World {
+    let mut world = world_to_fill(seed);
+    world.shared.large_one_in = 1;
+    // A minority of the disks may be large. One of those may lead.
+    let members = world.histories[0].members.clone();
+    for (place, index) in members.iter().enumerate() {
+        let is_large = place > members.len() / 2 && world.shared.rng.bool();
+        let mebibytes = if is_large { 1 << 10 } else { world.shared.rng.u64(9..14) };
+        world.limit_disk(*index, mebibytes << 20);
+    }
+    world.run_for(2 * SECOND);
+    for _ in 0..40 {
+        (0..3).for_each(|_| world.ask(0, Ask::Publish));
+        world.run_for(100 * MS);
+    }
+    world
+}
+
+fn assert_purge_makes_room(mut world: World) {
+    let stored = world.histories[0].last_seq;
+    world.await_that(30, "a message is stored after a purge", |world| {
+        world.ask(0, Ask::PurgeAll);
+        world.ask(0, Ask::Publish);
+        world.histories[0].last_seq > stored + 40
+    });
+    // Followers that were full before the others catch up too.
+    world.await_sleep();
+    world.recover();
+}
+
 #[test]
 fn a_purge_makes_room_on_full_disks() {
-    for seed in seeds(6) {
-        let mut world = world_to_fill(seed);
-        world.shared.large_one_in = 1;
-        // A minority of the disks may be large. One of those may lead.
-        let members = world.histories[0].members.clone();
-        for (place, index) in members.iter().enumerate() {
-            let is_large = place > members.len() / 2 && world.shared.rng.bool();
-            let mebibytes = if is_large { 1 << 10 } else { world.shared.rng.u64(9..14) };
-            world.limit_disk(*index, mebibytes << 20);
+    seeds(6).map(full_world).for_each(assert_purge_makes_room);
+}
+
+#[test]
+fn new_consumers_leave_full_disks_the_room_for_a_purge() {
+    // Checkpoints grow to half a segment and more here, and about one seed in thirty still leaves a disk full, which the
+    // manual names as a limit. So only a run that asks for seeds goes beyond the fixed ones.
+    for seed in seeds(6).take(if are_fixed() { 6 } else { usize::MAX }) {
+        let mut world = full_world(seed);
+        for _ in 0..20 {
+            (0..10).for_each(|_| world.ask(0, Ask::Consumer(50_000)));
+            world.run_for(10 * MS);
         }
-        world.run_for(2 * SECOND);
-        for _ in 0..40 {
-            (0..3).for_each(|_| world.ask(0, Ask::Publish));
-            world.run_for(100 * MS);
-        }
-        let stored = world.histories[0].last_seq;
-        world.await_that(30, "a message is stored after a purge", |world| {
-            world.ask(0, Ask::PurgeAll);
-            world.ask(0, Ask::Publish);
-            world.histories[0].last_seq > stored + 40
-        });
-        // Followers that were full before the others catch up too.
-        world.await_sleep();
-        world.recover();
+        assert_purge_makes_room(world);
     }
 }
 

@@ -24,6 +24,8 @@ pub(super) enum Ask {
     Publish,
     Read,
     PurgeAll,
+    /// A consumer with a configuration of so many bytes.
+    Consumer(usize),
 }
 
 /// What a server keeps of a group while it leads.
@@ -95,9 +97,12 @@ impl Leader<'_> {
         match (ask, self.shared.rng.u8(..100)) {
             (Ask::PurgeAll, _) => self.begin_purge(Purge::default()),
             (Ask::Publish, _) => self.publish(key),
+            (Ask::Consumer(bytes), _) if self.store.has_room_for_consumers(of) => self.create_consumer(bytes),
+            (Ask::Consumer(_), _) => {}
             (Ask::Write, _) | (Ask::Anything, 0..4) => self.put(key),
             (Ask::Read, _) | (_, 4..14) => self.read(key),
-            (_, 14..18) => self.create_consumer(),
+            (_, 14..18) if self.has_few_consumers() => self.create_consumer(0),
+            (_, 14..18) => {}
             (_, 18) => self.delete_consumer(),
             (_, 19..24) if removes => self.remove(),
             (_, 24) if removes => {
@@ -295,12 +300,14 @@ impl Leader<'_> {
         self.tenure.purge = Some(purge);
     }
 
-    fn create_consumer(&mut self) {
+    fn has_few_consumers(&self) -> bool {
+        let most = if self.history.config.retention == Retention::WorkQueue { 1 } else { CONSUMERS_MAX };
+        self.store.consumers(self.tenure.of).count() < most
+    }
+
+    fn create_consumer(&mut self, padding: usize) {
         let (of, rng) = (self.tenure.of, &mut self.shared.rng);
-        let (count, draft) = (self.store.consumers(of).count(), self.store.draft(of).expect("it leads"));
-        if count >= if draft.config().retention == Retention::WorkQueue { 1 } else { CONSUMERS_MAX } {
-            return;
-        }
+        let draft = self.store.draft(of).expect("it leads");
         // The messages that only a later consumer of an interest stream wants may be on their way out.
         let is_for_new = rng.bool() || self.history.config.retention == Retention::Interest;
         let start = if is_for_new { draft.last_seq() + 1 } else { draft.first_seq() };
@@ -312,7 +319,8 @@ impl Leader<'_> {
             ..consumer::Config::default()
         };
         let consumer = self.shared.serial();
-        let created = self.store.create_consumer(self.clock, of, config, Origin::at(start), &tag(consumer));
+        let meta = [&tag(consumer)[..], &vec![0; padding]].concat();
+        let created = self.store.create_consumer(self.clock, of, config, Origin::at(start), &meta);
         let (key, after) = created.expect("the configuration is valid").expect("it leads");
         self.history.consumers.insert(consumer, ConsumerHistory { start, filter, ..ConsumerHistory::default() });
         self.answer(after, Answer::Created { consumer });

@@ -213,6 +213,8 @@ struct Writing {
     /// Where the first one is, once it is flushed.
     at: Option<Position>,
     bytes: u64,
+    /// What [`Checkpoints::grow`] was told meanwhile; its snapshots may lack that.
+    grown: u64,
 }
 
 /// The checkpoints of a log.
@@ -289,6 +291,12 @@ impl Checkpoints {
         (self.size, self.growth) = (bytes, 0);
     }
 
+    /// The next one is going to be so much larger, or less.
+    pub(super) fn grow(&mut self, bytes: u64) {
+        (self.size, self.growth) = (self.size + bytes, self.growth + bytes);
+        self.writing.iter_mut().for_each(|writing| writing.grown += bytes);
+    }
+
     /// So many bytes of the last one will be in no later one.
     pub(super) fn discount(&mut self, bytes: u64) {
         let is_measured = self.size != self.bytes;
@@ -319,7 +327,7 @@ impl Checkpoints {
     pub(super) fn begin(&mut self, floor: Position, next: Next) {
         let previous = self.latest();
         let content = CheckpointEnd { floor: Some(floor), next: Some(next), previous, ..CheckpointEnd::default() };
-        self.writing = Some(Writing { content, last: None, end: None, at: None, bytes: 0 });
+        self.writing = Some(Writing { content, last: None, end: None, at: None, bytes: 0, grown: 0 });
         self.since = 0;
     }
 
@@ -365,7 +373,7 @@ impl Checkpoints {
             let end = writing.at.expect("the chunks of an end are flushed in order");
             let floor = writing.content.floor.expect("a checkpoint begins with its floor");
             assert!(floor <= end, "a checkpoint at {end:?} has its floor behind it, at {floor:?}");
-            (self.bytes, self.size, self.growth) = (writing.bytes, writing.bytes, 0);
+            (self.bytes, self.size, self.growth) = (writing.bytes, writing.bytes + writing.grown, writing.grown);
             self.previous = self.last.replace(Checkpoint { end, floor });
             self.writing = None;
         }

@@ -19,13 +19,13 @@ pub(super) struct ConsumerReplay<'a> {
     pub(super) doubtful: &'a mut Candidates,
 }
 
-/// Whether a record adds to these consumers, or gives one of them a larger configuration.
-pub(super) fn enlarges(consumers: &BTreeMap<u32, Box<ConsumerSlot>>, record: &[u8]) -> bool {
+/// By how many bytes a record makes these consumers larger, if it creates or updates one.
+pub(super) fn growth_by(consumers: &BTreeMap<u32, Box<ConsumerSlot>>, record: &[u8]) -> usize {
     let mut reader = Reader::new(record);
-    let (Ok(number), Ok([CREATE])) = (reader.small(), reader.array()) else { return false };
-    reader
-        .bytes()
-        .is_ok_and(|meta| consumers.get(&number).is_none_or(|slot| meta.len() > slot.meta.len() + SLACK_BYTES))
+    let (Ok(number), Ok([CREATE])) = (reader.small(), reader.array()) else { return 0 };
+    let Some(slot) = consumers.get(&number) else { return record.len() };
+    let growth = reader.bytes().map_or(0, |meta| meta.len().saturating_sub(slot.meta.len()));
+    if growth > SLACK_BYTES { growth } else { 0 }
 }
 
 impl ConsumerReplay<'_> {

@@ -73,6 +73,7 @@ impl Store {
             entry.consumer.flushed(mark);
             Pending::NONE
         } else {
+            self.log.expect_growth(content.len());
             let pending = self.record_control(now, of, Kind::Consumer, &content, Urgency::Now);
             entry.marks.push_back((pending, mark));
             self.await_for_consumer(key, pending);
@@ -206,6 +207,7 @@ impl Store {
             slot.audience.join(key.number, &entry.consumer.config().filters, entry.consumer.config().copies);
             entry.waits = false;
         }
+        let growth = meta.len().saturating_sub(entry.meta.len());
         entry.meta = meta.into();
         let pending = if in_memory {
             Pending::NONE
@@ -215,6 +217,7 @@ impl Store {
             varint::put(&mut content, meta.len() as u64);
             content.extend_from_slice(meta);
             let mark = entry.consumer.first_record(&mut content);
+            self.log.expect_growth(growth);
             self.record_with_mark(now, key, &content, mark, Urgency::Now)
         };
         if let Some(entry) = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number)) {

@@ -191,6 +191,8 @@ pub struct Log {
     free_space: Arc<FreeSpace>,
     /// Bytes of `free_space` that are claimed for what is not flushed.
     claimed: u64,
+    /// Bytes that [`Log::admit_growth`] has let in since there was last room for them.
+    overdraft: usize,
     refusing: bool,
     pub(super) checkpoints: Checkpoints,
     /// Segments that nothing points into any more, until both checkpoints know it.
@@ -315,6 +317,7 @@ impl Log {
             assured: 0,
             free_space: Arc::default(),
             claimed: 0,
+            overdraft: 0,
             refusing: false,
             checkpoints: from.checkpoints,
             retired: Vec::new(),

@@ -141,6 +141,22 @@ impl Log {
         self.space_beside_checkpoint(4) > needed + self.unflushed() as u64
     }
 
+    /// A record makes the next checkpoints larger by up to so many bytes. That counts at once: many such records may come
+    /// before a checkpoint is measured, and none is measured while one is written.
+    pub(crate) fn expect_growth(&mut self, bytes: usize) {
+        self.checkpoints.grow(bytes as u64);
+    }
+
+    /// Whether a follower may append a record that makes checkpoints larger by `growth`. Its room varies with each
+    /// checkpoint, so a leader may have just missed the end of it: a little is taken beyond, or the stream would be held up.
+    pub(crate) fn admit_growth(&mut self, record: usize, growth: usize) -> bool {
+        let has_room = self.has_room_to_grow_by(record as u64, growth as u64);
+        let overdraft = if has_room { 0 } else { self.overdraft + growth };
+        let is_admitted = overdraft <= SMALL_REMOVAL_BYTES && !self.is_exhausted();
+        self.overdraft = if is_admitted { overdraft } else { self.overdraft };
+        is_admitted
+    }
+
     /// Whether a record of `bytes` may take the place of the `former` ones that a stream has beside its messages. A small
     /// one may be what makes checkpoints smaller.
     #[must_use]

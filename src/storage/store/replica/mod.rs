@@ -32,7 +32,7 @@ pub(super) use self::leading::Leadership;
 pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
-use super::consumer_replay::enlarges;
+use super::consumer_replay::growth_by;
 use super::format_state::FormatState;
 use super::{Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick};
@@ -359,15 +359,18 @@ impl Store {
 
     /// `bytes` are those of the entry and of the ones that are appended before it.
     fn has_space_for_entry(&mut self, of: Incarnation, entry: &RaftEntry, bytes: usize) -> bool {
-        if self.log.reserve_bytes(bytes).is_ok() {
-            return true;
-        }
-        self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
         let (body, consumers) = (Body::of(&entry.data), &self.replica_mut(of).committed.consumers);
-        let mut of_consumers = body.controls().filter(|control| control.kind == Kind::Consumer);
-        let grows = of_consumers.any(|control| enlarges(consumers, control.content));
-        let has_room = if grows { self.log.has_room_to_grow() } else { !self.log.is_exhausted() };
-        body.count == 0 && has_room && self.log.has_room_for_removals(bytes)
+        let of_consumers = body.controls().filter(|control| control.kind == Kind::Consumer);
+        let growth = of_consumers.map(|control| growth_by(consumers, control.content)).sum();
+        if self.log.reserve_bytes(bytes).is_err() {
+            self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
+            let may_use_reserve = body.count == 0 && !self.log.is_exhausted() && self.log.has_room_for_removals(bytes);
+            if !may_use_reserve || growth > 0 && !self.log.admit_growth(bytes, growth) {
+                return false;
+            }
+        }
+        self.log.expect_growth(growth);
+        true
     }
 
     /// Whether leaders should send no messages. The log ceases to be full with each segment that it frees; for them it is
