@@ -44,7 +44,12 @@ fn lists_of_consumers_are_bounded() {
     let prefix = "a.".repeat(100);
     let mut create = |name: &str, ending: &dyn Fn(usize) -> String| {
         let filters: Vec<_> = (0..1024).map(|nth| format!("{prefix}{}", ending(nth))).collect();
-        api.create_consumer("A", name, &json!({"ack_policy": "explicit", "filter_subjects": filters}))
+        let config = json!({"durable_name": name, "ack_policy": "explicit", "filter_subjects": filters});
+        let request = json!({"stream_name": "A", "config": config}).to_string();
+        api.0.send(format!("PUB $JS.API.CONSUMER.CREATE.A.{name} _JS {}\r\n{request}\r\n", request.len()));
+        // A debug build compares for seconds until it reaches the limit, and shares its core with other tests.
+        let answer = api.0.next_msg_within(4 * PATIENCE).expect("the request is answered");
+        serde_json::from_str::<Value>(answer.text()).expect("a document")
     };
     let crossing = |nth: usize| if nth.is_multiple_of(2) { format!("*.{nth}") } else { format!("{nth}.*") };
     assert_refused(&create("crossing", &crossing), "comparisons");
