@@ -213,6 +213,8 @@ struct Writing {
     /// Where the first one is, once it is flushed.
     at: Option<Position>,
     bytes: u64,
+    /// Bytes of unapplied entries in the snapshots that it has begun.
+    unapplied: u64,
     /// What [`Checkpoints::grow`] was told meanwhile; its snapshots may lack that.
     grown: u64,
 }
@@ -225,10 +227,14 @@ pub(super) struct Checkpoints {
     writing: Option<Writing>,
     /// Bytes of the snapshots of the last one.
     bytes: u64,
+    /// Those without unapplied entries, which say nothing of what the next one costs.
+    lasting: u64,
     /// Bytes written to the log since the last one began.
     since: u64,
-    /// Bytes that the snapshots of the next one are expected to have.
+    /// Bytes that the snapshots of the next one are expected to have beside `unapplied`.
     size: u64,
+    /// Bytes of the entries that replicas have not applied now. Their snapshots hold them.
+    unapplied: u64,
     /// Bytes written to the log since `size` was exact.
     growth: u64,
     /// The last chunk of one that was abandoned: the next one must not take it for its own.
@@ -240,7 +246,7 @@ impl Checkpoints {
     /// bytes were written to the log since.
     pub(super) fn recovered(found: Option<(Checkpoint, Option<Checkpoint>, u64)>, since: u64) -> Self {
         let Some((last, previous, bytes)) = found else { return Self { since, growth: since, ..Self::default() } };
-        Self { last: Some(last), previous, bytes, since, size: bytes, growth: since, ..Self::default() }
+        Self { last: Some(last), previous, bytes, lasting: bytes, since, size: bytes, growth: since, ..Self::default() }
     }
 
     /// What batch heads name.
@@ -253,6 +259,11 @@ impl Checkpoints {
         self.previous.map(|checkpoint| checkpoint.floor)
     }
 
+    /// What [`Checkpoints::floor`] is when another one is complete.
+    pub(super) fn next_floor(&self) -> Option<Position> {
+        self.last.map(|checkpoint| checkpoint.floor)
+    }
+
     /// Whether so many bytes were written beside the last one since it began, and more than it wastes by itself.
     pub(super) fn is_followed_by(&self, bytes: u64) -> bool {
         self.since.saturating_sub(self.bytes) >= bytes.max(self.bytes / 32 + CHUNK_BYTES as u64 / 4)
@@ -260,13 +271,13 @@ impl Checkpoints {
 
     /// Whether it is time for the next one.
     pub(super) fn due(&self, segment_bytes: u64) -> bool {
-        let interval = INTERVAL_BYTES.min(segment_bytes).max(self.bytes * INTERVAL_SIZES);
+        let interval = INTERVAL_BYTES.min(segment_bytes).max((self.lasting + self.unapplied) * INTERVAL_SIZES);
         self.writing.is_none() && self.since >= interval
     }
 
     /// Whether one is worth it that lets go of so many bytes of the log.
     pub(super) fn pays_for(&self, retired: u64) -> bool {
-        retired >= self.bytes * GARBAGE_SIZES
+        retired >= (self.lasting + self.unapplied) * GARBAGE_SIZES
     }
 
     /// Whether one may begin now: something was written since the last one.
@@ -279,12 +290,23 @@ impl Checkpoints {
         self.writing.is_some() || !proof.covers(self.abandoned)
     }
 
+    /// Bytes that the snapshots of the one under way, or else of the next one, are expected to have.
     pub(super) fn size(&self) -> u64 {
-        self.size
+        self.size + self.unapplied.max(self.writing.as_ref().map_or(0, |writing| writing.unapplied))
+    }
+
+    /// Bytes by which the next one is larger than the last, whose place it takes in the end.
+    pub(super) fn excess(&self) -> u64 {
+        self.size().saturating_sub(self.bytes)
     }
 
     pub(super) fn growth(&self) -> u64 {
         self.growth
+    }
+
+    /// Returns whether that is another number than before.
+    pub(super) fn set_unapplied(&mut self, bytes: u64) -> bool {
+        std::mem::replace(&mut self.unapplied, bytes) != bytes
     }
 
     pub(super) fn set_size(&mut self, bytes: u64) {
@@ -297,37 +319,37 @@ impl Checkpoints {
         self.writing.iter_mut().for_each(|writing| writing.grown += bytes);
     }
 
-    /// So many bytes of the last one will be in no later one.
+    /// So many bytes of the one under way, or else of the one that recovery has found, are unapplied entries.
     pub(super) fn discount(&mut self, bytes: u64) {
-        let is_measured = self.size != self.bytes;
-        self.bytes = self.bytes.saturating_sub(bytes);
-        if !is_measured {
-            self.size = self.bytes;
+        match &mut self.writing {
+            Some(writing) => writing.unapplied += bytes,
+            None => (self.lasting, self.size) = (self.lasting.saturating_sub(bytes), self.size.saturating_sub(bytes)),
         }
     }
 
     /// Bytes of snapshots that the one under way, or else the next one, has not flushed.
     pub(super) fn bytes_left(&self) -> u64 {
-        self.size.saturating_sub(self.writing.as_ref().map_or(0, |writing| writing.bytes))
+        self.size().saturating_sub(self.writing.as_ref().map_or(0, |writing| writing.bytes))
     }
 
     /// Bytes by which snapshots grow until each new checkpoint replaces an old one: three lie in the log then. The last
     /// one is there already, and counts half, as `size` may be behind.
     pub(super) fn bytes_to_come(&self) -> u64 {
-        3 * self.size - self.bytes.min(self.size) / 2
+        3 * self.size() - self.bytes.min(self.size()) / 2
     }
 
     /// The one under way ends without having written `left` bytes; its last chunk is flushed with `last`.
     pub(super) fn abandon(&mut self, left: u64, last: Pending) {
         let writing = self.writing.take().expect("a checkpoint is under way");
-        (self.size, self.abandoned) = (self.size.max(writing.bytes + left), last);
+        let size = (writing.bytes + left).saturating_sub(writing.unapplied.max(self.unapplied));
+        (self.size, self.abandoned) = (self.size.max(size), last);
     }
 
     /// `floor` is where the log is flushed to, and `next` the batch that will follow.
     pub(super) fn begin(&mut self, floor: Position, next: Next) {
         let previous = self.latest();
         let content = CheckpointEnd { floor: Some(floor), next: Some(next), previous, ..CheckpointEnd::default() };
-        self.writing = Some(Writing { content, last: None, end: None, at: None, bytes: 0, grown: 0 });
+        self.writing = Some(Writing { content, last: None, end: None, at: None, bytes: 0, unapplied: 0, grown: 0 });
         self.since = 0;
     }
 
@@ -373,7 +395,8 @@ impl Checkpoints {
             let end = writing.at.expect("the chunks of an end are flushed in order");
             let floor = writing.content.floor.expect("a checkpoint begins with its floor");
             assert!(floor <= end, "a checkpoint at {end:?} has its floor behind it, at {floor:?}");
-            (self.bytes, self.size, self.growth) = (writing.bytes, writing.bytes + writing.grown, writing.grown);
+            (self.bytes, self.lasting) = (writing.bytes, writing.bytes.saturating_sub(writing.unapplied));
+            (self.size, self.growth) = (self.lasting + writing.grown, writing.grown);
             self.previous = self.last.replace(Checkpoint { end, floor });
             self.writing = None;
         }

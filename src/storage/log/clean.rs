@@ -26,6 +26,13 @@ pub(super) fn is_retired(retired: &[Retired], no: SegmentNo) -> bool {
     retired.iter().any(|retired| retired.segment == no)
 }
 
+impl Retired {
+    /// Whether no recovery from `floor` on needs it.
+    fn lies_before(&self, floor: Position) -> bool {
+        self.at.is_some_and(|at| at <= floor) && self.segment < floor.segment()
+    }
+}
+
 impl Candidate {
     fn of(no: SegmentNo, segment: &Segment) -> Self {
         Self { segment: no, live: segment.records.saturating_sub(segment.dead) }
@@ -38,11 +45,14 @@ impl Log {
     pub(crate) fn checkpoint_due(&self) -> bool {
         let total = self.segments.total_bytes();
         let retired = self.retired_bytes();
-        let erases =
-            || self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no));
         let is_much = || (retired >= total / 4 || self.needs_back(retired)) && self.checkpoints.pays_for(retired);
-        let pressed = retired > 0 && (self.is_full() || self.is_losing_room() || is_much() || erases());
+        let pressed =
+            retired > 0 && (self.is_full() || self.is_losing_room() || is_much() || self.has_retired_to_erase());
         self.checkpoints.due(total / 8) || (pressed || self.awaits_checkpoint()) && self.checkpoints.may_begin()
+    }
+
+    pub(super) fn has_retired_to_erase(&self) -> bool {
+        self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no))
     }
 
     /// Whether a checkpoint has begun and is not complete, or was abandoned and is not flushed.
@@ -166,7 +176,7 @@ impl Log {
         let had_messages =
             |retired: &Retired| self.segments.in_use.get(&retired.segment).is_some_and(|it| it.records > 0);
         let reserve = if self.retired.iter().any(had_messages) { 0 } else { self.segments.usable() / 2 };
-        let reserve = reserve.min(self.space_beside_checkpoint(2));
+        let reserve = reserve.min(self.space_for_moves());
         let room = if self.is_full() { 0 } else { self.room() as u64 };
         reserve.max(room).saturating_sub(self.unflushed() as u64)
     }
@@ -183,7 +193,7 @@ impl Log {
 
     fn has_room_to_move(&self, bytes: u32) -> bool {
         // Only half of a file counts as room.
-        let beside_checkpoint = (self.space_beside_checkpoint(2) / 2).saturating_sub(self.unflushed() as u64);
+        let beside_checkpoint = (self.space_for_moves() / 2).saturating_sub(self.unflushed() as u64);
         u64::from(bytes) <= self.movable().max(beside_checkpoint)
     }
 
@@ -257,6 +267,13 @@ impl Log {
         }
     }
 
+    /// Bytes of the segments that are recycled when another checkpoint is complete.
+    pub(super) fn freed_by_checkpoint(&self) -> u64 {
+        let Some(floor) = self.checkpoints.next_floor() else { return 0 };
+        let freed = self.retired.iter().filter(|retired| retired.lies_before(floor));
+        freed.filter_map(|retired| self.segments.in_use.get(&retired.segment)).map(|it| u64::from(it.bytes)).sum()
+    }
+
     /// Recycles retired segments that no recovery can ask for any more.
     ///
     /// An example of what the two conditions guard against: message 5 lies in segment 1, its removal was recorded in
@@ -274,8 +291,8 @@ impl Log {
         // back to it if the newer one is damaged.
         let Some(floor) = floor else { return };
         let Self { retired, segments, .. } = self;
-        retired.retain(|Retired { segment, at, .. }| {
-            let done = at.is_some_and(|at| at <= floor) && *segment < floor.segment();
+        retired.retain(|retired @ Retired { segment, .. }| {
+            let done = retired.lies_before(floor);
             if done {
                 assert!(*segment < tail.segment(), "{segment:?} is recycled, and the log is written up to {tail:?}");
                 segments.recycle(*segment, false);

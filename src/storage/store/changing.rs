@@ -78,6 +78,7 @@ impl Store {
         if slot.is_unrecorded() {
             return Ok(Pending::NONE);
         }
+        self.replicas.unapplied_bytes -= slot.unapplied_bytes();
         if let Some(replica) = slot.replica.take() {
             self.replica_deleted(*replica);
         }

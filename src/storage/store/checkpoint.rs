@@ -97,7 +97,6 @@ impl Store {
                 return self.mark_stop(now);
             }
             self.log.begin_checkpoint();
-            self.replicas.checkpointed_bytes = 0;
             let left = self.checkpointed().collect();
             self.checkpoint = Some(Snapshots { left, current: None, after: Pending::NONE, slice_bytes: 0, is_last });
         }
@@ -113,7 +112,7 @@ impl Store {
                     slot.stream.abandon_snapshot();
                 }
                 self.log.abandon_checkpoint(left);
-                (self.checkpoint, self.replicas.checkpointed_bytes) = (None, 0);
+                self.checkpoint = None;
                 // A stop goes on with the next turn.
                 self.timers.insert((now.tick(), Wake::Cleaner));
                 return;
@@ -148,7 +147,7 @@ impl Store {
                 let snapshot = self.frame_snapshot(of);
                 if let Some(slot) = self.streams.get_mut(&of).filter(|slot| !slot.stream.config().is_memory()) {
                     slot.stream.begin_snapshot();
-                    self.replicas.checkpointed_bytes += slot.replica.as_ref().map_or(0, |it| it.unapplied_bytes());
+                    self.log.discount_checkpoint(slot.unapplied_bytes());
                 }
                 self.checkpoint.as_mut().expect("a checkpoint is under way").current = snapshot;
                 continue;
@@ -224,29 +223,29 @@ impl Store {
         streams.chain(self.key_values.sets())
     }
 
-    /// Tells the log how large a checkpoint would be, if space is short and it may have grown. One that was taken while
-    /// a group had no quorum holds its entries: the log would put the next one off as too dear, and recycle nothing.
+    /// Tells the log how large a checkpoint would be, if space is short and it may have grown.
     pub(super) fn watch_checkpoint_size(&mut self) {
-        let outdated = if self.log.is_checkpointing() { 0 } else { self.replicas.take_outdated_bytes() };
-        if outdated > 0 {
-            self.log.discount_checkpoint(outdated);
-        }
+        self.log.set_unapplied_bytes(self.replicas.unapplied_bytes);
         if self.checkpoint.is_none() && self.log.checkpoint_may_have_outgrown() {
             self.measure_checkpoint();
         }
     }
 
-    pub(super) fn measure_checkpoint(&mut self) -> u64 {
+    fn measure_checkpoint(&mut self) -> u64 {
+        let unapplied = self.replicas.unapplied_bytes;
+        debug_assert_eq!(unapplied, self.streams.values().map(|slot| slot.unapplied_bytes()).sum::<u64>());
         let all = self.checkpointed().collect::<Vec<_>>();
         let snapshots = all.into_iter().filter_map(|of| self.frame_snapshot(of));
-        let bytes = snapshots.map(|snapshot| snapshot.cutter.bytes_left() as u64).sum();
-        self.log.set_checkpoint_size(bytes);
+        let bytes = snapshots.map(|snapshot| snapshot.cutter.bytes_left() as u64).sum::<u64>();
+        self.log.set_checkpoint_size(bytes - unapplied);
         bytes
     }
 
     /// Whether the next checkpoint fits. If not, deletes may have made it smaller: that is looked at from time to time.
     fn has_space_for_checkpoint(&mut self, now: &Clock) -> bool {
-        let fits = |store: &Self| store.log.has_space_for_snapshots(store.log.snapshot_bytes_left());
+        let fits = |Self { log, .. }: &Self| {
+            log.has_space_for_snapshots(log.snapshot_bytes_left()) && log.can_afford_checkpoint()
+        };
         if !fits(self) && self.log.checkpoint_may_have_shrunk() && now.tick() >= self.next_measurement {
             let bytes = self.measure_checkpoint();
             self.next_measurement = now.tick() + MEASUREMENT_PAUSE_NS.max(bytes as i64 * MEASUREMENT_PAUSE_NS_PER_BYTE);

@@ -121,7 +121,7 @@ impl Store {
                 opened.log.occupied(run.position.segment(), run.content_bytes.into());
             }
         }
-        opened.replicas.checkpointed_bytes = opening.unapplied_bytes;
+        opened.log.discount_checkpoint(opening.unapplied_bytes);
         opened.key_values = opening.key_values;
         opened.streams = opening.streams;
         report.repairs.extend(opened.missing_segments(&report.repairs));
@@ -147,6 +147,7 @@ impl Store {
         for slot in opened.streams.values_mut() {
             slot.admit_consumers(is_damaged);
             slot.replica_opened(has_loss);
+            opened.replicas.unapplied_bytes += slot.unapplied_bytes();
             slot.replica.iter().flat_map(|replica| replica.unapplied_runs()).for_each(|run| opened.replicas.pin(run));
         }
         for (of, slot) in &opened.streams {
@@ -276,7 +277,7 @@ impl Opening {
             OF_SET => return self.key_values.restore(of, rest),
             OF_REPLICA | OF_REPLICA_IN_MEMORY => {
                 let slot = replica::restore(of, what, rest)?;
-                self.unapplied_bytes += slot.replica.as_ref().map_or(0, |replica| replica.unapplied_bytes());
+                self.unapplied_bytes += slot.unapplied_bytes();
                 self.streams.insert(of, slot);
                 return Some(());
             }

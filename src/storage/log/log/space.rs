@@ -7,14 +7,18 @@
 //! Removals take space too, long before they give any back: the record of a removed message may be half as large as the
 //! message. They go through the reserve in steps, and pause while checkpoints free the segments that they have filled.
 //!
+//! A checkpoint also holds the entries that replicas have not applied. They count towards its size while they wait.
+//!
 //! | Writer | Leaves free |
 //! |---|---|
 //! | messages, the checkpoint of a stop | the reserved segments, and room for the next checkpoints |
-//! | new streams and consumers, the end of a transfer | two checkpoints, and a segment |
+//! | new streams and consumers, the end of a transfer | two checkpoints, what they exceed the last by, and a segment |
+//! | the same on a follower | 64 KiB less |
 //! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
-//! | cleaning | one checkpoint, and half a segment |
+//! | cleaning | one checkpoint, what two more take beyond the space that they free, and half a segment |
 //! | consumers | half a segment |
-//! | checkpoints | a quarter of a segment, or half of what is left |
+//! | checkpoints that free less than they take | two more, and a quarter of a segment |
+//! | other checkpoints | a quarter of a segment, or half of what is left |
 //! | deletes and other requests | nothing |
 
 use super::Log;
@@ -26,6 +30,12 @@ const GROWTH_SHARE: u64 = 8;
 
 /// Removals of so many bytes always find room, and no more wait for a flush while the reserve is in use.
 const SMALL_REMOVAL_BYTES: usize = 64 << 10;
+
+/// A follower lets checkpoints grow by so many bytes beyond the room for that.
+const OVERDRAFT_BYTES: usize = 64 << 10;
+
+/// Unapplied entries count in steps of this size.
+const UNAPPLIED_STEP_BYTES: u64 = 16 << 10;
 
 /// Bytes of files that snapshots take at most: where their next batch does not fit, a small segment ends early.
 fn footprint(snapshot_bytes: u64) -> u64 {
@@ -76,13 +86,33 @@ impl Log {
     #[must_use]
     pub(crate) fn has_space_for_snapshots(&self, bytes: u64) -> bool {
         let space = self.space();
-        footprint(bytes) <= space - self.quarters_of_segment(1).min(space / 2)
+        let kept = self.quarters_of_segment(1).min(space / 2);
+        // Within one file they lose no end of a segment, only padding. The margin is spent only to get space back.
+        let file = self.rest_of_segment().max(self.segments.spare_sizes().next().map_or(0, u64::from));
+        let fits_file = bytes + bytes / 8 + self.unflushed() as u64 + kept <= file;
+        footprint(bytes) + kept <= space || fits_file && self.freed_by_checkpoint() > 0
     }
 
     /// Whether a checkpoint that frees nothing, such as that of a stop, leaves the room for those that do.
     #[must_use]
     pub(crate) fn can_spare_checkpoint(&self) -> bool {
         footprint(self.checkpoints.size()) <= self.room as u64
+    }
+
+    /// Whether the next checkpoint leaves room for two more, which a purge needs, or retired segments make up for it: at
+    /// once, or with the one after it. Erased messages must leave the disk in any case.
+    #[must_use]
+    pub(crate) fn can_afford_checkpoint(&self) -> bool {
+        self.space_beside_checkpoint(1) >= 2 * self.checkpoints.size() + self.unflushed() as u64
+            || self.freed_by_checkpoint() > self.net_checkpoint_bytes()
+            || self.retired_bytes() > 2 * self.net_checkpoint_bytes()
+            || self.has_retired_to_erase()
+    }
+
+    /// Most bytes that a checkpoint takes beyond the space that it frees of an old one. That may be smaller, and gives
+    /// back only whole segments.
+    fn net_checkpoint_bytes(&self) -> u64 {
+        self.checkpoints.size().min(self.checkpoints.excess() + self.quarters_of_segment(4))
     }
 
     /// Whether what is not flushed finds room in files that are ready, beside the reserve.
@@ -99,8 +129,15 @@ impl Log {
     }
 
     /// Bytes that are left beside the next checkpoint and so many quarters of a segment.
-    pub(in crate::storage::log) fn space_beside_checkpoint(&self, quarters: u64) -> u64 {
+    fn space_beside_checkpoint(&self, quarters: u64) -> u64 {
         self.space().saturating_sub(footprint(self.checkpoints.size()) + self.quarters_of_segment(quarters))
+    }
+
+    /// Bytes that cleaning may take. It gains nothing before two more checkpoints are begun and written, so it has to leave
+    /// the log [able to afford](Log::can_afford_checkpoint) them.
+    pub(in crate::storage::log) fn space_for_moves(&self) -> u64 {
+        let under_way = if self.is_checkpointing() { footprint(self.checkpoints.bytes_left()) } else { 0 };
+        self.space_beside_checkpoint(2).saturating_sub(under_way + 2 * self.net_checkpoint_bytes())
     }
 
     /// Whether the rest of the space is for deletes and checkpoints alone.
@@ -135,9 +172,10 @@ impl Log {
         self.has_room_to_grow_by(step, step)
     }
 
-    /// Whether a record of so many bytes fits, and the next two checkpoints if each grows by so much.
-    fn has_room_to_grow_by(&self, record: u64, growth: u64) -> bool {
-        let needed = footprint(self.checkpoints.size() + record + 2 * growth);
+    /// Whether a record of so many bytes fits, and the next two checkpoints if each grows by so much. A third needs what those
+    /// exceed the last one by.
+    pub(crate) fn has_room_to_grow_by(&self, record: u64, growth: u64) -> bool {
+        let needed = footprint(self.checkpoints.size() + record + 2 * growth) + self.checkpoints.excess();
         self.space_beside_checkpoint(4) > needed + self.unflushed() as u64
     }
 
@@ -147,12 +185,13 @@ impl Log {
         self.checkpoints.grow(bytes as u64);
     }
 
-    /// Whether a follower may append a record that makes checkpoints larger by `growth`. Its room varies with each
-    /// checkpoint, so a leader may have just missed the end of it: a little is taken beyond, or the stream would be held up.
-    pub(crate) fn admit_growth(&mut self, record: usize, growth: usize) -> bool {
-        let has_room = self.has_room_to_grow_by(record as u64, growth as u64);
+    /// Whether a follower may append entries of so many bytes, of which the last makes later checkpoints larger by
+    /// `growth`. Its room varies with each checkpoint, so a leader may have just missed the end of it: a little is taken
+    /// beyond, or the stream would be held up.
+    pub(crate) fn admit_growth(&mut self, entries: usize, growth: usize) -> bool {
+        let has_room = self.has_room_to_grow_by(entries as u64, entries as u64);
         let overdraft = if has_room { 0 } else { self.overdraft + growth };
-        let is_admitted = overdraft <= SMALL_REMOVAL_BYTES && !self.is_exhausted();
+        let is_admitted = overdraft <= OVERDRAFT_BYTES && !self.is_exhausted();
         self.overdraft = if is_admitted { overdraft } else { self.overdraft };
         is_admitted
     }
@@ -203,16 +242,23 @@ impl Log {
         self.checkpoints.growth() > 0
     }
 
-    /// The snapshots of a checkpoint would have so many bytes now.
+    /// The snapshots of a checkpoint would have so many bytes now, beside unapplied entries.
     pub(crate) fn set_checkpoint_size(&mut self, bytes: u64) {
         self.checkpoints.set_size(bytes);
         self.measure_room();
     }
 
-    /// So many bytes of the last checkpoint say nothing of what the next one costs.
+    /// Replicas have so many bytes of entries that they have not applied.
+    pub(crate) fn set_unapplied_bytes(&mut self, bytes: u64) {
+        // Measuring takes a look at what all logs share, which a few small messages are not worth.
+        if self.checkpoints.set_unapplied(bytes - bytes % UNAPPLIED_STEP_BYTES) {
+            self.measure_room();
+        }
+    }
+
+    /// So many bytes of the checkpoint under way, or else of the one that the log was opened with, are unapplied entries.
     pub(crate) fn discount_checkpoint(&mut self, bytes: u64) {
         self.checkpoints.discount(bytes);
-        self.measure_room();
     }
 
     /// Gives up the checkpoint under way, which has `left` bytes of snapshots to write and no space for them. What it has

@@ -159,6 +159,9 @@ impl Store {
                 self.memory_bytes += slot.memory.insert(message.seq, DecodedRun::in_memory(&message));
                 in_memory.push(Inbound { subject: message.subject, ..Inbound::default() });
             }
+        } else {
+            self.replicas.unapplied_bytes -= entry.data.len() as u64;
+            self.log.expect_growth(slot.replica.as_ref().map_or(0, |replica| replica.growth_by(&body)));
         }
         if replaces {
             slot.stream.end_stretch();

@@ -284,7 +284,9 @@ impl Store {
     #[must_use]
     pub(crate) fn has_room_for_consumers(&self, of: Incarnation) -> bool {
         let leader = self.streams.get(&of).and_then(|slot| slot.leader());
-        self.has_room_to_grow() && leader.is_none_or(|leader| !leader.has_exhausted_followers)
+        // The log does not know of entries before the group appends them.
+        let proposed = leader.map_or(0, |leader| leader.sealed_bytes + leader.open.bytes());
+        self.log.has_room_to_grow_by(proposed as u64, 0) && leader.is_none_or(|leader| !leader.has_exhausted_followers)
     }
 
     /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,

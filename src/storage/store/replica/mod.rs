@@ -110,8 +110,8 @@ pub(super) struct Replicas {
     pinned: BTreeMap<SegmentNo, u32>,
     /// The oldest segment that has ceased to be pinned since cleaning has last looked.
     pub(super) unpinned: Option<SegmentNo>,
-    /// Bytes of such entries in the last checkpoint, or in the one under way.
-    pub(super) checkpointed_bytes: u64,
+    /// The sum of all [`StreamSlot::unapplied_bytes`].
+    pub(super) unapplied_bytes: u64,
     /// Leaders with something to propose at once, or as soon as the log is free.
     urgent: BTreeSet<Incarnation>,
     /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
@@ -122,6 +122,10 @@ pub(super) struct Replicas {
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
     format: FormatState,
+}
+
+fn bytes_of(entries: &VecDeque<Unapplied>) -> u64 {
+    entries.iter().map(|unapplied| unapplied.entry.data.len() as u64).sum()
 }
 
 impl Replica {
@@ -210,9 +214,10 @@ impl Replica {
         std::mem::take(&mut self.has_stray_runs) || !replaced.is_empty()
     }
 
-    /// What the entries that are not applied add to its snapshot.
-    pub(super) fn unapplied_bytes(&self) -> u64 {
-        self.unapplied().map(|entry| entry.data.len() as u64).sum()
+    /// By how many bytes an entry makes its consumers larger.
+    fn growth_by(&self, body: &Body<'_>) -> usize {
+        let of_consumers = body.controls().filter(|control| control.kind == Kind::Consumer);
+        of_consumers.map(|control| growth_by(&self.committed.consumers, control.content)).sum()
     }
 
     /// The runs of all entries that are not applied.
@@ -256,6 +261,12 @@ impl StreamSlot {
         self.replica.as_mut()?.leader_mut()
     }
 
+    /// What the entries that are not applied add to its snapshot.
+    pub(super) fn unapplied_bytes(&self) -> u64 {
+        let on_disk = self.replica.as_ref().filter(|_| !self.stream.config().is_memory());
+        on_disk.map_or(0, |replica| bytes_of(&replica.unapplied))
+    }
+
     /// Whether nothing that happens to it is recorded, neither in the log nor in entries.
     pub(super) fn is_unrecorded(&self) -> bool {
         self.stream.config().is_memory() && self.replica.is_none()
@@ -280,11 +291,6 @@ impl Replicas {
     /// Whether a segment has messages that no stream knows of yet.
     pub(super) fn pins(&self, segment: SegmentNo) -> bool {
         self.pinned.contains_key(&segment) && !broken(Rule::UnappliedCleaned)
-    }
-
-    /// Takes [`Replicas::checkpointed_bytes`] once no messages wait to be applied.
-    pub(super) fn take_outdated_bytes(&mut self) -> u64 {
-        if self.pinned.is_empty() { std::mem::take(&mut self.checkpointed_bytes) } else { 0 }
     }
 
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
@@ -359,18 +365,14 @@ impl Store {
 
     /// `bytes` are those of the entry and of the ones that are appended before it.
     fn has_space_for_entry(&mut self, of: Incarnation, entry: &RaftEntry, bytes: usize) -> bool {
-        let (body, consumers) = (Body::of(&entry.data), &self.replica_mut(of).committed.consumers);
-        let of_consumers = body.controls().filter(|control| control.kind == Kind::Consumer);
-        let growth = of_consumers.map(|control| growth_by(consumers, control.content)).sum();
         if self.log.reserve_bytes(bytes).is_err() {
             self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
-            let may_use_reserve = body.count == 0 && !self.log.is_exhausted() && self.log.has_room_for_removals(bytes);
-            if !may_use_reserve || growth > 0 && !self.log.admit_growth(bytes, growth) {
+            if Body::of(&entry.data).count > 0 || self.log.is_exhausted() || !self.log.has_room_for_removals(bytes) {
                 return false;
             }
         }
-        self.log.expect_growth(growth);
-        true
+        let growth = self.replica_mut(of).growth_by(&Body::of(&entry.data));
+        growth == 0 || self.log.admit_growth(bytes, growth)
     }
 
     /// Whether leaders should send no messages. The log ceases to be full with each segment that it frees; for them it is
@@ -413,9 +415,11 @@ impl Store {
             runs: Some(Vec::new()),
             replaces: replica.take_replaces(&replaced) && !broken(Rule::ReplacedRunsIndexed),
         };
+        let replaced_bytes = bytes_of(&replaced);
         self.discard(replaced);
         let mut pending = Pending::NONE;
         if !self.streams[&of].stream.config().is_memory() {
+            self.replicas.unapplied_bytes = self.replicas.unapplied_bytes - replaced_bytes + entry.data.len() as u64;
             if unapplied.replaces {
                 // An index tells runs with the same numbers apart by their batches.
                 self.log.end_batch();

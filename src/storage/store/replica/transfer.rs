@@ -116,14 +116,11 @@ impl Outgoing {
 impl Replica {
     /// A transfer to `at` has begun. A log without that entry will apply none of those that it has, and needs their ids
     /// only, for its votes. Their messages would be part of each checkpoint, for which a full disk has no space.
-    /// Returns whether it had any.
-    fn forget_overtaken_messages(&mut self, at: EntryId) -> bool {
-        let before = self.unapplied_bytes();
+    fn forget_overtaken_messages(&mut self, at: EntryId) {
         if self.id_at(at.index) != Some(at) {
             let entries = self.unapplied.iter_mut().map(|unapplied| &mut unapplied.entry);
             entries.filter(|entry| Body::of(&entry.data).count > 0).for_each(|entry| entry.data.clear());
         }
-        self.unapplied_bytes() < before
     }
 }
 
@@ -315,9 +312,9 @@ impl Store {
         // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
         let is_recorded = begun.is_some_and(|(_, pending)| self.is_flushed(pending));
         require(is_recorded, Unfinished::Later)?;
-        if self.replica_mut(of).forget_overtaken_messages(at) && self.log.is_full() && !self.log.is_checkpointing() {
-            self.measure_checkpoint();
-        }
+        self.replicas.unapplied_bytes -= self.streams[&of].unapplied_bytes();
+        self.replica_mut(of).forget_overtaken_messages(at);
+        self.replicas.unapplied_bytes += self.streams[&of].unapplied_bytes();
         require(is_memory || self.log.has_room_for_removals(item.len()), Unfinished::Later)?;
         if !is_receiving {
             self.replica_mut(of).role = Role::Receiver;
@@ -372,6 +369,7 @@ impl Store {
             let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer().len());
             require(self.log.has_room_for_state(item.len(), former), Unfinished::Later)?;
         }
+        let unapplied_bytes = slot.unapplied_bytes();
         let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
         if matches!(dropped, Err(Misfit::Diverged)) {
             self.report_divergence(of, at.index);
@@ -382,6 +380,8 @@ impl Store {
         if is_memory {
             return Ok(Pending::NONE);
         }
+        self.replicas.unapplied_bytes -= unapplied_bytes;
+        self.log.expect_growth(item.len().saturating_sub(former_bytes.unwrap_or(0)));
         Ok(self.log.control(now, Some(of), Kind::RaftMark, &records::transferred(at, item), Urgency::Now))
     }
 }
