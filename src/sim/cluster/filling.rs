@@ -6,6 +6,10 @@ use super::world::World;
 use super::{MS, SECOND};
 use crate::sim::seeds::{are_fixed, seeds};
 
+/// Checkpoints and the room for more take up to eight times the size of the consumers. With more than these, the smallest
+/// disk here is full without any message.
+const CONSUMERS_THAT_FIT: usize = 12;
+
 /// A world with one group on disk, which has three or five members and keeps what it gets.
 fn world_to_fill(seed: u64) -> World {
     let fits = |world: &World| match &world.histories[..] {
@@ -38,6 +42,7 @@ fn assert_purge_makes_room(mut world: World) {
     let stored = world.histories[0].last_seq;
     world.await_that(30, "a message is stored after a purge", |world| {
         world.ask(0, Ask::PurgeAll);
+        world.ask(0, Ask::ConsumersAtMost(CONSUMERS_THAT_FIT));
         world.ask(0, Ask::Publish);
         world.histories[0].last_seq > stored + 40
     });
@@ -53,9 +58,8 @@ fn a_purge_makes_room_on_full_disks() {
 
 #[test]
 fn new_consumers_leave_full_disks_the_room_for_a_purge() {
-    // Checkpoints grow to half a segment and more here, and about one seed in thirty still leaves a disk full, which the
-    // manual names as a limit. So only a run that asks for seeds goes beyond the fixed ones.
-    for seed in seeds(6).take(if are_fixed() { 6 } else { usize::MAX }) {
+    // In these, unapplied entries, cleaning and checkpoints that free nothing compete for the room that a purge needs.
+    for seed in [20, 32, 75, 120, 149, 206, 258].into_iter().filter(|_| are_fixed()).chain(seeds(7)) {
         let mut world = full_world(seed);
         for _ in 0..20 {
             (0..10).for_each(|_| world.ask(0, Ask::Consumer(50_000)));

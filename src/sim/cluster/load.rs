@@ -26,6 +26,8 @@ pub(super) enum Ask {
     PurgeAll,
     /// A consumer with a configuration of so many bytes.
     Consumer(usize),
+    /// One consumer less, if there are more than so many.
+    ConsumersAtMost(usize),
 }
 
 /// What a server keeps of a group while it leads.
@@ -98,7 +100,8 @@ impl Leader<'_> {
             (Ask::PurgeAll, _) => self.begin_purge(Purge::default()),
             (Ask::Publish, _) => self.publish(key),
             (Ask::Consumer(bytes), _) if self.store.has_room_for_consumers(of) => self.create_consumer(bytes),
-            (Ask::Consumer(_), _) => {}
+            (Ask::ConsumersAtMost(most), _) if self.store.consumers(of).count() > most => self.delete_consumer(),
+            (Ask::Consumer(_) | Ask::ConsumersAtMost(_), _) => {}
             (Ask::Write, _) | (Ask::Anything, 0..4) => self.put(key),
             (Ask::Read, _) | (_, 4..14) => self.read(key),
             (_, 14..18) if self.has_few_consumers() => self.create_consumer(0),
