@@ -271,13 +271,18 @@ impl Checkpoints {
 
     /// Whether it is time for the next one.
     pub(super) fn due(&self, segment_bytes: u64) -> bool {
-        let interval = INTERVAL_BYTES.min(segment_bytes).max((self.lasting + self.unapplied) * INTERVAL_SIZES);
+        let interval = INTERVAL_BYTES.min(segment_bytes).max(self.cost() * INTERVAL_SIZES);
         self.writing.is_none() && self.since >= interval
     }
 
     /// Whether one is worth it that lets go of so many bytes of the log.
     pub(super) fn pays_for(&self, retired: u64) -> bool {
-        retired >= (self.lasting + self.unapplied) * GARBAGE_SIZES
+        retired >= self.cost() * GARBAGE_SIZES
+    }
+
+    /// Bytes of the last one, had it held the entries that are unapplied now.
+    fn cost(&self) -> u64 {
+        self.lasting + self.unapplied
     }
 
     /// Whether one may begin now: something was written since the last one.
@@ -292,7 +297,12 @@ impl Checkpoints {
 
     /// Bytes that the snapshots of the one under way, or else of the next one, are expected to have.
     pub(super) fn size(&self) -> u64 {
-        self.size + self.unapplied.max(self.writing.as_ref().map_or(0, |writing| writing.unapplied))
+        self.size + self.unapplied_share()
+    }
+
+    /// The part of [`Checkpoints::size`] that is unapplied entries.
+    fn unapplied_share(&self) -> u64 {
+        self.unapplied.max(self.writing.as_ref().map_or(0, |writing| writing.unapplied))
     }
 
     /// Bytes by which the next one is larger than the last, whose place it takes in the end.
@@ -319,12 +329,14 @@ impl Checkpoints {
         self.writing.iter_mut().for_each(|writing| writing.grown += bytes);
     }
 
-    /// So many bytes of the one under way, or else of the one that recovery has found, are unapplied entries.
-    pub(super) fn discount(&mut self, bytes: u64) {
-        match &mut self.writing {
-            Some(writing) => writing.unapplied += bytes,
-            None => (self.lasting, self.size) = (self.lasting.saturating_sub(bytes), self.size.saturating_sub(bytes)),
-        }
+    /// So many bytes of the one that recovery has found are unapplied entries.
+    pub(super) fn discount_recovered(&mut self, bytes: u64) {
+        (self.lasting, self.size) = (self.lasting.saturating_sub(bytes), self.size.saturating_sub(bytes));
+    }
+
+    /// So many more bytes of the one under way are unapplied entries.
+    pub(super) fn hold_unapplied(&mut self, bytes: u64) {
+        self.writing.as_mut().expect("a checkpoint is under way").unapplied += bytes;
     }
 
     /// Bytes of snapshots that the one under way, or else the next one, has not flushed.
@@ -340,8 +352,9 @@ impl Checkpoints {
 
     /// The one under way ends without having written `left` bytes; its last chunk is flushed with `last`.
     pub(super) fn abandon(&mut self, left: u64, last: Pending) {
+        let unapplied = self.unapplied_share();
         let writing = self.writing.take().expect("a checkpoint is under way");
-        let size = (writing.bytes + left).saturating_sub(writing.unapplied.max(self.unapplied));
+        let size = (writing.bytes + left).saturating_sub(unapplied);
         (self.size, self.abandoned) = (self.size.max(size), last);
     }
 

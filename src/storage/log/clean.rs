@@ -269,9 +269,7 @@ impl Log {
 
     /// Bytes of the segments that are recycled when another checkpoint is complete.
     pub(super) fn freed_by_checkpoint(&self) -> u64 {
-        let Some(floor) = self.checkpoints.next_floor() else { return 0 };
-        let freed = self.retired.iter().filter(|retired| retired.lies_before(floor));
-        freed.filter_map(|retired| self.segments.in_use.get(&retired.segment)).map(|it| u64::from(it.bytes)).sum()
+        self.checkpoints.next_floor().map_or(0, |floor| self.bytes_of_retired(|retired| retired.lies_before(floor)))
     }
 
     /// Recycles retired segments that no recovery can ask for any more.

@@ -147,7 +147,7 @@ impl Store {
                 let snapshot = self.frame_snapshot(of);
                 if let Some(slot) = self.streams.get_mut(&of).filter(|slot| !slot.stream.config().is_memory()) {
                     slot.stream.begin_snapshot();
-                    self.log.discount_checkpoint(slot.unapplied_bytes());
+                    self.log.snapshot_holds_unapplied(slot.unapplied_bytes());
                 }
                 self.checkpoint.as_mut().expect("a checkpoint is under way").current = snapshot;
                 continue;

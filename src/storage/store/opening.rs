@@ -121,7 +121,7 @@ impl Store {
                 opened.log.occupied(run.position.segment(), run.content_bytes.into());
             }
         }
-        opened.log.discount_checkpoint(opening.unapplied_bytes);
+        opened.log.discount_recovered_checkpoint(opening.unapplied_bytes);
         opened.key_values = opening.key_values;
         opened.streams = opening.streams;
         report.repairs.extend(opened.missing_segments(&report.repairs));

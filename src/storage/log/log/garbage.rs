@@ -19,8 +19,8 @@
 //! A busy log leaves a segment alone whose messages are being removed one after the other, as by the limit of a stream.
 //! It is about to be empty, and copies of its messages would be garbage among new ones for as long as those live.
 
-use super::Log;
 use super::idle::GAIN_BYTES;
+use super::{Log, Retired};
 use crate::base::clock::Clock;
 use crate::storage::log::clean::{Candidate, is_retired};
 use crate::storage::log::format::run::{Kind, Urgency};
@@ -202,7 +202,11 @@ impl Log {
     /// Bytes of the files that the next two checkpoints let go of. A checkpoint that begins before the last records
     /// about a segment are flushed does nothing for it.
     pub(in crate::storage::log) fn retired_bytes(&self) -> u64 {
-        let retired = self.retired.iter().filter(|retired| retired.at.is_some());
+        self.bytes_of_retired(|retired| retired.at.is_some())
+    }
+
+    pub(in crate::storage::log) fn bytes_of_retired(&self, counts: impl Fn(&Retired) -> bool) -> u64 {
+        let retired = self.retired.iter().filter(|retired| counts(retired));
         let retired = retired.filter_map(|retired| self.segments.in_use.get(&retired.segment));
         retired.map(|segment| u64::from(segment.bytes)).sum()
     }

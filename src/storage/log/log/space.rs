@@ -256,9 +256,14 @@ impl Log {
         }
     }
 
-    /// So many bytes of the checkpoint under way, or else of the one that the log was opened with, are unapplied entries.
-    pub(crate) fn discount_checkpoint(&mut self, bytes: u64) {
-        self.checkpoints.discount(bytes);
+    /// So many bytes of the checkpoint that the log was opened with are unapplied entries.
+    pub(crate) fn discount_recovered_checkpoint(&mut self, bytes: u64) {
+        self.checkpoints.discount_recovered(bytes);
+    }
+
+    /// So many bytes of the snapshot that begins now are unapplied entries.
+    pub(crate) fn snapshot_holds_unapplied(&mut self, bytes: u64) {
+        self.checkpoints.hold_unapplied(bytes);
     }
 
     /// Gives up the checkpoint under way, which has `left` bytes of snapshots to write and no space for them. What it has

@@ -365,13 +365,14 @@ impl Store {
 
     /// `bytes` are those of the entry and of the ones that are appended before it.
     fn has_space_for_entry(&mut self, of: Incarnation, entry: &RaftEntry, bytes: usize) -> bool {
+        let body = Body::of(&entry.data);
         if self.log.reserve_bytes(bytes).is_err() {
             self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
-            if Body::of(&entry.data).count > 0 || self.log.is_exhausted() || !self.log.has_room_for_removals(bytes) {
+            if body.count > 0 || self.log.is_exhausted() || !self.log.has_room_for_removals(bytes) {
                 return false;
             }
         }
-        let growth = self.replica_mut(of).growth_by(&Body::of(&entry.data));
+        let growth = self.replica_mut(of).growth_by(&body);
         growth == 0 || self.log.admit_growth(bytes, growth)
     }
 

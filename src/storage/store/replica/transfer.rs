@@ -116,11 +116,13 @@ impl Outgoing {
 impl Replica {
     /// A transfer to `at` has begun. A log without that entry will apply none of those that it has, and needs their ids
     /// only, for its votes. Their messages would be part of each checkpoint, for which a full disk has no space.
-    fn forget_overtaken_messages(&mut self, at: EntryId) {
-        if self.id_at(at.index) != Some(at) {
-            let entries = self.unapplied.iter_mut().map(|unapplied| &mut unapplied.entry);
-            entries.filter(|entry| Body::of(&entry.data).count > 0).for_each(|entry| entry.data.clear());
+    /// Returns by how many bytes the entries have shrunk.
+    fn forget_overtaken_messages(&mut self, at: EntryId) -> u64 {
+        if self.id_at(at.index) == Some(at) {
+            return 0;
         }
+        let bodies = self.unapplied.iter_mut().map(|unapplied| &mut unapplied.entry.data);
+        bodies.filter(|data| Body::of(data).count > 0).map(|data| std::mem::take(data).len() as u64).sum()
     }
 }
 
@@ -312,9 +314,8 @@ impl Store {
         // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
         let is_recorded = begun.is_some_and(|(_, pending)| self.is_flushed(pending));
         require(is_recorded, Unfinished::Later)?;
-        self.replicas.unapplied_bytes -= self.streams[&of].unapplied_bytes();
-        self.replica_mut(of).forget_overtaken_messages(at);
-        self.replicas.unapplied_bytes += self.streams[&of].unapplied_bytes();
+        let forgotten = self.replica_mut(of).forget_overtaken_messages(at);
+        self.replicas.unapplied_bytes -= if is_memory { 0 } else { forgotten };
         require(is_memory || self.log.has_room_for_removals(item.len()), Unfinished::Later)?;
         if !is_receiving {
             self.replica_mut(of).role = Role::Receiver;
