@@ -23,12 +23,13 @@ use super::api::requests::{self, PageRequest, RestoreRequest};
 use super::api::subjects::{Call, number};
 use super::channels::channel_of;
 use super::cluster::{Assignment, Mode};
+use super::config_growth::ConfigGrowth;
 use super::home::{Asker, post};
 use super::relay::RelayMessage;
 use super::uncommitted::{Change, Uncommitted, tells_of_streams};
 use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
-use crate::base::clock::Time;
+use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
 use crate::config::DEFAULT_ACCOUNT;
@@ -291,6 +292,7 @@ pub(super) struct Catalog {
     gathers: HashMap<u64, Gather>,
     next_gather: u64,
     last_creation: Creation,
+    growth: ConfigGrowth,
 }
 
 /// Who carries out what the catalog decides, and sends its answers.
@@ -299,8 +301,11 @@ pub(super) trait Executive<'a> {
 
     fn out(&mut self) -> &mut Outbox;
 
-    /// Carries out a creation, a restore or an update, unless the servers cannot take it.
-    fn admit(&mut self, command: Command) -> Result<(), ApiError>;
+    fn now(&self) -> Tick;
+
+    /// Carries out a creation, a restore or an update, unless the servers cannot take it. Their logs must have the room to
+    /// grow by so many bytes.
+    fn admit(&mut self, command: Command, room: u64) -> Result<(), ApiError>;
 
     /// Carries out any other command.
     fn command(&mut self, command: Command);
@@ -321,6 +326,9 @@ pub(super) trait Executive<'a> {
 
 /// The executive of a standalone server: it commands the homes.
 pub(super) struct Office<'a> {
+    pub(super) now: Tick,
+    /// Of the log that has the least.
+    pub(super) room_to_grow: u64,
     pub(super) server: &'a Server,
     pub(super) places: &'a Places,
     pub(super) uncommitted: &'a mut Uncommitted,
@@ -336,7 +344,20 @@ impl<'a> Executive<'a> for Office<'a> {
         self.out
     }
 
-    fn admit(&mut self, command: Command) -> Result<(), ApiError> {
+    fn now(&self) -> Tick {
+        self.now
+    }
+
+    fn admit(&mut self, command: Command, room: u64) -> Result<(), ApiError> {
+        let (Command::Create { config, .. } | Command::Restore { config, .. } | Command::Update { config, .. }) =
+            &command
+        else {
+            unreachable!("{command:?} cannot be refused")
+        };
+        let (_, is_memory) = config.reservation();
+        if room > self.room_to_grow && !is_memory {
+            return Err(errors::INSUFFICIENT_RESOURCES);
+        }
         self.command(command);
         Ok(())
     }
@@ -621,7 +642,8 @@ impl Catalog {
         command: impl FnOnce(StreamConfig, Creation) -> Command,
     ) -> Result<(), ApiError> {
         self.last_creation.0 += 1;
-        office.admit(command(config.clone(), self.last_creation))?;
+        let command = command(config.clone(), self.last_creation);
+        self.growth.admit(office.now(), (&config, None), |room| office.admit(command, room))?;
         self.accounts.entry(account.to_owned()).or_default().creations.insert(config.name.clone(), self.last_creation);
         self.add(account, config);
         Ok(())
@@ -726,7 +748,8 @@ impl Catalog {
         let mut config = config.replacing(&known)?;
         self.inherit(account, &mut config);
         self.check_room(office, account, &config, Some(&known))?;
-        office.admit(Command::Update { asker: asker.clone(), config: config.clone() })?;
+        let command = Command::Update { asker: asker.clone(), config: config.clone() };
+        self.growth.admit(office.now(), (&config, Some(&known)), |room| office.admit(command, room))?;
         self.add(&account.name, config);
         self.accounts[&*account.name].unshare(office, asker.account, &known);
         Ok(())

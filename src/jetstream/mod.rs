@@ -64,6 +64,7 @@ mod audit;
 mod catalog;
 mod channels;
 pub(crate) mod cluster;
+mod config_growth;
 mod home;
 mod listening;
 mod peers;

@@ -90,8 +90,15 @@ macro_rules! context {
 
 /// Borrows what the catalog needs, and leaves that free.
 macro_rules! office {
-    ($self:ident, $out:expr) => {
-        &mut Office { server: &$self.server, places: &$self.places, uncommitted: &mut $self.uncommitted, out: $out }
+    ($self:ident, $now:expr, $logs:expr, $out:expr) => {
+        &mut Office {
+            now: $now.tick(),
+            room_to_grow: $logs.first().map_or(0, |log| log.store.log().shared_room_to_grow()),
+            server: &$self.server,
+            places: &$self.places,
+            uncommitted: &mut $self.uncommitted,
+            out: $out,
+        }
     };
 }
 
@@ -288,13 +295,13 @@ impl JetStream {
             Some(RelayMessage::Committed(change @ Change::Decision { .. })) => self.uncommitted.committed(out, change),
             Some(RelayMessage::Committed(change)) => self.cluster.iter_mut().for_each(|it| it.committed(change)),
             Some(RelayMessage::Abandoned(abandoned)) => {
-                let office = office!(self, out);
+                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
                     catalog.abandoned(office, *abandoned);
                 }
             }
             Some(RelayMessage::Channel(news)) => {
-                let office = office!(self, out);
+                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
                     catalog.channel_changed(office, *news);
                 }
@@ -303,7 +310,7 @@ impl JetStream {
                 self.with_cluster(now, logs, out, |cluster, desk| cluster.purge_account(desk, source, passed));
             }
             Some(RelayMessage::PurgeRequest(passed)) => {
-                let office = office!(self, out);
+                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
                     self.purges.begin(office, catalog, passed);
                 }
@@ -331,12 +338,12 @@ impl JetStream {
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
             Some(RelayMessage::Claims(claims)) => _ = self.claims.add(now.tick(), claims),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
-            Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, out), number),
+            Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, now, logs, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
                 self.audits.answered(now, &self.server, number, answer, out);
             }
             Some(RelayMessage::Described { gather, index, info }) => {
-                let office = office!(self, out);
+                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
                     catalog.described(office, gather, index, info);
                 }
@@ -593,7 +600,7 @@ impl JetStream {
             | Call::DeleteStream(_)
             | Call::RestoreStream(_)
             | Call::OfCluster(_) => {
-                let office = office!(self, out);
+                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
                     catalog.request(office, call, asker, payload);
                 }

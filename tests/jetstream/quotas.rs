@@ -10,7 +10,8 @@ use crate::support::small_disk::SmallDisk;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
-    copies_wait_for_room_and_skip_nothing, a_schedule_waits_for_room, pipelined_publishes_stop_at_the_limit
+    copies_wait_for_room_and_skip_nothing, a_schedule_waits_for_room, pipelined_publishes_stop_at_the_limit,
+    large_configurations_leave_a_full_disk_the_room_for_a_purge
 });
 
 /// The account has memory for 100,000 bytes of messages.
@@ -73,6 +74,42 @@ fn pipelined_publishes_stop_at_the_limit(shards: usize) {
     api.0.send(format!("PUB A 1000\r\n{}\r\n", "x".repeat(1000)).repeat(200));
     assert_eq!(error_of(&api.ask("A", &"x".repeat(1000))), 10002);
     assert_eq!(api.messages("A"), 98);
+}
+
+fn large_configurations_leave_a_full_disk_the_room_for_a_purge(shards: usize) {
+    let Some(disk) = SmallDisk::mount() else {
+        return eprintln!("skipped: mounting a tmpfs needs root");
+    };
+    let server = Server::builder().shards(shards).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
+    let mut api = JsApi::new(server.requester());
+    let others = Vec::from_iter((0..20).map(|nth| format!("U{nth}")));
+    others.iter().for_each(|name| drop(api.create_stream(name, &json!({}))));
+    api.create_stream("S", &json!({}));
+    let payload = "x".repeat(100_000);
+    let mut refusals = 0;
+    wait_until("the disk is full", PATIENCE, || {
+        refusals = if error_of(&api.ask("S", &payload)) == 10023 { refusals + 1 } else { 0 };
+        refusals == 20
+    });
+    let long_subjects = |of: &str| Vec::from_iter((0..60).map(|nth| format!("{of}.{nth}.{}", "y".repeat(15_000))));
+    let consumer = api.create_consumer("U0", "C", &json!({"filter_subjects": long_subjects("U0")}));
+    assert_eq!(error_of(&consumer), 10023, "a consumer");
+    let stream = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
+    assert_eq!(error_of(&stream), 10023, "a stream");
+    for name in &others {
+        let config = json!({"name": name, "metadata": {"text": "x".repeat(120_000)}}).to_string();
+        api.0.send(format!("PUB $JS.API.STREAM.UPDATE.{name} _JS {}\r\n{config}\r\n", config.len()));
+    }
+    let errors =
+        api.0.next_msgs(others.len()).into_iter().map(|answer| error_of(&serde_json::from_str(answer.text()).unwrap()));
+    assert!(errors.filter(|error| *error == 10023).count() >= 10, "updates that come at once");
+    api.expect("STREAM.UPDATE.S", &json!({"name": "S", "max_msgs": 1000}));
+    api.expect("STREAM.PURGE.S", &Value::Null);
+    for _ in 0..50 {
+        wait_until("there is room", PATIENCE, || error_of(&api.ask("S", &payload)) == 0);
+    }
+    let large = json!({"name": "U19", "metadata": {"text": "x".repeat(120_001)}});
+    wait_until("an update finds room", PATIENCE, || error_of(&api.request("STREAM.UPDATE.U19", &large)) == 0);
 }
 
 #[test]

@@ -294,17 +294,25 @@ impl Session<'_, '_> {
         }
     }
 
-    fn candidates(&self) -> Vec<Candidate<'_>> {
+    /// Those count as full whose logs lack that room to grow.
+    fn candidates(&self, room: u64) -> Vec<Candidate<'_>> {
         let candidate = |(id, record): (&ServerId, _)| {
             let (id, peer) = (*id, self.peers.member(*id));
             let record: &ServerRecord = record;
             let hello = peer.and_then(|peer| peer.hello.as_ref());
             let is_online = hello.is_some_and(|hello| !hello.is_leaving);
-            let is_full = hello.is_some_and(|hello| hello.is_full);
+            let is_full = hello.is_some_and(|hello| hello.is_full) || self.lacks_room(id, room);
             let held = peer.map(|peer| peer.held).unwrap_or_default();
             Candidate { id, record, load: self.draft.directory.load(id), held, is_online, is_full }
         };
         self.draft.directory.servers.iter().map(candidate).collect()
+    }
+
+    /// Whether a server has told that its logs cannot grow by so many bytes.
+    fn lacks_room(&self, server: ServerId, room: u64) -> bool {
+        // A configuration is recorded by the meta group, and by its stream.
+        let hello = self.peers.member(server).and_then(|peer| peer.hello.as_ref());
+        hello.is_some_and(|hello| hello.room_to_grow < 2 * room)
     }
 
     fn account_name(&self, asker: &Asker) -> String {
@@ -315,10 +323,10 @@ impl Session<'_, '_> {
         self.draft.directory.find(account, name).expect("the directory has the streams of the catalog").number
     }
 
-    fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin) -> Result<(), ApiError> {
+    fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
         let Server { membership, options, .. } = self.desk.server;
         let cluster = config.placement.as_ref().map(|placement| &*placement.cluster).unwrap_or_default();
-        let mut candidates = self.candidates();
+        let mut candidates = self.candidates(room);
         candidates.retain(|_| cluster.is_empty() || cluster == membership.cluster_name);
         fastrand::shuffle(&mut candidates);
         let servers = placement::place(&config, candidates, options.unique_tag.as_deref())?;
@@ -330,7 +338,7 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    fn update(&mut self, asker: Asker, config: StreamConfig) -> Result<(), ApiError> {
+    fn update(&mut self, asker: Asker, config: StreamConfig, room: u64) -> Result<(), ApiError> {
         let number = self.number_of(&self.account_name(&asker), &config.name);
         let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("it has a number"));
         let StreamRecord::Assigned { assignment, .. } = &mut record else { unreachable!("tombstones have no name") };
@@ -346,8 +354,12 @@ impl Session<'_, '_> {
             return Err(error);
         }
         let (wanted, replaced) = (config.reservation(), assignment.config.reservation().0);
-        if self.candidates().iter().any(|it| assignment.servers.contains(&it.id) && !it.has_room(wanted, replaced)) {
+        if self.candidates(room).iter().any(|it| assignment.servers.contains(&it.id) && !it.has_room(wanted, replaced))
+        {
             return Err(errors::no_room(wanted.1));
+        }
+        if assignment.servers.iter().any(|server| self.lacks_room(*server, room)) {
+            return Err(errors::INSUFFICIENT_RESOURCES);
         }
         assignment.config = config;
         assignment.revision += 1;
@@ -366,11 +378,20 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
         self.desk.out
     }
 
-    fn admit(&mut self, command: Command) -> Result<(), ApiError> {
+    fn now(&self) -> Tick {
+        self.desk.now.tick()
+    }
+
+    fn admit(&mut self, command: Command, room: u64) -> Result<(), ApiError> {
+        // Every server records every configuration, and streams are deleted through a majority of them.
+        let servers = &self.draft.directory.servers;
+        if 2 * servers.keys().filter(|server| self.lacks_room(**server, room)).count() >= servers.len().max(1) {
+            return Err(errors::INSUFFICIENT_RESOURCES);
+        }
         match command {
-            Command::Create { asker, config, .. } => self.create(asker, config, Origin::Created),
-            Command::Restore { asker, config, .. } => self.create(asker, config, Origin::Restoring),
-            Command::Update { asker, config } => self.update(asker, config),
+            Command::Create { asker, config, .. } => self.create(asker, config, Origin::Created, room),
+            Command::Restore { asker, config, .. } => self.create(asker, config, Origin::Restoring, room),
+            Command::Update { asker, config } => self.update(asker, config, room),
             other => unreachable!("{other:?} cannot be refused"),
         }
     }

@@ -61,6 +61,8 @@ pub(super) struct Hello {
     pub(super) is_meta_leader: bool,
     /// Its disk or its memory has no room for another stream.
     pub(super) is_full: bool,
+    /// Bytes by which all its logs can grow, rounded down to a power of two so that it seldom changes.
+    pub(super) room_to_grow: u64,
     /// It is in lame duck mode.
     pub(super) is_leaving: bool,
     /// It may have streams from before the cluster that the meta leader has neither taken nor declined.

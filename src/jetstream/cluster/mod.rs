@@ -477,8 +477,9 @@ impl Cluster {
         }
         self.follow_directory(desk);
         let questions = self.replicas.pass_questions(desk, &self.directory, interest);
-        let condition = (is_full(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
-        let is_outdated = self.hello.as_ref().is_some_and(|it| (it.is_full, it.is_leaving, it.has_offers) != condition);
+        let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
+        let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
+        let is_outdated = told.is_some_and(|told| told != condition);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
         if self.is_stirred || is_outdated || has_settled {
             self.review(desk);
@@ -645,8 +646,17 @@ impl Cluster {
         let is_meta_leader = self.leader.is_some();
         let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
         let (has_offers, unserved) = (self.replicas.has_offers(), self.unserved.accounts.clone());
-        let hello =
-            Hello { boot: self.boot, standing, record, is_meta_leader, is_full, is_leaving, has_offers, unserved };
+        let hello = Hello {
+            boot: self.boot,
+            standing,
+            record,
+            is_meta_leader,
+            is_full,
+            room_to_grow: room_to_grow(desk),
+            is_leaving,
+            has_offers,
+            unserved,
+        };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
         let hello = Message::Hello(hello);
         if is_new {
@@ -672,4 +682,9 @@ impl Cluster {
 /// Whether the disk or the memory has no room for another stream.
 fn is_full(desk: &Desk<'_>) -> bool {
     !desk.log.store.has_room_to_grow() || !desk.server.budget.has_room_to_grow()
+}
+
+/// See [`Hello::room_to_grow`].
+fn room_to_grow(desk: &Desk<'_>) -> u64 {
+    desk.log.store.log().shared_room_to_grow().checked_ilog2().map_or(0, |exponent| 1 << exponent)
 }

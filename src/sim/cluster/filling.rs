@@ -6,7 +6,7 @@ use super::world::World;
 use super::{MS, SECOND};
 use crate::sim::seeds::{are_fixed, seeds};
 
-/// Checkpoints and the room for more take up to eight times the size of the consumers. With more than these, the smallest
+/// Checkpoints and the room for more take roughly eight times the size of the consumers. From about twenty on, the smallest
 /// disk here is full without any message.
 const CONSUMERS_THAT_FIT: usize = 12;
 

@@ -99,7 +99,7 @@ impl Leader<'_> {
         match (ask, self.shared.rng.u8(..100)) {
             (Ask::PurgeAll, _) => self.begin_purge(Purge::default()),
             (Ask::Publish, _) => self.publish(key),
-            (Ask::Consumer(bytes), _) if self.store.has_room_for_consumers(of) => self.create_consumer(bytes),
+            (Ask::Consumer(bytes), _) if self.store.has_room_for_consumer(of, bytes, 0) => self.create_consumer(bytes),
             (Ask::ConsumersAtMost(most), _) if self.store.consumers(of).count() > most => self.delete_consumer(),
             (Ask::Consumer(_) | Ask::ConsumersAtMost(_), _) => {}
             (Ask::Write, _) | (Ask::Anything, 0..4) => self.put(key),

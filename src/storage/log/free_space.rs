@@ -4,9 +4,14 @@
 //! else several logs would count on the same bytes, use up their reserves, and could not even record a delete.
 //!
 //! The logs also add up their files, which tells how large the volume is for them, and whether they exceed their quota.
+//! And each tells its surplus, so that one shard can decide what has to fit into the log of another.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// With so many free bytes the logs are not asked for their surplus.
+const PLENTY_BYTES: u64 = 4 << 30;
 
 /// What the logs of one store know of their file system. Each looks at it about once per turn.
 #[derive(Debug)]
@@ -17,16 +22,51 @@ pub struct FreeSpace {
     claimed: AtomicU64,
     /// Bytes of the files of all logs.
     used: AtomicU64,
+    surpluses: Mutex<Vec<Arc<Surplus>>>,
+}
+
+/// Bytes of a log's own files beyond the room that it keeps for checkpoints; negative if it counts on free space for those.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(super) struct Surplus(AtomicI64);
+
+impl Surplus {
+    pub(super) fn set(&self, bytes: i64) {
+        self.0.store(bytes, Relaxed);
+    }
 }
 
 impl Default for FreeSpace {
     /// Unlimited, until a log tells better.
     fn default() -> Self {
-        Self { bytes: AtomicU64::new(u64::MAX), claimed: AtomicU64::new(0), used: AtomicU64::new(0) }
+        Self {
+            bytes: AtomicU64::new(u64::MAX),
+            claimed: AtomicU64::new(0),
+            used: AtomicU64::new(0),
+            surpluses: Mutex::default(),
+        }
     }
 }
 
 impl FreeSpace {
+    /// Makes the place where a log tells its surplus.
+    pub(super) fn join(&self) -> Arc<Surplus> {
+        let surplus = Arc::default();
+        self.surpluses.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&surplus));
+        surplus
+    }
+
+    /// Bytes that the log with the least surplus has beyond the room for its checkpoints, up to [`PLENTY_BYTES`].
+    pub(super) fn least_space_to_grow(&self) -> u64 {
+        let free = self.bytes.load(SeqCst);
+        if free >= PLENTY_BYTES {
+            return PLENTY_BYTES;
+        }
+        let surpluses = self.surpluses.lock().unwrap_or_else(PoisonError::into_inner);
+        let least = surpluses.iter().map(|surplus| surplus.0.load(Relaxed)).min().unwrap_or(0);
+        free.saturating_add_signed(least).min(PLENTY_BYTES)
+    }
+
     pub(super) fn set(&self, bytes: u64) {
         self.bytes.store(bytes, SeqCst);
     }

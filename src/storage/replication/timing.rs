@@ -29,7 +29,9 @@ pub(super) const QUORUM_LOST_NS: i64 = 5000 * MS;
 pub(super) const STALL_NS: i64 = 2000 * MS;
 /// A leader resigns when full followers have kept it from committing for so long.
 pub(super) const BLOCKED_NS: i64 = 1000 * MS;
-/// It then does not campaign for so long: enough for another leader to be blocked too, and for a full one to be elected.
+/// A log counts as exhausted for so long after it has had no room for a consumer: until a leader that it blocks has resigned.
+pub(super) const EXHAUSTED_NS: i64 = 2 * BLOCKED_NS;
+/// That leader then does not campaign for so long: enough for another leader to be blocked too, and for a full one to be elected.
 pub(super) const ABSTENTION_NS: i64 = 6000 * MS;
 /// The most that each phase of a handover takes.
 pub(super) const HANDOVER_NS: i64 = 1000 * MS;

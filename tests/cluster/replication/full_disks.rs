@@ -116,3 +116,43 @@ fn a_follower_without_room_for_the_consumers_of_a_stream_catches_up_when_they_ha
     caller.store("S", "last");
     assert_each_replica_has(&cluster, "S", &["last".to_owned()]);
 }
+
+/// A configuration of about 900 kB has them.
+fn long_subjects(stream: &str) -> Vec<String> {
+    (0..60).map(|nth| format!("{stream}.{nth}.{}", "y".repeat(15_000))).collect()
+}
+
+#[test]
+fn large_configurations_are_refused_on_full_disks() {
+    let Some((cluster, _disks)) = start(3) else { return };
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    create(&mut caller, "U", &json!({}));
+    fill_disks(&mut caller, "S");
+    for (request, name) in [("STREAM.UPDATE.U", "U"), ("STREAM.CREATE.N", "N")] {
+        let config = json!({"name": name, "num_replicas": 3, "subjects": long_subjects(name)});
+        assert_eq!(error_of(&caller.request(request, &config)), 10023, "{request}");
+    }
+    let consumer = json!({"stream_name": "U", "config": {"filter_subjects": long_subjects("U")}});
+    assert_eq!(error_of(&caller.request("CONSUMER.CREATE.U.C", &consumer)), 10023);
+    caller.request("STREAM.PURGE.S", &Value::Null);
+    await_room(&mut caller, "S");
+    cluster.await_healthy();
+}
+
+#[test]
+fn a_consumer_that_only_the_leader_has_room_for_holds_up_no_messages() {
+    let Some((cluster, _disks)) = start(2) else { return };
+    let mut caller = cluster.caller(2);
+    create(&mut caller, "S", &json!({}));
+    cluster.make_leader("S", 2);
+    // The followers have room for more messages then, but not for checkpoints with that consumer.
+    for _ in 0..185 {
+        wait_until("a message is stored", ELECTION, || publish(&mut caller, "S") == Some(0));
+    }
+    let consumer = json!({"stream_name": "S", "config": {"filter_subjects": long_subjects("S")}});
+    caller.attempt("$JS.API.CONSUMER.CREATE.S.C", &[], &consumer.to_string(), MOMENT);
+    wait_until("a message is stored", ELECTION, || publish(&mut caller, "S") == Some(0));
+    assert_eq!(info(&mut caller, "S")["state"]["consumer_count"], 0);
+    cluster.await_healthy();
+}

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::ceilings;
+use super::{ceilings, has_disk_for};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::jetstream::api::archive::{ArchivedConsumer, ConsumerState, Held, Place};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::jetstream::api::errors;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home};
@@ -116,6 +117,9 @@ impl Home {
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let created = archived.created.0.unwrap_or(context.now.time());
         let (record, engine) = (ConsumerRecord { name, created, config: &config }.encode(), config.engine());
+        if !has_disk_for(context, of, &config, record.len(), None) {
+            return Err(failed(errors::INSUFFICIENT_RESOURCES.description.into_owned()));
+        }
         let progress = archived.state.progress(&engine);
         let operation = Operation::ResumeConsumer { of, config: engine, progress: &progress, meta: &record };
         Ok(context.store.apply(context.now, operation).map_err(|denied| failed(denied.of_consumer()))?.after)

@@ -37,9 +37,9 @@ use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::shard::service::Letter;
-use crate::storage::consumer::Origin;
+use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
+use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, Search, is_minor_update};
 
 const NAMES_PER_PAGE: usize = 1024;
 const CONSUMERS_PER_PAGE: usize = 256;
@@ -311,13 +311,17 @@ impl Home {
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
-        if !has_disk_for(context, creation.of, &creation.config) || !context.server.budget.has_room_for_consumers() {
+        if !context.server.budget.has_room_for_consumers() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = origin(context, &mut creation) else {
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;
+        let record = ConsumerRecord { name: &name, created: context.now.time(), config: &config }.encode();
+        if !has_disk_for(context, of, &config, record.len() + size_of_val(&*origin.each), None) {
+            return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
+        }
         match self.create_consumer(context, of, &name, config, origin) {
             // What is told of it waits until its messages are counted, and its record flushed.
             Ok((key, pending)) => self.consumer_info_after(context, asker, key, pending),
@@ -408,9 +412,7 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        // The subject of a copier changes whenever it asks again.
-        let grows = !config.sourcing && context.store.consumer_meta(key).is_some_and(|old| record.len() > old.len());
-        if grows && !has_disk_for(context, key.stream, &config) {
+        if !has_disk_for(context, key.stream, &config, record.len(), Some(key)) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -754,9 +756,23 @@ fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> 
     })
 }
 
-/// Whether the disks take a new or larger consumer of a stream, or need not.
-fn has_disk_for(context: &Context<'_>, of: Incarnation, config: &ConsumerConfig) -> bool {
+/// Whether the disks take a consumer of a stream whose record has so many bytes, or need not. It may replace another.
+fn has_disk_for(
+    context: &Context<'_>,
+    of: Incarnation,
+    config: &ConsumerConfig,
+    record_bytes: usize,
+    replaced: Option<ConsumerKey>,
+) -> bool {
+    // The store records the filters once more for itself.
+    let filter_bytes = |config: &consumer::Config| config.filters.iter().map(String::len).sum::<usize>();
+    let (store, engine) = (&context.store, config.engine());
+    let bytes = record_bytes + filter_bytes(&engine);
+    let former =
+        replaced.and_then(|key| Some(store.consumer_meta(key)?.len() + filter_bytes(store.consumer(key)?.config())));
     // All consumers of a replicated stream are recorded.
-    let is_unrecorded = || config.engine().memory && context.store.replica(of).is_none();
-    context.store.has_room_for_consumers(of) || context.draft(of).config().is_memory() || is_unrecorded()
+    let is_unrecorded = context.draft(of).config().is_memory() || engine.memory && store.replica(of).is_none();
+    is_unrecorded
+        || former.is_some_and(|former| is_minor_update(bytes, former))
+        || store.has_room_for_consumer(of, bytes, former.unwrap_or(0))
 }

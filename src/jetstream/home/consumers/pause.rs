@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::ConsumerEntry;
+use super::{ConsumerEntry, has_disk_for};
 use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
@@ -64,6 +64,9 @@ impl Home {
         let mut config = (*entry.config).clone();
         config.set_pause(pause_until);
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
+        if !has_disk_for(context, of, &config, record.len(), Some(key)) {
+            return Err(errors::INSUFFICIENT_RESOURCES);
+        }
         let updated =
             context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
         let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;

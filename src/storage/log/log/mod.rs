@@ -59,7 +59,7 @@ use super::format::batch::{Expect, Next};
 use super::format::builder::BatchBuilder;
 use super::format::run::{PlacedRun, RIDE_ALONG_NS, Transaction, TransactionPart, Urgency};
 use super::format::segment::{Footer, StoreId};
-use super::free_space::FreeSpace;
+use super::free_space::{FreeSpace, Surplus};
 use super::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot};
 use super::request::{DiskFault, Outcome, Request, RequestId};
 use super::segments::{Segments, Sizes};
@@ -189,6 +189,7 @@ pub struct Log {
     /// As much of that as has its files already, or is claimed.
     assured: usize,
     free_space: Arc<FreeSpace>,
+    surplus: Arc<Surplus>,
     /// Bytes of `free_space` that are claimed for what is not flushed.
     claimed: u64,
     /// Bytes that [`Log::admit_growth`] has let in since there was last room for them.
@@ -316,6 +317,7 @@ impl Log {
             room,
             assured: 0,
             free_space: Arc::default(),
+            surplus: Arc::default(),
             claimed: 0,
             overdraft: 0,
             refusing: false,
@@ -395,7 +397,7 @@ impl Log {
     pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
         assert_eq!(self.claimed, 0, "a claim cannot move");
         self.usage = Usage::default();
-        self.free_space = free_space;
+        (self.surplus, self.free_space) = (free_space.join(), free_space);
     }
 
     /// Bytes of all files of the log.

@@ -12,7 +12,7 @@
 //! | Writer | Leaves free |
 //! |---|---|
 //! | messages, the checkpoint of a stop | the reserved segments, and room for the next checkpoints |
-//! | new streams and consumers, the end of a transfer | two checkpoints, what they exceed the last by, and a segment |
+//! | configurations of streams and consumers, the end of a transfer | two checkpoints, what they exceed the last by, and a segment |
 //! | the same on a follower | 64 KiB less |
 //! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
 //! | cleaning | one checkpoint, what two more take beyond the space that they free, and half a segment |
@@ -58,6 +58,7 @@ impl Log {
         self.segments.set_free(self.free_space.claim(std::mem::replace(&mut self.claimed, claim), claim));
         self.room = self.room_in(self.segments.space());
         self.assured = self.room.min(in_files.max(unflushed));
+        self.surplus.set((self.rest_of_segment() + self.segments.ready()) as i64 - self.space_kept(0, 0) as i64);
     }
 
     /// What is not flushed, on its way or not, has the rest of the segment that is being written, and half of `space`
@@ -172,11 +173,23 @@ impl Log {
         self.has_room_to_grow_by(step, step)
     }
 
-    /// Whether a record of so many bytes fits, and the next two checkpoints if each grows by so much. A third needs what those
-    /// exceed the last one by.
+    /// Whether a record of so many bytes fits, and the next two checkpoints if each grows by so much.
     pub(crate) fn has_room_to_grow_by(&self, record: u64, growth: u64) -> bool {
-        let needed = footprint(self.checkpoints.size() + record + 2 * growth) + self.checkpoints.excess();
-        self.space_beside_checkpoint(4) > needed + self.unflushed() as u64
+        self.space() > self.space_kept(record, growth)
+    }
+
+    /// The space for that, and a segment. A third checkpoint needs what those two exceed the last one by.
+    fn space_kept(&self, record: u64, growth: u64) -> u64 {
+        let size = self.checkpoints.size();
+        let checkpoints = footprint(size) + footprint(size + record + 2 * growth) + self.checkpoints.excess();
+        checkpoints + self.quarters_of_segment(4) + self.unflushed() as u64
+    }
+
+    /// Bytes of the largest record that all logs of the file system have room to grow by.
+    #[must_use]
+    pub(crate) fn shared_room_to_grow(&self) -> u64 {
+        // The record itself, and its part of two checkpoints.
+        2 * self.free_space.least_space_to_grow() / footprint(2 * 3)
     }
 
     /// A record makes the next checkpoints larger by up to so many bytes. That counts at once: many such records may come

@@ -21,7 +21,7 @@ use std::mem::discriminant;
 use smallvec::SmallVec;
 
 use super::entries::Entries;
-use super::frame::Sender;
+use super::frame::{Fitness, Sender};
 use super::links::{Change, ChangeKind, Links};
 use super::message::{Body, Message, Step};
 use super::raft::{Beginning, Node};
@@ -540,7 +540,8 @@ impl Group {
                 }
                 let fitting = self.count_fitting(cx, entries);
                 let lacks_committed = entries.get(fitting).is_some_and(|refused| refused.id.index <= *commit);
-                if self.is_incomplete || lacks_committed && cx.store.log().is_full() {
+                let is_full = cx.store.log().is_full() || cx.common.links.fitness() == Fitness::Exhausted;
+                if self.is_incomplete || lacks_committed && is_full {
                     return self.send(cx, from, Body::HeartbeatResponse { read: 0, sleep: 0, needs_transfer: true });
                 }
                 // The leader notices the gap at its next append, and sends the rest again.

@@ -1,7 +1,8 @@
 //! Full disks. Replicas have the same data, so their disks tend to fill together, and must still be able to empty.
 //!
 //! - A full follower takes entries without messages into the space that its log keeps for removals. One that creates or
-//!   enlarges a consumer needs the room that a single server asks for; without that it fares as messages do.
+//!   enlarges a consumer needs the room that a single server asks for; without that it fares as messages do, and the
+//!   follower counts as exhausted for a while, even if it has room for those.
 //! - A leader refuses messages while full followers leave it no majority for them, and so it does with new and larger
 //!   consumers. Followers tell it of that limit before they reach it.
 //! - Messages that it has taken before it knew that block all later entries. If a majority lacks them, it resigns

@@ -280,13 +280,15 @@ impl Store {
         }
     }
 
-    /// As [`Store::has_room_to_grow`], for the consumers of a stream: a majority of its replicas needs that room too.
+    /// As [`Store::has_room_to_grow`], for the record of a consumer that has so many bytes, and replaces one with `former`.
+    /// A majority of the stream's replicas needs that room too.
     #[must_use]
-    pub(crate) fn has_room_for_consumers(&self, of: Incarnation) -> bool {
+    pub(crate) fn has_room_for_consumer(&self, of: Incarnation, bytes: usize, former: usize) -> bool {
         let leader = self.streams.get(&of).and_then(|slot| slot.leader());
         // The log does not know of entries before the group appends them.
         let proposed = leader.map_or(0, |leader| leader.sealed_bytes + leader.open.bytes());
-        self.log.has_room_to_grow_by(proposed as u64, 0) && leader.is_none_or(|leader| !leader.has_exhausted_followers)
+        self.log.has_room_to_grow_by((proposed + bytes) as u64, bytes.saturating_sub(former) as u64)
+            && leader.is_none_or(|leader| !leader.has_exhausted_followers)
     }
 
     /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,

@@ -118,6 +118,8 @@ pub(super) struct Replicas {
     riding: VecDeque<(Tick, Incarnation)>,
     /// The size of entries that have found no space, until there is.
     lacking_bytes: usize,
+    /// An entry has found no room for its consumers since this was last asked.
+    has_refused_growth: bool,
     /// Counts elections.
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
@@ -373,7 +375,14 @@ impl Store {
             }
         }
         let growth = self.replica_mut(of).growth_by(&body);
-        growth == 0 || self.log.admit_growth(bytes, growth)
+        let is_admitted = growth == 0 || self.log.admit_growth(bytes, growth);
+        self.replicas.has_refused_growth |= !is_admitted;
+        is_admitted
+    }
+
+    /// Whether a follower has refused an entry for its consumers since the last call.
+    pub(crate) fn take_refused_growth(&mut self) -> bool {
+        std::mem::take(&mut self.replicas.has_refused_growth)
     }
 
     /// Whether leaders should send no messages. The log ceases to be full with each segment that it frees; for them it is
