@@ -14,6 +14,7 @@
 //! | messages, the checkpoint of a stop | the reserved segments, and room for the next checkpoints |
 //! | configurations of streams and consumers, the end of a transfer | two checkpoints, what they exceed the last by, and a segment |
 //! | the same on a follower | 64 KiB less |
+//! | the end of a transfer that makes checkpoints smaller | two of those, and half a segment |
 //! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
 //! | cleaning | one checkpoint, what two more take beyond the space that they free, and half a segment |
 //! | consumers | half a segment |
@@ -215,6 +216,13 @@ impl Log {
     pub(crate) fn has_room_for_state(&self, bytes: usize, former: usize) -> bool {
         self.has_room_to_grow_by(bytes as u64, bytes.saturating_sub(former) as u64)
             || bytes <= SMALL_REMOVAL_BYTES && !self.is_exhausted()
+            || bytes < former && self.has_room_to_shrink(bytes as u64, (former - bytes) as u64)
+    }
+
+    /// Whether a record of so many bytes fits, and the next two checkpoints if it makes each smaller by `saved`.
+    fn has_room_to_shrink(&self, record: u64, saved: u64) -> bool {
+        let needed = footprint(record + 2 * self.checkpoints.size().saturating_sub(saved)) + self.unflushed() as u64;
+        !self.is_checkpointing() && self.space() > needed + self.quarters_of_segment(2)
     }
 
     /// Whether so many more bytes fit into the room that messages have.
