@@ -60,7 +60,9 @@ fn a_purge_makes_room_on_full_disks() {
 fn new_consumers_leave_full_disks_the_room_for_a_purge() {
     // In these, unapplied entries, cleaning and checkpoints that free nothing compete for the room that a purge needs.
     // In the last, a follower has no room beside its own consumers for the fewer ones that a transfer brings.
-    for seed in [20, 32, 75, 120, 149, 206, 258, 2_000_207].into_iter().filter(|_| are_fixed()).chain(seeds(7)) {
+    for seed in
+        [20, 32, 75, 120, 149, 206, 258, 3_000_261, 2_000_207].into_iter().filter(|_| are_fixed()).chain(seeds(7))
+    {
         let mut world = full_world(seed);
         for _ in 0..20 {
             (0..10).for_each(|_| world.ask(0, Ask::Consumer(50_000)));

@@ -91,7 +91,8 @@ impl Log {
         let kept = self.quarters_of_segment(1).min(space / 2);
         // Within one file they lose no end of a segment, only padding. The margin is spent only to get space back.
         let file = self.rest_of_segment().max(self.segments.spare_sizes().next().map_or(0, u64::from));
-        let fits_file = bytes + bytes / 8 + self.unflushed() as u64 + kept <= file;
+        let padded = bytes + bytes / 8 + self.unflushed() as u64;
+        let fits_file = padded <= file && padded + kept <= space;
         footprint(bytes) + kept <= space || fits_file && self.freed_by_checkpoint() > 0
     }
 
@@ -105,7 +106,9 @@ impl Log {
     /// once, or with the one after it. Erased messages must leave the disk in any case.
     #[must_use]
     pub(crate) fn can_afford_checkpoint(&self) -> bool {
-        self.space_beside_checkpoint(1) >= 2 * self.checkpoints.size() + self.unflushed() as u64
+        // The last of them begins only if its whole footprint fits.
+        let size = self.checkpoints.size();
+        self.space_beside_checkpoint(1) >= size + footprint(size) + self.unflushed() as u64
             || self.freed_by_checkpoint() > self.net_checkpoint_bytes()
             || self.retired_bytes() > 2 * self.net_checkpoint_bytes()
             || self.has_retired_to_erase()
