@@ -3,9 +3,13 @@
 //! A configuration may be as large as a message, is part of every checkpoint, and cannot be refused once the catalog has
 //! taken it. Unchecked, a few of them use up the space that a log keeps for deletes.
 
+use serde_json::Value;
+
 use super::api::config::stream::StreamConfig;
 use crate::base::clock::Tick;
-use crate::storage::store::is_minor_update;
+
+/// A configuration of up to this size is updated however full the disk is, unless it grows: a lower limit may make room.
+pub(super) const MINOR_UPDATE_BYTES: usize = 64 << 10;
 
 /// A new stream with no larger a configuration needs only the room that every stream needs.
 const SMALL_BYTES: usize = 4 << 10;
@@ -29,8 +33,10 @@ impl ConfigGrowth {
         (config, old): (&StreamConfig, Option<&StreamConfig>),
         admit: impl FnOnce(u64) -> Result<(), E>,
     ) -> Result<(), E> {
-        let bytes = bytes_of(config);
-        if old.map_or(bytes <= SMALL_BYTES, |old| is_minor_update(bytes, bytes_of(old))) {
+        let document = document_of(config);
+        let bytes = document.to_string().len();
+        let is_minor = |old| bytes <= MINOR_UPDATE_BYTES && text_bytes(&document) <= text_bytes(&document_of(old));
+        if old.map_or(bytes <= SMALL_BYTES, is_minor) {
             return admit(0);
         }
         match (now - self.since) / COUNTED_AFTER_NS {
@@ -44,8 +50,20 @@ impl ConfigGrowth {
     }
 }
 
-fn bytes_of(config: &StreamConfig) -> usize {
-    serde_json::to_vec(config).expect("plain strings and numbers always serialise").len()
+fn document_of(config: &StreamConfig) -> Value {
+    serde_json::to_value(config).expect("plain strings and numbers always serialise")
+}
+
+/// The part of a document that can grow without end. Numbers and switches cannot.
+fn text_bytes(document: &Value) -> usize {
+    match document {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(|item| 1 + text_bytes(item)).sum(),
+        Value::Object(members) => {
+            members.iter().map(|(key, value)| text_bytes(value) + if value.is_string() { key.len() } else { 0 }).sum()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    }
 }
 
 #[cfg(test)]
@@ -76,10 +94,12 @@ mod tests {
 
     #[test]
     fn small_streams_and_minor_updates_need_no_room() {
-        let needed = |new, old: Option<_>| {
-            ConfigGrowth::default().admit(Tick::default(), (&config(new), old.map(config).as_ref()), Err).unwrap_err()
+        let needed = |new: StreamConfig, old: Option<_>| {
+            ConfigGrowth::default().admit(Tick::default(), (&new, old.map(config).as_ref()), Err).unwrap_err()
         };
-        assert_eq!([needed(100, None), needed(10_020, Some(10_000)), needed(100, Some(900_000))], [0; 3]);
-        assert!(needed(2000, Some(1000)) > 2000);
+        assert_eq!(needed(config(100), None), 0);
+        assert_eq!(needed(StreamConfig { max_msgs: 1 << 60, ..config(10_000) }, Some(10_000)), 0);
+        assert_eq!(needed(config(100), Some(900_000)), 0);
+        assert!(needed(config(1001), Some(1000)) > 1000, "small steps add up");
     }
 }

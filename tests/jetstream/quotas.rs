@@ -103,6 +103,9 @@ fn large_configurations_leave_a_full_disk_the_room_for_a_purge(shards: usize) {
     let errors =
         api.0.next_msgs(others.len()).into_iter().map(|answer| error_of(&serde_json::from_str(answer.text()).unwrap()));
     assert!(errors.filter(|error| *error == 10023).count() >= 10, "updates that come at once");
+    let is_refused =
+        |length| error_of(&api.update_stream("S", &json!({"metadata": {"a": "x".repeat(length)}}))) == 10023;
+    assert!((0..60_000).step_by(200).any(is_refused), "small steps");
     api.expect("STREAM.UPDATE.S", &json!({"name": "S", "max_msgs": 1000}));
     api.expect("STREAM.PURGE.S", &Value::Null);
     for _ in 0..50 {

@@ -315,6 +315,11 @@ impl Session<'_, '_> {
         hello.is_some_and(|hello| hello.room_to_grow < 2 * room)
     }
 
+    /// Whether those of these servers that lack such room leave the others no majority.
+    fn lack_majority(&self, servers: &[ServerId], room: u64) -> bool {
+        2 * servers.iter().filter(|server| self.lacks_room(**server, room)).count() >= servers.len().max(1)
+    }
+
     fn account_name(&self, asker: &Asker) -> String {
         self.desk.server.accounts.get(asker.account).map(|account| account.name.to_string()).unwrap_or_default()
     }
@@ -358,7 +363,7 @@ impl Session<'_, '_> {
         {
             return Err(errors::no_room(wanted.1));
         }
-        if assignment.servers.iter().any(|server| self.lacks_room(*server, room)) {
+        if self.lack_majority(&assignment.servers, room) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         assignment.config = config;
@@ -384,8 +389,7 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
 
     fn admit(&mut self, command: Command, room: u64) -> Result<(), ApiError> {
         // Every server records every configuration, and streams are deleted through a majority of them.
-        let servers = &self.draft.directory.servers;
-        if 2 * servers.keys().filter(|server| self.lacks_room(**server, room)).count() >= servers.len().max(1) {
+        if self.lack_majority(&Vec::from_iter(self.draft.directory.servers.keys().copied()), room) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         match command {

@@ -12,17 +12,6 @@ use crate::storage::stream::{
 
 const FULL: Refused = Refused { why: RefusalReason::Full, after: Pending::NONE };
 
-/// The largest configuration that a minor update records.
-const MINOR_UPDATE_BYTES: usize = 64 << 10;
-/// Other numbers or times, or another subject of a copier, make a configuration larger by no more than this.
-pub(super) const MINOR_GROWTH_BYTES: usize = 256;
-
-/// Whether a configuration of so many bytes may replace one of `former` bytes however full the disk is: the update may be
-/// what makes room, by a lower limit.
-pub(crate) fn is_minor_update(bytes: usize, former: usize) -> bool {
-    bytes <= MINOR_UPDATE_BYTES && bytes <= former + MINOR_GROWTH_BYTES
-}
-
 impl Store {
     /// Creates a stream. `meta` is the face's own: names, options; it comes back when the store is opened.
     pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (Incarnation, Pending) {
@@ -96,6 +85,7 @@ impl Store {
         // The log uses their files again only when what was appended before is flushed.
         slot.stream.occupied().for_each(|(segment, bytes)| self.log.dead(segment, bytes));
         self.keep_for_snapshot(slot.stream);
+        self.log.expect_shrinking();
         Ok(self.log.control(now, Some(of), Kind::StreamEnd, &[], Urgency::Now))
     }
 

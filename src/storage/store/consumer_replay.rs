@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::changing::MINOR_GROWTH_BYTES;
 use super::delivery::candidates::{CANDIDATES, Candidates};
 use super::{CREATE, ConsumerSlot, DELTA, END};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint::Reader;
 use crate::storage::stream::Stream;
+
+/// A leader lets a configuration vary by less than this on any disk, as that of a copier does with its subject.
+pub(crate) const SLACK_BYTES: usize = 64;
 
 /// The consumers of a stream, which are not open.
 pub(super) struct ConsumerReplay<'a> {
@@ -23,7 +25,7 @@ pub(super) fn growth_by(consumers: &BTreeMap<u32, Box<ConsumerSlot>>, record: &[
     let (Ok(number), Ok([CREATE])) = (reader.small(), reader.array()) else { return 0 };
     let Some(slot) = consumers.get(&number) else { return record.len() };
     let growth = reader.bytes().map_or(0, |meta| meta.len().saturating_sub(slot.meta.len()));
-    if growth > MINOR_GROWTH_BYTES { growth } else { 0 }
+    if growth > SLACK_BYTES { growth } else { 0 }
 }
 
 impl ConsumerReplay<'_> {

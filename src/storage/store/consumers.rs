@@ -109,6 +109,7 @@ impl Store {
         if in_memory {
             return Ok(Pending::NONE);
         }
+        self.log.expect_shrinking();
         Ok(self.record_control(now, key.stream, Kind::Consumer, &head(key.number, END), Urgency::Now))
     }
 

@@ -103,6 +103,8 @@ fn a_follower_without_room_for_the_consumers_of_a_stream_catches_up_when_they_ha
     for _ in 0..260 {
         wait_until("a message is stored", ELECTION, || publish(&mut caller, "S") == Some(0));
     }
+    let large = json!({"name": "S", "num_replicas": 3, "metadata": {"text": "x".repeat(30_000)}});
+    assert_eq!(error_of(&caller.request("STREAM.UPDATE.S", &large)), 0, "a full minority refuses no update");
     cluster.kill(0);
     for number in 0..150 {
         assert_eq!(error_of(&create_large_consumer(&mut caller, number, 100_000)), 0);

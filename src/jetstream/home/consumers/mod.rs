@@ -32,6 +32,7 @@ use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageR
 use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::Mode;
+use crate::jetstream::config_growth::MINOR_UPDATE_BYTES;
 use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::records::ConsumerRecord;
@@ -39,7 +40,7 @@ use crate::jetstream::{API_LEVEL, Server};
 use crate::shard::service::Letter;
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, Search, is_minor_update};
+use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, SLACK_BYTES, Search};
 
 const NAMES_PER_PAGE: usize = 1024;
 const CONSUMERS_PER_PAGE: usize = 256;
@@ -772,7 +773,9 @@ fn has_disk_for(
         replaced.and_then(|key| Some(store.consumer_meta(key)?.len() + filter_bytes(store.consumer(key)?.config())));
     // All consumers of a replicated stream are recorded.
     let is_unrecorded = context.draft(of).config().is_memory() || engine.memory && store.replica(of).is_none();
+    // The subject of a copier changes whenever it asks again.
+    let slack = if config.sourcing { SLACK_BYTES } else { 0 };
     is_unrecorded
-        || former.is_some_and(|former| is_minor_update(bytes, former))
+        || former.is_some_and(|former| bytes <= MINOR_UPDATE_BYTES.min(former + slack))
         || store.has_room_for_consumer(of, bytes, former.unwrap_or(0))
 }

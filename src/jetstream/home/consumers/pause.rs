@@ -64,7 +64,9 @@ impl Home {
         let mut config = (*entry.config).clone();
         config.set_pause(pause_until);
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        if !has_disk_for(context, of, &config, record.len(), Some(key)) {
+        // The time adds its few bytes only once, so it does not count as growth.
+        let bytes = context.store.consumer_meta(key).map_or(0, <[u8]>::len);
+        if !has_disk_for(context, of, &config, bytes, Some(key)) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =

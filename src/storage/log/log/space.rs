@@ -202,6 +202,12 @@ impl Log {
         self.checkpoints.grow(bytes as u64);
     }
 
+    /// A record makes the next checkpoints smaller. If there is no room to grow, they are hurried as after a message that
+    /// was refused: there may be no such message.
+    pub(crate) fn expect_shrinking(&mut self) {
+        self.segments.wanted |= !self.has_ample_room_to_grow();
+    }
+
     /// Whether a follower may append entries of so many bytes, of which the last makes later checkpoints larger by
     /// `growth`. Its room varies with each checkpoint, so a leader may have just missed the end of it: a little is taken
     /// beyond, or the stream would be held up.
