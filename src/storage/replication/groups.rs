@@ -10,7 +10,7 @@ use super::group::{Common, Context, Group};
 use super::links::{Links, PIECE_BYTES_MAX};
 use super::message::Message;
 use super::state::State;
-use super::timing::{EXHAUSTED_NS, STALL_NS};
+use super::timing::STALL_NS;
 use super::{Birth, Event, GroupId, Status, StepDownError, Transport};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
@@ -65,8 +65,6 @@ pub(crate) struct Groups {
     cached_bytes: usize,
     transfers: usize,
     is_leaving: bool,
-    /// A follower has had no room for a consumer. Its log may still take messages, but those wait behind that entry.
-    exhausted_until: Option<Tick>,
     /// Of the last turn.
     now: Tick,
     again: bool,
@@ -103,6 +101,7 @@ impl Groups {
             turn: 0,
             taken_bytes: 0,
             is_stalled: false,
+            exhausted_until: None,
             free_transfers: 0,
             has_advanced: false,
         };
@@ -119,7 +118,6 @@ impl Groups {
             cached_bytes: 0,
             transfers: 0,
             is_leaving: false,
-            exhausted_until: None,
             now: Tick::MIN,
             again: false,
             proposals: Vec::new(),
@@ -347,7 +345,7 @@ impl Groups {
         let common = &mut self.common;
         let again = common.links.flush(transport) | std::mem::take(&mut self.again);
         let deadlines =
-            [self.timers.first().map(|(due, _)| *due), common.links.deadline(), stall, self.exhausted_until];
+            [self.timers.first().map(|(due, _)| *due), common.links.deadline(), stall, common.exhausted_until];
         Next {
             again: again || common.has_advanced || !common.events.is_empty(),
             deadline: deadlines.into_iter().flatten().min(),
@@ -392,11 +390,10 @@ impl Groups {
     fn review_fitness(&mut self, now: Tick, store: &mut Store) {
         let is_slow = self.stalled_at().is_some_and(|due| due <= now);
         self.common.is_stalled = is_slow || store.log().fault().is_some();
-        let renewed = store.take_refused_growth().then(|| now + EXHAUSTED_NS);
-        self.exhausted_until = renewed.or(self.exhausted_until).filter(|until| now < *until);
+        self.common.exhausted_until.take_if(|until| *until <= now);
         let fitness = match store.is_full_for_entries() {
             _ if self.common.is_stalled || self.is_leaving => Fitness::Unfit,
-            _ if self.exhausted_until.is_some() => Fitness::Exhausted,
+            _ if self.common.exhausted_until.is_some() => Fitness::Exhausted,
             true if store.log().has_ample_room_to_grow() => Fitness::Full,
             true => Fitness::Exhausted,
             false => Fitness::Fit,

@@ -21,7 +21,7 @@ use std::mem::discriminant;
 use smallvec::SmallVec;
 
 use super::entries::Entries;
-use super::frame::{Fitness, Sender};
+use super::frame::Sender;
 use super::links::{Change, ChangeKind, Links};
 use super::message::{Body, Message, Step};
 use super::raft::{Beginning, Node};
@@ -54,6 +54,8 @@ pub(super) struct Common {
     pub(super) taken_bytes: usize,
     /// The log does not flush.
     pub(super) is_stalled: bool,
+    /// A follower has had no room for a consumer. The log may still take messages, but those wait behind that entry.
+    pub(super) exhausted_until: Option<Tick>,
     /// Transfers that may still be begun.
     pub(super) free_transfers: usize,
     /// A leader has applied entries or confirmed reads: answers may be waiting.
@@ -113,6 +115,8 @@ pub(super) struct Group {
     declined: u64,
     /// It has resigned because its followers had no space for its entries.
     abstention: Option<Blockage>,
+    /// The last entry whose consumers have found no room here, and since when.
+    refused: Option<(EntryId, Tick)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -197,6 +201,7 @@ impl Group {
             receiving: None,
             declined: 0,
             abstention: None,
+            refused: None,
         }
     }
 
@@ -540,8 +545,11 @@ impl Group {
                 }
                 let fitting = self.count_fitting(cx, entries);
                 let lacks_committed = entries.get(fitting).is_some_and(|refused| refused.id.index <= *commit);
-                let is_full = cx.store.log().is_full() || cx.common.links.fitness() == Fitness::Exhausted;
-                if self.is_incomplete || lacks_committed && is_full {
+                let has_refused_growth = cx.store.take_refused_growth();
+                if has_refused_growth && !lacks_committed {
+                    self.report_exhaustion(cx, entries[fitting].id);
+                }
+                if self.is_incomplete || lacks_committed && (has_refused_growth || cx.store.log().is_full()) {
                     return self.send(cx, from, Body::HeartbeatResponse { read: 0, sleep: 0, needs_transfer: true });
                 }
                 // The leader notices the gap at its next append, and sends the rest again.

@@ -16,8 +16,8 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::links::Links;
-use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS};
-use crate::storage::store::RaftEntry;
+use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS, EXHAUSTED_NS};
+use crate::storage::store::{EntryId, RaftEntry};
 
 /// Since when a commit index has not advanced for want of space.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +34,16 @@ impl Group {
         }
         let known = entries.iter().take_while(|entry| self.node.entries().has(entry.id)).count();
         known + cx.store.count_fitting_entries(self.of, &entries[known..], &mut cx.common.taken_bytes)
+    }
+
+    /// Has the log count as exhausted, so that the leader of an entry without room resigns. That holds up the messages of all
+    /// groups here, so it ends where no election has come of it.
+    pub(super) fn report_exhaustion(&mut self, cx: &mut Context<'_>, entry: EntryId) {
+        let since = self.refused.filter(|(known, _)| *known == entry).map_or(cx.now, |(_, since)| since);
+        self.refused = Some((entry, since));
+        if cx.now - since < ABSTENTION_NS {
+            cx.common.exhausted_until = Some(cx.now + EXHAUSTED_NS);
+        }
     }
 
     /// The meta group may use up a disk, as streams are deleted through it.
