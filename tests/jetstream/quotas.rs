@@ -100,8 +100,11 @@ fn large_configurations_leave_a_full_disk_the_room_for_a_purge(shards: usize) {
         let config = json!({"name": name, "metadata": {"text": "x".repeat(120_000)}}).to_string();
         api.0.send(format!("PUB $JS.API.STREAM.UPDATE.{name} _JS {}\r\n{config}\r\n", config.len()));
     }
-    let errors =
-        api.0.next_msgs(others.len()).into_iter().map(|answer| error_of(&serde_json::from_str(answer.text()).unwrap()));
+    let errors = api
+        .0
+        .next_msgs(others.len())
+        .into_iter()
+        .map(|answer| error_of(&serde_json::from_str(answer.text()).expect("a document")));
     assert!(errors.filter(|error| *error == 10023).count() >= 10, "updates that come at once");
     let is_refused =
         |length| error_of(&api.update_stream("S", &json!({"metadata": {"a": "x".repeat(length)}}))) == 10023;
