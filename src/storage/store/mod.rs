@@ -73,7 +73,7 @@ pub use reads::search::Search;
 pub use reads::views::Barrier;
 pub(crate) use reads::views::Hold;
 pub(crate) use replica::Progress as ReplicaProgress;
-pub use replica::{Chunk, EntryId, Incoming, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
+pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
 pub use turn::Next;
 
 use crate::base::clock::{Clock, Tick, Time};

@@ -32,7 +32,7 @@ use crate::base::clock::{Clock, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::{EntryId, RECORDS, RaftEntry, Replica, Store};
+use crate::storage::store::{EntryId, Fitting, Lack, RECORDS, RaftEntry, Replica, Store};
 use doubt::Doubt;
 use election::Following;
 use leading::Leading;
@@ -543,9 +543,9 @@ impl Group {
                 if !entries.iter().all(is_sound) {
                     return;
                 }
-                let fitting = self.count_fitting(cx, entries);
+                let Fitting { count: fitting, lack } = self.count_fitting(cx, entries);
                 let lacks_committed = entries.get(fitting).is_some_and(|refused| refused.id.index <= *commit);
-                let has_refused_growth = cx.store.take_refused_growth();
+                let has_refused_growth = lack == Some(Lack::RoomToGrow);
                 if has_refused_growth && !lacks_committed {
                     self.report_exhaustion(cx, entries[fitting].id);
                 }

@@ -17,7 +17,7 @@ use crate::base::server_id::ServerId;
 use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::links::Links;
 use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS, EXHAUSTED_NS};
-use crate::storage::store::{EntryId, RaftEntry};
+use crate::storage::store::{EntryId, Fitting, RaftEntry};
 
 /// Since when a commit index has not advanced for want of space.
 #[derive(Clone, Copy, Debug)]
@@ -28,12 +28,13 @@ pub(super) struct Blockage {
 
 impl Group {
     /// How many of an append's entries a follower has room for.
-    pub(super) fn count_fitting(&self, cx: &mut Context<'_>, entries: &[RaftEntry]) -> usize {
+    pub(super) fn count_fitting(&self, cx: &mut Context<'_>, entries: &[RaftEntry]) -> Fitting {
         if self.ignores_space(cx) {
-            return entries.len();
+            return Fitting { count: entries.len(), lack: None };
         }
         let known = entries.iter().take_while(|entry| self.node.entries().has(entry.id)).count();
-        known + cx.store.count_fitting_entries(self.of, &entries[known..], &mut cx.common.taken_bytes)
+        let new = cx.store.count_fitting_entries(self.of, &entries[known..], &mut cx.common.taken_bytes);
+        Fitting { count: known + new.count, ..new }
     }
 
     /// Has the log count as exhausted, so that the leader of an entry without room resigns. That holds up the messages of all

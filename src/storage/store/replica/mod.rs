@@ -103,6 +103,24 @@ struct Unapplied {
     replaces: bool,
 }
 
+/// The part of some entries that a follower may append.
+#[derive(Clone, Copy, Debug)]
+pub struct Fitting {
+    /// So many, from the first on.
+    pub count: usize,
+    /// What the next one lacks, if there is one.
+    pub lack: Option<Lack>,
+}
+
+/// What a follower has too little of to append an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lack {
+    /// For the entry itself, on the disk or among the writes under way.
+    Space,
+    /// For its consumers in later checkpoints.
+    RoomToGrow,
+}
+
 /// What the replicas of a store share.
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
@@ -118,8 +136,6 @@ pub(super) struct Replicas {
     riding: VecDeque<(Tick, Incarnation)>,
     /// The size of entries that have found no space, until there is.
     lacking_bytes: usize,
-    /// An entry has found no room for its consumers since this was last asked.
-    has_refused_growth: bool,
     /// Counts elections.
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
@@ -355,34 +371,34 @@ impl Store {
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
     /// without messages may take what is kept for removals, and new or larger consumers what they may on one server.
     /// `taken` are the bytes of entries that were taken and are yet to be appended; these are added.
-    pub fn count_fitting_entries(&mut self, of: Incarnation, entries: &[RaftEntry], taken: &mut usize) -> usize {
-        let fits = |entry: &&RaftEntry| {
+    pub fn count_fitting_entries(&mut self, of: Incarnation, entries: &[RaftEntry], taken: &mut usize) -> Fitting {
+        for (count, entry) in entries.iter().enumerate() {
             let bytes = *taken + entry.data.len();
-            let fits = entry.data.is_empty() || self.log.has_room() && self.has_space_for_entry(of, entry, bytes);
-            *taken = if fits { bytes } else { *taken };
-            fits
-        };
-        entries.iter().take_while(fits).count()
+            if let Err(lack) = self.admit_entry(of, entry, bytes) {
+                return Fitting { count, lack: Some(lack) };
+            }
+            *taken = bytes;
+        }
+        Fitting { count: entries.len(), lack: None }
     }
 
     /// `bytes` are those of the entry and of the ones that are appended before it.
-    fn has_space_for_entry(&mut self, of: Incarnation, entry: &RaftEntry, bytes: usize) -> bool {
+    fn admit_entry(&mut self, of: Incarnation, entry: &RaftEntry, bytes: usize) -> Result<(), Lack> {
+        if entry.data.is_empty() {
+            return Ok(());
+        }
+        if !self.log.has_room() {
+            return Err(Lack::Space);
+        }
         let body = Body::of(&entry.data);
         if self.log.reserve_bytes(bytes).is_err() {
             self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
             if body.count > 0 || self.log.is_exhausted() || !self.log.has_room_for_removals(bytes) {
-                return false;
+                return Err(Lack::Space);
             }
         }
         let growth = self.replica_mut(of).growth_by(&body);
-        let is_admitted = growth == 0 || self.log.admit_growth(bytes, growth);
-        self.replicas.has_refused_growth |= !is_admitted;
-        is_admitted
-    }
-
-    /// Whether a follower has refused an entry for its consumers since the last call.
-    pub(crate) fn take_refused_growth(&mut self) -> bool {
-        std::mem::take(&mut self.replicas.has_refused_growth)
+        if growth == 0 || self.log.admit_growth(bytes, growth) { Ok(()) } else { Err(Lack::RoomToGrow) }
     }
 
     /// Whether leaders should send no messages. The log ceases to be full with each segment that it frees; for them it is
