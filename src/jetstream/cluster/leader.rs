@@ -294,14 +294,13 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Those count as full whose logs lack that room to grow.
-    fn candidates(&self, room: u64) -> Vec<Candidate<'_>> {
+    fn candidates(&self) -> Vec<Candidate<'_>> {
         let candidate = |(id, record): (&ServerId, _)| {
             let (id, peer) = (*id, self.peers.member(*id));
             let record: &ServerRecord = record;
             let hello = peer.and_then(|peer| peer.hello.as_ref());
             let is_online = hello.is_some_and(|hello| !hello.is_leaving);
-            let is_full = hello.is_some_and(|hello| hello.is_full) || self.lacks_room(id, room);
+            let is_full = hello.is_some_and(|hello| hello.is_full);
             let held = peer.map(|peer| peer.held).unwrap_or_default();
             Candidate { id, record, load: self.draft.directory.load(id), held, is_online, is_full }
         };
@@ -331,7 +330,8 @@ impl Session<'_, '_> {
     fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
         let Server { membership, options, .. } = self.desk.server;
         let cluster = config.placement.as_ref().map(|placement| &*placement.cluster).unwrap_or_default();
-        let mut candidates = self.candidates(room);
+        let mut candidates = self.candidates();
+        candidates.iter_mut().for_each(|it| it.is_full |= self.lacks_room(it.id, room));
         candidates.retain(|_| cluster.is_empty() || cluster == membership.cluster_name);
         fastrand::shuffle(&mut candidates);
         let servers = placement::place(&config, candidates, options.unique_tag.as_deref())?;
@@ -359,8 +359,7 @@ impl Session<'_, '_> {
             return Err(error);
         }
         let (wanted, replaced) = (config.reservation(), assignment.config.reservation().0);
-        if self.candidates(room).iter().any(|it| assignment.servers.contains(&it.id) && !it.has_room(wanted, replaced))
-        {
+        if self.candidates().iter().any(|it| assignment.servers.contains(&it.id) && !it.has_room(wanted, replaced)) {
             return Err(errors::no_room(wanted.1));
         }
         if self.lack_majority(&assignment.servers, room) {
