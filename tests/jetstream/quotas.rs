@@ -6,7 +6,7 @@ use crate::archives::{entry, restore};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::{copies, replicas};
-use crate::support::small_disk::SmallDisk;
+use crate::support::small_disk::{SmallDisk, long_subjects};
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
@@ -91,7 +91,6 @@ fn large_configurations_leave_a_full_disk_the_room_for_a_purge(shards: usize) {
         refusals = if error_of(&api.ask("S", &payload)) == 10023 { refusals + 1 } else { 0 };
         refusals == 20
     });
-    let long_subjects = |of: &str| Vec::from_iter((0..60).map(|nth| format!("{of}.{nth}.{}", "y".repeat(15_000))));
     let consumer = api.create_consumer("U0", "C", &json!({"filter_subjects": long_subjects("U0")}));
     assert_eq!(error_of(&consumer), 10023, "a consumer");
     let stream = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));

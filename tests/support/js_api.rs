@@ -117,13 +117,18 @@ impl JsApi {
     }
 
     pub(crate) fn restore(&mut self, stream: &str, request: &Value, chunks: &[Vec<u8>]) {
+        assert_eq!(self.try_restore(stream, request, chunks)["error"], Value::Null, "{stream}");
+    }
+
+    /// Returns the answer to the end of the data.
+    pub(crate) fn try_restore(&mut self, stream: &str, request: &Value, chunks: &[Vec<u8>]) -> Value {
         let begun = self.expect(&format!("STREAM.RESTORE.{stream}"), request);
         let subject = begun["deliver_subject"].as_str().expect("a subject for the data");
         for chunk in chunks {
             self.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
             assert_eq!(self.0.next_msg().text(), "");
         }
-        assert_eq!(self.ask(subject, "")["error"], Value::Null, "{stream}");
+        self.ask(subject, "")
     }
 }
 

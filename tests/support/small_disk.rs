@@ -25,3 +25,8 @@ impl Drop for SmallDisk {
         let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
     }
 }
+
+/// Subjects that make a configuration about 900 kB large.
+pub(crate) fn long_subjects(stream: &str) -> Vec<String> {
+    (0..60).map(|nth| format!("{stream}.{nth}.{}", "y".repeat(15_000))).collect()
+}

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::{MOMENT, assert_each_replica_has, create, info};
 use crate::support::cluster::{Caller, Cluster, ELECTION, number_of, preferring};
-use crate::support::js_api::error_of;
-use crate::support::small_disk::SmallDisk;
+use crate::support::js_api::{JsApi, error_of};
+use crate::support::small_disk::{SmallDisk, long_subjects};
 use crate::support::{skip_on_peer, wait_for, wait_until};
 
 /// Three servers, of which the first `small` have small disks.
@@ -119,11 +119,6 @@ fn a_follower_without_room_for_the_consumers_of_a_stream_catches_up_when_they_ha
     assert_each_replica_has(&cluster, "S", &["last".to_owned()]);
 }
 
-/// A configuration of about 900 kB has them.
-fn long_subjects(stream: &str) -> Vec<String> {
-    (0..60).map(|nth| format!("{stream}.{nth}.{}", "y".repeat(15_000))).collect()
-}
-
 #[test]
 fn large_configurations_are_refused_on_full_disks() {
     let Some((cluster, _disks)) = start(3) else { return };
@@ -139,6 +134,25 @@ fn large_configurations_are_refused_on_full_disks() {
     assert_eq!(error_of(&caller.request("CONSUMER.CREATE.U.C", &consumer)), 10023);
     caller.request("STREAM.PURGE.S", &Value::Null);
     await_room(&mut caller, "S");
+    cluster.await_healthy();
+}
+
+#[test]
+fn a_restore_whose_consumers_fit_only_one_by_one_is_refused() {
+    let Some((cluster, _disks)) = start(3) else { return };
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"storage": "memory"}));
+    for number in 0..110 {
+        assert_eq!(error_of(&create_large_consumer(&mut caller, number, 100_000)), 0);
+    }
+    let mut api = JsApi::new(cluster[0].requester());
+    let (mut request, chunks) = api.backup("S");
+    api.expect("STREAM.DELETE.S", &Value::Null);
+    request["config"]["storage"] = json!("file");
+    let answer = api.try_restore("S", &request, &chunks);
+    assert_eq!(answer["error"]["description"], "restore failed: its consumers: insufficient resources");
+    create(&mut caller, "U", &json!({}));
+    await_room(&mut caller, "U");
     cluster.await_healthy();
 }
 

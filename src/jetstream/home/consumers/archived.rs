@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::{ceilings, has_disk_for};
+use super::{ceilings, recorded_bytes};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::jetstream::api::archive::{ArchivedConsumer, ConsumerState, Held, Place};
@@ -21,6 +21,14 @@ use crate::storage::store::ConsumerKey;
 
 /// Longest configuration, unless `max_payload` is larger. Parsed, it may take many times as much.
 const CONFIG_BYTES_MAX: usize = 2 << 20;
+
+/// A consumer of an archive, checked and ready for the store.
+struct Restored {
+    name: String,
+    config: consumer::Config,
+    progress: Progress,
+    record: Vec<u8>,
+}
 
 impl From<Pair> for Place {
     fn from(Pair { consumer_seq, stream_seq }: Pair) -> Self {
@@ -87,18 +95,42 @@ impl Home {
         context.store.consumers(of).filter_map(archived).collect()
     }
 
-    /// Makes a consumer as it was when its stream was archived.
+    /// Makes the consumers of an archive as they were, from their names and entries.
     ///
     /// # Errors
-    /// Why there can be no such consumer.
-    pub(in crate::jetstream::home) fn restore_consumer(
+    /// Why they cannot all be made.
+    pub(in crate::jetstream::home) fn restore_consumers(
         &self,
         context: &mut Context<'_>,
         of: Incarnation,
         account: AccountNo,
-        name: &str,
-        json: &[u8],
+        entries: impl IntoIterator<Item = (String, Vec<u8>)>,
     ) -> Result<Pending, String> {
+        let read = |(name, json): (String, Vec<u8>)| self.read_consumer(context, of, account, name, &json);
+        let consumers = entries.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        // Followers get them at once. Some that fit only here would hold up the refusal of the next.
+        let bytes = consumers.iter().map(|it| recorded_bytes(context, of, &it.config, it.record.len())).sum();
+        if bytes > 0 && !context.store.has_room_for_consumer(of, bytes, 0) {
+            return Err(format!("its consumers: {}", errors::INSUFFICIENT_RESOURCES.description));
+        }
+        let mut pending = Pending::NONE;
+        for Restored { name, config, progress, record } in consumers {
+            let operation = Operation::ResumeConsumer { of, config, progress: &progress, meta: &record };
+            let applied = context.store.apply(context.now, operation);
+            pending =
+                pending.max(applied.map_err(|denied| format!("consumer {name}: {}", denied.of_consumer()))?.after);
+        }
+        Ok(pending)
+    }
+
+    fn read_consumer(
+        &self,
+        context: &Context<'_>,
+        of: Incarnation,
+        account: AccountNo,
+        name: String,
+        json: &[u8],
+    ) -> Result<Restored, String> {
         let failed = |what: String| format!("consumer {name}: {what}");
         let entry = &self.streams[&of];
         let archived: ArchivedConsumer<&RawValue> =
@@ -109,19 +141,14 @@ impl Home {
         let config: ConsumerConfig =
             serde_json::from_str(archived.config.get()).map_err(|error| failed(error.to_string()))?;
         let config = ConsumerConfig {
-            name: name.to_owned(),
+            name: name.clone(),
             num_replicas: config.num_replicas.min(entry.config.num_replicas),
             ..config
         };
         let checked = config.checked(&entry.config, None, &ceilings(context.server, account, &entry.config), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let created = archived.created.0.unwrap_or(context.now.time());
-        let (record, engine) = (ConsumerRecord { name, created, config: &config }.encode(), config.engine());
-        if !has_disk_for(context, of, &config, record.len(), None) {
-            return Err(failed(errors::INSUFFICIENT_RESOURCES.description.into_owned()));
-        }
-        let progress = archived.state.progress(&engine);
-        let operation = Operation::ResumeConsumer { of, config: engine, progress: &progress, meta: &record };
-        Ok(context.store.apply(context.now, operation).map_err(|denied| failed(denied.of_consumer()))?.after)
+        let (record, config) = (ConsumerRecord { name: &name, created, config: &config }.encode(), config.engine());
+        Ok(Restored { name, progress: archived.state.progress(&config), config, record })
     }
 }

@@ -765,17 +765,24 @@ fn has_disk_for(
     record_bytes: usize,
     replaced: Option<ConsumerKey>,
 ) -> bool {
-    // The store records the filters once more for itself.
-    let filter_bytes = |config: &consumer::Config| config.filters.iter().map(String::len).sum::<usize>();
-    let (store, engine) = (&context.store, config.engine());
-    let bytes = record_bytes + filter_bytes(&engine);
-    let former =
-        replaced.and_then(|key| Some(store.consumer_meta(key)?.len() + filter_bytes(store.consumer(key)?.config())));
-    // All consumers of a replicated stream are recorded.
-    let is_unrecorded = context.draft(of).config().is_memory() || engine.memory && store.replica(of).is_none();
+    let store = &context.store;
+    let bytes = recorded_bytes(context, of, &config.engine(), record_bytes);
+    let former = replaced.and_then(|key| {
+        Some(recorded_bytes(context, of, store.consumer(key)?.config(), store.consumer_meta(key)?.len()))
+    });
     // The subject of a copier changes whenever it asks again.
     let slack = if config.sourcing { SLACK_BYTES } else { 0 };
-    is_unrecorded
+    bytes == 0
         || former.is_some_and(|former| bytes <= MINOR_UPDATE_BYTES.min(former + slack))
         || store.has_room_for_consumer(of, bytes, former.unwrap_or(0))
+}
+
+/// What a consumer of a stream takes of the disks, if its record has so many bytes.
+fn recorded_bytes(context: &Context<'_>, of: Incarnation, config: &consumer::Config, record_bytes: usize) -> usize {
+    // All consumers of a replicated stream are recorded.
+    if context.draft(of).config().is_memory() || config.memory && context.store.replica(of).is_none() {
+        return 0;
+    }
+    // The store records the filters once more for itself.
+    record_bytes + config.filters.iter().map(String::len).sum::<usize>()
 }

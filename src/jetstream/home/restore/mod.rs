@@ -142,13 +142,10 @@ impl Home {
         let Contents { account, created, last, consumers, .. } = contents;
         // Numbers of messages that are gone are not given again.
         self.skip_to(context, of, last);
-        let mut pending = Pending::NONE;
-        for (name, json) in consumers {
-            match self.restore_consumer(context, of, account, &name, &json) {
-                Ok(made) => pending = pending.max(made),
-                Err(why) => return self.leader.restores.give_up(context, &mut self.leader.answers, of, &why),
-            }
-        }
+        let pending = match self.restore_consumers(context, of, account, consumers) {
+            Ok(pending) => pending,
+            Err(why) => return self.leader.restores.give_up(context, &mut self.leader.answers, of, &why),
+        };
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
         (entry.created, entry.salt) = (created, Some(context.random.u64(..)));
         (entry.is_restoring, entry.revision) = (false, entry.number.map(|_| 0));
