@@ -510,8 +510,14 @@ impl Group {
             cx.store.commit_entries(cx.clock, self.of, index);
         }
         let Some(replica) = cx.store.replica(self.of) else { return false };
-        self.is_incomplete = replica.is_incomplete();
+        let was_incomplete = std::mem::replace(&mut self.is_incomplete, replica.is_incomplete());
         let applied = replica.applied().index.min(self.told);
+        // A follower applies the last entries after it has agreed to sleep, and no further heartbeat comes to ask.
+        if let Some(leader) =
+            self.leader().filter(|_| self.is_incomplete && !was_incomplete && self.following.is_asleep())
+        {
+            self.ask_for_transfer(cx, leader);
+        }
         let has_advanced = applied > self.node.entries().applied();
         if has_advanced {
             self.node.set_applied(applied);
@@ -550,7 +556,7 @@ impl Group {
                     self.report_exhaustion(cx, entries[fitting].id);
                 }
                 if self.is_incomplete || lacks_committed && (has_refused_growth || cx.store.log().is_full()) {
-                    return self.send(cx, from, Body::HeartbeatResponse { read: 0, sleep: 0, needs_transfer: true });
+                    return self.ask_for_transfer(cx, from);
                 }
                 // The leader notices the gap at its next append, and sends the rest again.
                 if fitting == 0 && !entries.is_empty() {

@@ -36,6 +36,10 @@ enum Phase {
 }
 
 impl Group {
+    pub(super) fn ask_for_transfer(&self, cx: &mut Context<'_>, leader: ServerId) {
+        self.send(cx, leader, Body::HeartbeatResponse { read: 0, sleep: 0, needs_transfer: true });
+    }
+
     pub(super) fn take_transfer(&mut self, cx: &mut Context<'_>, from: ServerId, term: u64, number: u64, step: Step) {
         if !self.hear_leader(cx, from, term) {
             return;
