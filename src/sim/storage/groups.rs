@@ -31,6 +31,8 @@ struct Server {
     is_disk_stalled: bool,
     /// Its links are closed.
     is_cut_off: bool,
+    /// The frames of this server stay in the inbox.
+    delays: Option<usize>,
 }
 
 struct Cluster {
@@ -115,6 +117,7 @@ impl Cluster {
             is_frozen,
             is_disk_stalled,
             is_cut_off,
+            delays: None,
         }
     }
 
@@ -164,13 +167,13 @@ impl Cluster {
         self.now += MS;
         let (now, mut sent) = (self.clock(), Vec::new());
         for (number, server) in self.servers.iter_mut().enumerate().filter(|(_, it)| it.is_alive && !it.is_frozen) {
-            let Server { disk, store, groups, events, inbox, due, .. } = server;
+            let Server { disk, store, groups, events, inbox, due, delays, .. } = server;
             let (face, mut frames) = (&mut Face::default(), Sent::default());
             while let Some((request, outcome)) = (!server.is_disk_stalled).then(|| disk.step()).flatten() {
                 store.completed(&now, request, outcome, face);
                 *due = Tick::MIN;
             }
-            for (from, frame) in inbox.drain(..) {
+            for (from, frame) in inbox.extract_if(.., |(from, _)| Some(*from) != *delays) {
                 groups.receive(&now, store, id(from), &frame);
                 *due = Tick::MIN;
             }
@@ -509,6 +512,57 @@ fn members_join_one_at_a_time() {
     cluster.store(1, 100);
     cluster.await_rest(300, 4);
     assert_eq!(cluster.status(4).members.iter().filter(|member| member.is_voter).count(), 5);
+}
+
+/// Five servers, of which the first four vote and the last is a learner without a replica.
+fn awaiting_a_fifth_member() -> Cluster {
+    let mut cluster = Cluster::new(5, Limits::default());
+    (0..3).for_each(|server| cluster.create(server, GROUP, Birth::Fresh, Durability::Flushed));
+    cluster.await_leader(50);
+    cluster.create(3, GROUP, Birth::Joining, Durability::Flushed);
+    let of = cluster.of(0);
+    for server in 3..5 {
+        cluster.touch(0).1.groups.add_member(of, id(server));
+        cluster.run(300);
+    }
+    cluster
+}
+
+#[test]
+fn a_server_joins_while_the_leader_is_replaced() {
+    let mut cluster = awaiting_a_fifth_member();
+    cluster.kill(0);
+    cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.await_rest(3000, 0);
+    assert_eq!(cluster.status(4).members.iter().filter(|member| member.is_voter).count(), 5);
+}
+
+#[test]
+fn a_replica_that_is_wiped_during_its_promotion_waits_for_the_leader() {
+    let mut cluster = awaiting_a_fifth_member();
+    (1..4).for_each(|server| cluster.servers[server].delays = Some(0));
+    cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.until(500, "a promotion", |cluster| cluster.status(4).members.iter().filter(|it| it.is_voter).count() == 5);
+    cluster.run(10);
+    let promotion = std::mem::take(&mut cluster.servers[2].inbox);
+    let pending = cluster.publish(0, 100);
+    cluster.run(20);
+    cluster.kill(4);
+    cluster.restart_wiped(4);
+    cluster.servers[0].delays = Some(4);
+    cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.run(20);
+    // The leader has not heard of the wipe, and counts that replica. Server 2 gets the promotion alone.
+    (cluster.servers[1].delays, cluster.servers[2].delays, cluster.servers[2].inbox) = (None, None, promotion);
+    cluster.step();
+    cluster.servers[2].delays = Some(0);
+    cluster.until(100, "a commit", |cluster| cluster.is_committed(0, pending));
+    (0..2).for_each(|server| cluster.kill(server));
+    cluster.run(3000);
+    assert_eq!(cluster.leader_of(GROUP), None, "none of the three has the message");
+    (0..5).for_each(|server| cluster.servers[server].delays = None);
+    (0..2).for_each(|server| cluster.restart(server));
+    cluster.await_rest(5000, 1);
 }
 
 #[test]

@@ -85,6 +85,7 @@ pub(super) enum Body {
         round: u64,
         last: EntryId,
         committed: EntryId,
+        is_leader: bool,
         matched: u64,
         members: Box<Members>,
     },
@@ -178,8 +179,9 @@ impl Message {
             }
             Body::Hello => numbers(out, &[HELLO]),
             Body::Inquiry { round } => numbers(out, &[INQUIRY, round]),
-            Body::Report { boot, round, last, committed, matched, members } => {
-                numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index, matched]);
+            Body::Report { boot, round, last, committed, is_leader, matched, members } => {
+                numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index]);
+                numbers(out, &[is_leader.into(), matched]);
                 members.put(out);
             }
             Body::Transfer(transfer, Step::Offer) => numbers(out, &[OFFER, transfer]),
@@ -240,6 +242,7 @@ impl Message {
                 round: number(reader)?,
                 last: entry_id(reader)?,
                 committed: entry_id(reader)?,
+                is_leader: take_flag(reader)?,
                 matched: take_counter(reader)?,
                 members: Box::new(Members::take(reader)?),
             },

@@ -89,6 +89,7 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
             round: random.u64(..3),
             last: id(random),
             committed: id(random),
+            is_leader: random.bool(),
             matched: index(random),
             members: Box::new(any_members(random)),
         },

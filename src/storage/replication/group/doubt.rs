@@ -11,8 +11,9 @@
 //!   one that remembers. The signs: the store says that it may have lost something, the replica was created later than
 //!   its group, or a leader knows more of its log than it has.
 //!
-//! A replica that no report names as a voter needs only a majority of reports: had it ever been promoted, one of these
-//! would have the entry.
+//! A replica that no report names as a voter does with a majority of reports, so a server can join while another is down.
+//! The leader of the highest term must be among them: it alone may have promoted the replica, and still count what that
+//! had confirmed.
 //!
 //! Reports come at different times. In between, the only replica with an entry may pass it to one that has reported, and
 //! restart without it. So a replica in doubt asks in **rounds**, and believes only one in which it has met no server for
@@ -67,6 +68,8 @@ struct Asked {
 struct Report {
     last: EntryId,
     committed: EntryId,
+    /// The term that its sender leads.
+    leads: Option<u64>,
 }
 
 impl Report {
@@ -105,7 +108,20 @@ impl Doubt {
     fn has_enough_reports(&self) -> bool {
         let voters = self.servers.iter().filter(|asked| asked.is_voter);
         let (count, answered) = (voters.clone().count(), voters.filter(|asked| asked.report.is_some()).count());
-        if self.is_voter { answered == count } else { answered * 2 > count }
+        if self.is_voter {
+            answered == count
+        } else {
+            answered * 2 > count && (answered == count || self.has_leaders_report())
+        }
+    }
+
+    fn has_leaders_report(&self) -> bool {
+        self.servers.iter().filter_map(|asked| asked.report).any(|report| report.leads == Some(self.term))
+    }
+
+    /// Whether those who have reported are asked again, since one of them may come to lead.
+    fn awaits_leader(&self) -> bool {
+        !self.is_voter && self.goal.is_none() && !self.has_leaders_report()
     }
 
     /// Believes a round that has enough reports, or begins the next. Without a sign of loss the first is good enough.
@@ -117,9 +133,11 @@ impl Doubt {
         }
         // What only a learner has was not committed, and nobody could be elected with it.
         let reports = self.servers.iter().filter(|asked| asked.is_voter).filter_map(|asked| asked.report);
-        self.goal = Some(reports.fold(Report { last: ORIGIN, committed: self.committed }, |best, report| Report {
+        let own = Report { last: ORIGIN, committed: self.committed, leads: None };
+        self.goal = Some(reports.fold(own, |best, report| Report {
             last: best.last.max(report.last),
             committed: best.committed.max(report.committed),
+            ..best
         }));
     }
 
@@ -194,7 +212,8 @@ impl Group {
     /// `matched` is from before the asker's progress was forgotten.
     pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, round: u64, matched: u64) {
         let (last, members) = (self.reported_last(cx), Box::new(self.node.members().clone()));
-        self.send(cx, from, Body::Report { boot, round, last, committed: self.known_commit(cx), matched, members });
+        let (committed, is_leader) = (self.known_commit(cx), self.node.is_leader());
+        self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members });
         if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {
             self.send(cx, from, Body::Inquiry { round });
         }
@@ -216,15 +235,17 @@ impl Group {
     }
 
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
-        let Body::Report { boot: asker, round, last, committed, matched, members } = message.body else { return };
+        let Body::Report { boot: asker, round, last, committed, is_leader, matched, members } = message.body else {
+            return;
+        };
         let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
         doubt.learn_voters(self.state.me, &members.voters);
         doubt.meet(from, boot);
         doubt.term = doubt.term.max(message.term);
-        let is_of_round = round == doubt.round;
-        if let Some(asked) = doubt.server(from).filter(|_| is_of_round) {
-            // A later report would only move the goal.
-            asked.report.get_or_insert(Report { last, committed });
+        // Any other later report would only move the goal.
+        let (is_of_round, is_awaited) = (round == doubt.round, is_leader && doubt.awaits_leader());
+        if let Some(asked) = doubt.server(from).filter(|asked| is_of_round && (asked.report.is_none() || is_awaited)) {
+            asked.report = Some(Report { last, committed, leads: is_leader.then_some(message.term) });
         }
         if doubt.goal.is_none() && message.term >= self.node.term() && matched > self.node.entries().last().index {
             self.record_doubt();
@@ -254,12 +275,12 @@ impl Group {
         if !self.state.is_in_doubt {
             wants.wake_at(doubt.until);
         }
-        let unanswered = doubt.servers.iter().filter(|asked| asked.report.is_none()).map(|asked| asked.id);
-        let unanswered = unanswered.filter(|id| self.is_reachable(&cx.common.links, *id)).collect::<Vec<_>>();
-        if !doubt.has_enough_reports() && !unanswered.is_empty() {
+        let to_ask = doubt.servers.iter().filter(|asked| asked.report.is_none() || doubt.awaits_leader());
+        let to_ask = Vec::from_iter(to_ask.map(|asked| asked.id).filter(|id| self.is_reachable(&cx.common.links, *id)));
+        if !doubt.has_enough_reports() && !to_ask.is_empty() {
             if doubt.ask_at <= cx.now {
                 doubt.ask_at = cx.now + RETRY_NS;
-                unanswered.into_iter().for_each(|id| self.send(cx, id, Body::Inquiry { round: doubt.round }));
+                to_ask.into_iter().for_each(|id| self.send(cx, id, Body::Inquiry { round: doubt.round }));
             }
             wants.wake_at(doubt.ask_at);
         }
