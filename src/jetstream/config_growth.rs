@@ -1,4 +1,4 @@
-//! What the configurations of streams take of a disk that is nearly full.
+//! What the configurations of streams and consumers take of a disk that is nearly full.
 //!
 //! A configuration may be as large as a message, is part of every checkpoint, and cannot be refused once the catalog has
 //! taken it. Unchecked, a few of them use up the space that a log keeps for deletes.
@@ -9,7 +9,11 @@ use super::api::config::stream::StreamConfig;
 use crate::base::clock::Tick;
 
 /// A configuration of up to this size is updated however full the disk is, unless it grows: a lower limit may make room.
-pub(super) const MINOR_UPDATE_BYTES: usize = 64 << 10;
+const MINOR_UPDATE_BYTES: usize = 64 << 10;
+
+/// Most bytes of configurations that are taken without room before the logs have counted them. Their records are garbage
+/// until two checkpoints have passed.
+const ALLOWANCE_BYTES: u64 = 256 << 10;
 
 /// A new stream with no larger a configuration needs only the room that every stream needs.
 const SMALL_BYTES: usize = 4 << 10;
@@ -17,16 +21,53 @@ const SMALL_BYTES: usize = 4 << 10;
 /// After so long the logs have counted a configuration themselves, and other servers have told of that.
 const COUNTED_AFTER_NS: i64 = 2_000_000_000;
 
-/// Bytes of the configurations that the catalog has taken lately.
+/// Bytes that the logs may not have counted yet.
 #[derive(Debug, Default)]
-pub(super) struct ConfigGrowth {
+struct Recent {
     /// In the period that has begun at `since`, and in the one before it.
     bytes: [u64; 2],
     since: Tick,
 }
 
+impl Recent {
+    fn sum(&mut self, now: Tick) -> u64 {
+        match (now - self.since) / COUNTED_AFTER_NS {
+            0 => {}
+            1 => (self.bytes, self.since) = ([0, self.bytes[0]], now),
+            _ => (self.bytes, self.since) = ([0, 0], now),
+        }
+        self.bytes.iter().sum()
+    }
+
+    fn add(&mut self, bytes: usize) {
+        self.bytes[0] += bytes as u64;
+    }
+}
+
+/// Limits the rate of configurations that are taken however full the disk is.
+#[derive(Debug, Default)]
+pub(super) struct Allowance(Recent);
+
+impl Allowance {
+    /// Returns whether it covers a configuration of so many bytes.
+    pub(super) fn spend(&mut self, now: Tick, bytes: usize) -> bool {
+        let is_covered = bytes <= MINOR_UPDATE_BYTES && self.0.sum(now) + bytes as u64 <= ALLOWANCE_BYTES;
+        if is_covered {
+            self.0.add(bytes);
+        }
+        is_covered
+    }
+}
+
+/// The configurations that the catalog has taken lately.
+#[derive(Debug, Default)]
+pub(super) struct ConfigGrowth {
+    with_room: Recent,
+    without_room: Allowance,
+}
+
 impl ConfigGrowth {
-    /// Offers a configuration to `admit`, with the room to grow that it needs: none if it is never to be refused.
+    /// Offers a configuration to `admit`, with the room to grow that it needs: none if it is not to be refused.
     pub(super) fn admit<E>(
         &mut self,
         now: Tick,
@@ -35,17 +76,12 @@ impl ConfigGrowth {
     ) -> Result<(), E> {
         let document = document_of(config);
         let bytes = document.to_string().len();
-        let is_minor = |old| bytes <= MINOR_UPDATE_BYTES && text_bytes(&document) <= text_bytes(&document_of(old));
-        if old.map_or(bytes <= SMALL_BYTES, is_minor) {
+        let is_no_larger = |old| text_bytes(&document) <= text_bytes(&document_of(old));
+        if old.map_or(bytes <= SMALL_BYTES, is_no_larger) && self.without_room.spend(now, bytes) {
             return admit(0);
         }
-        match (now - self.since) / COUNTED_AFTER_NS {
-            0 => {}
-            1 => (self.bytes, self.since) = ([0, self.bytes[0]], now),
-            _ => (self.bytes, self.since) = ([0, 0], now),
-        }
-        admit(self.bytes.iter().sum::<u64>() + bytes as u64)?;
-        self.bytes[0] += bytes as u64;
+        admit(self.with_room.sum(now) + bytes as u64)?;
+        self.with_room.add(bytes);
         Ok(())
     }
 }
@@ -90,6 +126,15 @@ mod tests {
         assert_eq!(needed(12, (&large, Some(&large)), Ok(())), 2, "what is refused does not count");
         assert_eq!(needed(14, (&large, None), Ok(())), 2);
         assert_eq!(needed(20, (&large, None), Ok(())), 1);
+    }
+
+    #[test]
+    fn a_burst_of_minor_updates_needs_room() {
+        let (mut growth, config) = (ConfigGrowth::default(), config(60_000));
+        let mut is_exempt = |seconds: i64| {
+            growth.admit(Tick::default() + seconds * 1_000_000_000, (&config, Some(&config)), Err) == Err(0)
+        };
+        assert_eq!([10, 10, 10, 11, 11, 13, 15].map(&mut is_exempt), [true, true, true, true, false, false, true]);
     }
 
     #[test]

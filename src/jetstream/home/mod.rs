@@ -88,6 +88,7 @@ use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
 use super::cluster::Fence;
+use super::config_growth::Allowance;
 use super::listening::Pattern;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
@@ -354,6 +355,8 @@ struct Leader {
     timers: Timers,
     backups: Backups,
     restores: Restores,
+    /// For consumers.
+    updates_without_room: Allowance,
     /// Streams with a backlog.
     undecided: Vec<Incarnation>,
     /// Streams that may have atomic batches which are not complete.

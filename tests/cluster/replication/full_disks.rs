@@ -138,6 +138,29 @@ fn large_configurations_are_refused_on_full_disks() {
 }
 
 #[test]
+fn a_burst_of_updates_leaves_full_disks_the_room_for_a_purge() {
+    let Some((cluster, _disks)) = start(3) else { return };
+    let mut caller = cluster.caller(0);
+    let metadata = |nth: usize| json!({"text": format!("{nth:06}").repeat(10_000)});
+    let consumer = |nth| json!({"stream_name": "U", "config": {"durable_name": "C", "metadata": metadata(nth)}});
+    let stream = |nth| json!({"name": "U", "num_replicas": 3, "metadata": metadata(nth)});
+    create(&mut caller, "S", &json!({}));
+    create(&mut caller, "U", &stream(0));
+    assert_eq!(error_of(&caller.request("CONSUMER.CREATE.U.C", &consumer(0))), 0);
+    fill_disks(&mut caller, "S");
+    let mut api = JsApi::new(cluster[0].requester());
+    let updates = (1..=100).flat_map(|nth| [("STREAM.UPDATE.U", stream(nth)), ("CONSUMER.CREATE.U.C", consumer(nth))]);
+    for (request, body) in updates.map(|(request, body)| (request, body.to_string())) {
+        api.0.send(format!("PUB $JS.API.{request} _JS {}\r\n{body}\r\n", body.len()));
+    }
+    let answers = api.0.next_msgs(200);
+    assert!(answers.iter().any(|answer| answer.text().contains("insufficient resources")));
+    caller.request("STREAM.PURGE.S", &Value::Null);
+    await_room(&mut caller, "S");
+    cluster.await_healthy();
+}
+
+#[test]
 fn a_restore_whose_consumers_fit_only_one_by_one_is_refused() {
     let Some((cluster, _disks)) = start(3) else { return };
     let mut caller = cluster.caller(0);

@@ -32,7 +32,7 @@ use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageR
 use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::Mode;
-use crate::jetstream::config_growth::MINOR_UPDATE_BYTES;
+use crate::jetstream::config_growth::Allowance;
 use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::records::ConsumerRecord;
@@ -320,7 +320,8 @@ impl Home {
         };
         let Creation { asker, of, name, config, .. } = *creation;
         let record = ConsumerRecord { name: &name, created: context.now.time(), config: &config }.encode();
-        if !has_disk_for(context, of, &config, record.len() + size_of_val(&*origin.each), None) {
+        let bytes = recorded_bytes(context, of, &config.engine(), record.len() + size_of_val(&*origin.each));
+        if bytes > 0 && !context.store.has_room_for_consumer(of, bytes, 0) {
             return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
         }
         match self.create_consumer(context, of, &name, config, origin) {
@@ -413,7 +414,7 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        if !has_disk_for(context, key.stream, &config, record.len(), Some(key)) {
+        if !admit_update(context, &mut self.leader.updates_without_room, key, &config, record.len()) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -757,24 +758,23 @@ fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> 
     })
 }
 
-/// Whether the disks take a consumer of a stream whose record has so many bytes, or need not. It may replace another.
-fn has_disk_for(
+/// Whether the disks take the update of a consumer whose record then has so many bytes, or need not.
+fn admit_update(
     context: &Context<'_>,
-    of: Incarnation,
+    allowance: &mut Allowance,
+    key: ConsumerKey,
     config: &ConsumerConfig,
     record_bytes: usize,
-    replaced: Option<ConsumerKey>,
 ) -> bool {
-    let store = &context.store;
+    let (store, of) = (&context.store, key.stream);
     let bytes = recorded_bytes(context, of, &config.engine(), record_bytes);
-    let former = replaced.and_then(|key| {
-        Some(recorded_bytes(context, of, store.consumer(key)?.config(), store.consumer_meta(key)?.len()))
-    });
+    let former = store.consumer(key).zip(store.consumer_meta(key));
+    let former = former.map_or(0, |(consumer, meta)| recorded_bytes(context, of, consumer.config(), meta.len()));
     // The subject of a copier changes whenever it asks again.
     let slack = if config.sourcing { SLACK_BYTES } else { 0 };
     bytes == 0
-        || former.is_some_and(|former| bytes <= MINOR_UPDATE_BYTES.min(former + slack))
-        || store.has_room_for_consumer(of, bytes, former.unwrap_or(0))
+        || store.has_room_for_consumer(of, bytes, former)
+        || bytes <= former + slack && allowance.spend(context.now.tick(), bytes)
 }
 
 /// What a consumer of a stream takes of the disks, if its record has so many bytes.

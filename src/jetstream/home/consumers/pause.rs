@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{ConsumerEntry, has_disk_for};
+use super::{ConsumerEntry, admit_update};
 use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
@@ -66,7 +66,7 @@ impl Home {
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
         // The time adds its few bytes only once, so it does not count as growth.
         let bytes = context.store.consumer_meta(key).map_or(0, <[u8]>::len);
-        if !has_disk_for(context, of, &config, bytes, Some(key)) {
+        if !admit_update(context, &mut self.leader.updates_without_room, key, &config, bytes) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
