@@ -90,13 +90,14 @@ fn document_of(config: &StreamConfig) -> Value {
     serde_json::to_value(config).expect("plain strings and numbers always serialise")
 }
 
-/// The part of a document that can grow without end. Numbers and switches cannot.
+/// The part of a document that can grow without end, with its escapes. Numbers and switches cannot.
 fn text_bytes(document: &Value) -> usize {
     match document {
-        Value::String(text) => text.len(),
+        Value::String(_) => document.to_string().len(),
         Value::Array(items) => items.iter().map(|item| 1 + text_bytes(item)).sum(),
         Value::Object(members) => {
-            members.iter().map(|(key, value)| text_bytes(value) + if value.is_string() { key.len() } else { 0 }).sum()
+            let key_bytes = |key: &str, value: &Value| if value.is_string() { text_bytes(&key.into()) } else { 0 };
+            members.iter().map(|(key, value)| key_bytes(key, value) + text_bytes(value)).sum()
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => 0,
     }
@@ -146,5 +147,6 @@ mod tests {
         assert_eq!(needed(StreamConfig { max_msgs: 1 << 60, ..config(10_000) }, Some(10_000)), 0);
         assert_eq!(needed(config(100), Some(900_000)), 0);
         assert!(needed(config(1001), Some(1000)) > 1000, "small steps add up");
+        assert!(needed(StreamConfig { description: "\u{1}".repeat(1000), ..config(0) }, Some(1000)) > 6000, "escapes");
     }
 }

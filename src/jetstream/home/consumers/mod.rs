@@ -46,6 +46,8 @@ const NAMES_PER_PAGE: usize = 1024;
 const CONSUMERS_PER_PAGE: usize = 256;
 /// Characters of a name that the server gives.
 const NAME_CHARS: usize = 8;
+/// The subject of a copier may grow to this length on a full disk.
+const COPIER_SUBJECT_BYTES: usize = 256;
 
 /// A consumer.
 #[derive(Debug)]
@@ -414,7 +416,7 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        if !admit_update(context, &mut self.leader.updates_without_room, key, &config, record.len()) {
+        if !admit_update(context, &mut self.leader.updates_without_room, key, (&config, &entry.config), record.len()) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -763,7 +765,7 @@ fn admit_update(
     context: &Context<'_>,
     allowance: &mut Allowance,
     key: ConsumerKey,
-    config: &ConsumerConfig,
+    (config, old): (&ConsumerConfig, &ConsumerConfig),
     record_bytes: usize,
 ) -> bool {
     let (store, of) = (&context.store, key.stream);
@@ -771,7 +773,8 @@ fn admit_update(
     let former = store.consumer(key).zip(store.consumer_meta(key));
     let former = former.map_or(0, |(consumer, meta)| recorded_bytes(context, of, consumer.config(), meta.len()));
     // The subject of a copier changes whenever it asks again.
-    let slack = if config.sourcing { SLACK_BYTES } else { 0 };
+    let longer_by = config.deliver_subject.len().min(COPIER_SUBJECT_BYTES).saturating_sub(old.deliver_subject.len());
+    let slack = if config.sourcing { longer_by.min(SLACK_BYTES) } else { 0 };
     bytes == 0
         || store.has_room_for_consumer(of, bytes, former)
         || bytes <= former + slack && allowance.spend(context.now.tick(), bytes)
