@@ -314,9 +314,10 @@ impl Session<'_, '_> {
         hello.is_some_and(|hello| hello.room_to_grow < 2 * room)
     }
 
-    /// Whether those of these servers that lack such room leave the others no majority.
+    /// Whether some of these servers lack such room, and the others that are online are no majority.
     fn lack_majority(&self, servers: &[ServerId], room: u64) -> bool {
-        2 * servers.iter().filter(|server| self.lacks_room(**server, room)).count() >= servers.len().max(1)
+        let able = servers.iter().filter(|server| self.peers.is_online(**server) && !self.lacks_room(**server, room));
+        servers.iter().any(|server| self.lacks_room(*server, room)) && 2 * able.count() <= servers.len()
     }
 
     fn account_name(&self, asker: &Asker) -> String {

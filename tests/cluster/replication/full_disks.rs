@@ -138,6 +138,18 @@ fn large_configurations_are_refused_on_full_disks() {
 }
 
 #[test]
+fn a_server_that_is_down_has_no_room_for_a_configuration() {
+    let Some((mut cluster, _disks)) = start(1) else { return };
+    let mut caller = cluster.caller(2);
+    create(&mut caller, "S", &json!({}));
+    create(&mut caller, "U", &json!({}));
+    cluster.kill(1);
+    fill_disks(&mut caller, "S");
+    let config = json!({"name": "U", "num_replicas": 3, "subjects": long_subjects("U")});
+    assert_eq!(error_of(&caller.request("STREAM.UPDATE.U", &config)), 10023);
+}
+
+#[test]
 fn a_burst_of_updates_leaves_full_disks_the_room_for_a_purge() {
     let Some((cluster, _disks)) = start(3) else { return };
     let mut caller = cluster.caller(0);
