@@ -4,6 +4,7 @@
 //! that was not committed, and the home drops what was under way. Publishers hear nothing, since the next leader may
 //! still commit their messages.
 
+use super::answers::refuse;
 use super::consumers::pull::status;
 use super::{Asker, Context, Home, Task, post};
 use crate::base::server_id::ServerId;
@@ -69,6 +70,10 @@ impl Home {
             }
         }
         let mut entry = self.streams.remove(&of).expect("it was there a moment ago");
+        if let Some(restorer) = &entry.intake.restorer {
+            // The next leader may still commit the end of the restore.
+            refuse(context, restorer, &errors::UNAVAILABLE);
+        }
         entry.charge.set(context.server, 0);
         entry.schedules.set_timer(&mut self.leader.timers, of, None);
         self.note_growth(of);

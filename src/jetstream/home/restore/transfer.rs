@@ -15,7 +15,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{self, Creation};
 use crate::jetstream::cluster;
 use crate::jetstream::home::answers::Answers;
-use crate::jetstream::home::{Asker, Context, Timer, Timers};
+use crate::jetstream::home::{Asker, Context, Timer, Timers, post};
 use crate::shard::service::{ServiceMessage, Subscription};
 use crate::storage::log::{Incarnation, Pending};
 
@@ -248,9 +248,13 @@ impl Restores {
         }
     }
 
-    /// Ends the restore of a stream that is deleted or led no longer. Returns its account, if there was one.
+    /// Ends the restore of a stream that is deleted or led no longer, and tells whoever waits. Returns its account, if
+    /// there was one.
     pub(in crate::jetstream::home) fn end(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
-        self.remove(context, of).map(|restore| restore.asker.account)
+        let Restore { asker, waiting, end, .. } = *self.remove(context, of)?;
+        let error = answers::failure(END_ANSWER_TYPE, &ApiError::restore(CANCELLED));
+        waiting.into_iter().chain(end).for_each(|reply| post(context.out, asker.account, &reply, 0, &error));
+        Some(asker.account)
     }
 
     fn remove(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
