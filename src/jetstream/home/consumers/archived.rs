@@ -109,8 +109,10 @@ impl Home {
         let read = |(name, json): (String, Vec<u8>)| self.read_consumer(context, of, account, name, &json);
         let consumers = entries.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
         // Followers get them at once. Some that fit only here would hold up the refusal of the next.
-        let bytes = consumers.iter().map(|it| recorded_bytes(context, of, &it.config, it.record.len())).sum();
-        if bytes > 0 && !context.store.has_room_for_consumer(of, bytes, 0) {
+        let bytes: usize = consumers.iter().map(|it| recorded_bytes(context, of, &it.config, it.record.len())).sum();
+        // A follower needs more than the leader, as its checkpoints also hold the entry until that is applied.
+        let margin = if context.is_replica(of) { bytes / 2 } else { 0 };
+        if bytes > 0 && !context.store.has_room_for_consumer(of, bytes + margin, 0) {
             return Err(format!("its consumers: {}", errors::INSUFFICIENT_RESOURCES.description));
         }
         let mut pending = Pending::NONE;
