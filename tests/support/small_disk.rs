@@ -4,14 +4,19 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// 48 MiB in memory, as long as this lives.
+/// In memory, as long as this lives.
 pub(crate) struct SmallDisk(TempDir);
 
 impl SmallDisk {
-    /// `None` for any user but root.
+    /// Of 48 MiB. `None` for any user but root.
     pub(crate) fn mount() -> Option<Self> {
+        Self::of_mebibytes(48)
+    }
+
+    pub(crate) fn of_mebibytes(size: usize) -> Option<Self> {
+        let options = format!("size={size}m");
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]).arg(dir.path()).output();
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(dir.path()).output();
         mounted.is_ok_and(|output| output.status.success()).then(|| Self(dir))
     }
 

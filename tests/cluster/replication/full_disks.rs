@@ -10,10 +10,14 @@ use crate::support::{skip_on_peer, wait_for, wait_until};
 
 /// Three servers, of which the first `small` have small disks.
 fn start(small: usize) -> Option<(Cluster, Vec<SmallDisk>)> {
+    start_on(small, SmallDisk::mount)
+}
+
+fn start_on(small: usize, mount: fn() -> Option<SmallDisk>) -> Option<(Cluster, Vec<SmallDisk>)> {
     if skip_on_peer("it switches JetStream off") {
         return None;
     }
-    let Some(disks) = (0..small).map(|_| SmallDisk::mount()).collect::<Option<Vec<_>>>() else {
+    let Some(disks) = (0..small).map(|_| mount()).collect::<Option<Vec<_>>>() else {
         eprintln!("skipped: mounting a tmpfs needs root");
         return None;
     };
@@ -174,10 +178,11 @@ fn a_burst_of_updates_leaves_full_disks_the_room_for_a_purge() {
 
 #[test]
 fn a_restore_whose_consumers_fit_only_one_by_one_is_refused() {
-    let Some((cluster, _disks)) = start(3) else { return };
+    // Consumers enough for larger disks take a debug build so long to pack that it loses the lead.
+    let Some((cluster, _disks)) = start_on(3, || SmallDisk::of_mebibytes(12)) else { return };
     let mut caller = cluster.caller(0);
     create(&mut caller, "S", &json!({"storage": "memory"}));
-    for number in 0..110 {
+    for number in 0..18 {
         assert_eq!(error_of(&create_large_consumer(&mut caller, number, 100_000)), 0);
     }
     let mut api = JsApi::new(cluster[0].requester());
@@ -187,7 +192,7 @@ fn a_restore_whose_consumers_fit_only_one_by_one_is_refused() {
     let answer = api.try_restore("S", &request, &chunks);
     assert_eq!(answer["error"]["description"], "restore failed: its consumers: insufficient resources");
     create(&mut caller, "U", &json!({}));
-    await_room(&mut caller, "U");
+    caller.store("U", "later");
     cluster.await_healthy();
 }
 
