@@ -26,7 +26,7 @@
 //!
 //! A seed decides everything (see [`super::seeds`]), and `LEAT_SIM_TRACE=1` prints what happens. `broken` shows that the
 //! checks notice a broken rule, `filling` that full disks can be emptied, and `stopping` what happens beyond the promise.
-//! For 120,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
+//! For 140,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
 
 mod broken;
 mod filling;
