@@ -33,7 +33,9 @@ pub(crate) struct Session {
     last: u64,
     /// Messages that were not the successor of the one before.
     pub(crate) gaps: u64,
-    /// Answers to single requests that have not been taken.
+    /// The reply subject of the latest single request. A cluster may answer twice while a stream changes its leader.
+    asked: String,
+    /// Answers to it that have not been taken.
     answers: Vec<Vec<u8>>,
 }
 
@@ -69,7 +71,7 @@ impl Session {
     pub(crate) fn open(url: &ServerUrl) -> Outcome<Session> {
         let token = format!("{:016x}", fastrand::u64(..));
         let subscriptions = format!(
-            "SUB _INBOX.{token}.a {ANSWER_SID}\r\nSUB _INBOX.{token}.o.* {OUTCOME_SID}\r\n\
+            "SUB _INBOX.{token}.a.* {ANSWER_SID}\r\nSUB _INBOX.{token}.o.* {OUTCOME_SID}\r\n\
              SUB _INBOX.{token}.b {BATCH_SID}\r\nSUB _INBOX.{token}.f {FEED_SID}\r\n"
         );
         let link = Link::open(url, subscriptions.as_bytes(), Want::Whole)?;
@@ -84,6 +86,7 @@ impl Session {
             batch: Batch::default(),
             last: 0,
             gaps: 0,
+            asked: String::new(),
             answers,
         })
     }
@@ -222,7 +225,9 @@ impl fleet::Session for Session {
     }
 
     fn ask(&mut self, subject: &str, payload: &[u8]) {
-        let _ = write!(self.link.out, "PUB {subject} _INBOX.{}.a {}\r\n", self.token, payload.len());
+        self.asked = format!("_INBOX.{}.a.{:016x}", self.token, fastrand::u64(..));
+        self.answers.clear();
+        let _ = write!(self.link.out, "PUB {subject} {} {}\r\n", self.asked, payload.len());
         self.link.out.extend_from_slice(payload);
         self.link.out.extend_from_slice(b"\r\n");
     }
@@ -249,7 +254,7 @@ impl fleet::Session for Session {
                 Some(BATCH_SID) => self.take_message(head, body, true, tally),
                 Some(FEED_SID) => self.take_message(head, body, false, tally),
                 Some(ANSWER_SID) => {
-                    self.answers.push(body.to_vec());
+                    self.answers.extend((subject_of(head) == self.asked.as_bytes()).then(|| body.to_vec()));
                     Ok(())
                 }
                 _ => Err(Failure::new("a message without a subscription")),
