@@ -565,6 +565,38 @@ fn a_replica_that_is_wiped_during_its_promotion_waits_for_the_leader() {
     cluster.await_rest(5000, 1);
 }
 
+/// Two voters, of which the second hears nothing more from the leader, and a learner without a replica.
+fn awaiting_a_third_member() -> Cluster {
+    let mut cluster = Cluster::new(3, Limits::default());
+    for server in 0..2 {
+        let (now, Server { store, groups, .. }) = cluster.touch(server);
+        groups.create(&now, store, GROUP, &[id(0), id(1)], Birth::Fresh, stream::Config::default(), b"meta");
+    }
+    cluster.await_leader(50);
+    let of = cluster.of(0);
+    cluster.touch(0).1.groups.add_member(of, id(2));
+    cluster.run(300);
+    cluster.servers[1].delays = Some(0);
+    cluster
+}
+
+#[test]
+fn a_wiped_leader_waits_for_the_learner_that_it_has_promoted() {
+    let mut cluster = awaiting_a_third_member();
+    cluster.create(2, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.until(500, "a promotion", |cluster| cluster.status(2).members.iter().filter(|it| it.is_voter).count() == 3);
+    cluster.store(1, 100);
+    cluster.servers[2].is_frozen = true;
+    cluster.kill(0);
+    cluster.restart_wiped(0);
+    cluster.servers[1].delays = None;
+    cluster.create(0, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.run(4000);
+    assert_eq!(cluster.leader_of(GROUP), None, "neither has the message");
+    cluster.servers[2].is_frozen = false;
+    cluster.await_rest(5000, 1);
+}
+
 #[test]
 fn many_groups_get_new_leaders_evenly() {
     let mut cluster = Cluster::new(3, Limits::default());

@@ -1,15 +1,15 @@
 //! What a replica does that may have forgotten votes or entries, which Raft does not allow.
 //!
-//! After each start a replica takes no part until it has asked the other voters for their term, last entry and members.
+//! After each start a replica takes no part until it has asked the other members for their term, last entry and members.
 //! Its new boot id makes a leader forget what it had confirmed. It then goes on in the highest term reported, with its
 //! vote spent: any vote that it has forgotten was for a candidate that had flushed that term. Until its log is as good
 //! as the best one reported, it neither campaigns nor votes for a worse one: any entry that it has forgotten, and that
 //! was committed with its help, is in that log.
 //!
 //! - **Without a sign of loss** the waiting and the restriction end after three seconds, so a majority can start alone.
-//! - **In doubt** it records that first, and needs the reports of all other voters, since any of them may be the only
-//!   one that remembers. The signs: the store says that it may have lost something, the replica was created later than
-//!   its group, or a leader knows more of its log than it has.
+//! - **In doubt** it records that first, and needs the reports of all other members, since any of them may be the only
+//!   one that remembers: also a learner, whose promotion this replica may have forgotten. The signs: the store says that it
+//!   may have lost something, the replica was created later than its group, or a leader knows more of its log than it has.
 //!
 //! A replica that no report names as a voter does with a majority of reports, so a server can join while another is down.
 //! The leader of the highest term must be among them: it alone may have promoted the replica, and still count what that
@@ -29,7 +29,7 @@ use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::message::{Body, Message};
-use crate::storage::replication::state::{MEMBERS_MAX, ORIGIN, is_as_good};
+use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN, is_as_good};
 use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::EntryId;
@@ -57,7 +57,8 @@ pub(super) struct Doubt {
 #[derive(Debug)]
 struct Asked {
     id: ServerId,
-    /// Somebody knows it as a voter.
+    /// Somebody knows it as a member, and as a voter.
+    is_member: bool,
     is_voter: bool,
     boot: Option<u64>,
     /// Of this round.
@@ -82,7 +83,7 @@ impl Doubt {
     /// Returns `None` if there are too many.
     fn server(&mut self, id: ServerId) -> Option<&mut Asked> {
         if self.servers.len() < MEMBERS_MAX && self.servers.iter().all(|asked| asked.id != id) {
-            self.servers.push(Asked { id, is_voter: false, boot: None, report: None });
+            self.servers.push(Asked { id, is_member: false, is_voter: false, boot: None, report: None });
             self.ask_at = Tick::MIN;
         }
         self.servers.iter_mut().find(|asked| asked.id == id)
@@ -95,24 +96,23 @@ impl Doubt {
         is_new
     }
 
-    fn learn_voters(&mut self, me: ServerId, voters: &[ServerId]) {
-        for voter in voters {
-            if *voter == me {
-                self.is_voter = true;
-            } else if let Some(asked) = self.server(*voter) {
-                asked.is_voter = true;
+    fn learn_members(&mut self, me: ServerId, members: &Members) {
+        self.is_voter |= members.is_voter(me);
+        for id in members.all().filter(|id| *id != me) {
+            if let Some(asked) = self.server(id) {
+                asked.is_member = true;
+                asked.is_voter |= members.is_voter(id);
             }
         }
     }
 
     fn has_enough_reports(&self) -> bool {
+        if self.is_voter {
+            return self.servers.iter().all(|asked| !asked.is_member || asked.report.is_some());
+        }
         let voters = self.servers.iter().filter(|asked| asked.is_voter);
         let (count, answered) = (voters.clone().count(), voters.filter(|asked| asked.report.is_some()).count());
-        if self.is_voter {
-            answered == count
-        } else {
-            answered * 2 > count && (answered == count || self.has_leaders_report())
-        }
+        answered * 2 > count && (answered == count || self.has_leaders_report())
     }
 
     fn has_leaders_report(&self) -> bool {
@@ -147,7 +147,7 @@ impl Doubt {
 }
 
 impl Group {
-    /// Asks the voters, and `others`, who may know them.
+    /// Asks the members, and `others`, who may know them.
     pub(super) fn begin_doubt(&mut self, cx: &Context<'_>, others: &[ServerId]) {
         let mut doubt = Doubt {
             servers: Vec::new(),
@@ -160,7 +160,7 @@ impl Group {
             until: cx.now + CAUTION_NS,
             ask_at: cx.now,
         };
-        doubt.learn_voters(self.state.me, &self.node.members().voters);
+        doubt.learn_members(self.state.me, self.node.members());
         others.iter().filter(|other| **other != self.state.me).for_each(|other| _ = doubt.server(*other));
         self.doubt = Some(Box::new(doubt));
     }
@@ -239,7 +239,7 @@ impl Group {
             return;
         };
         let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
-        doubt.learn_voters(self.state.me, &members.voters);
+        doubt.learn_members(self.state.me, &members);
         doubt.meet(from, boot);
         doubt.term = doubt.term.max(message.term);
         // Any other later report would only move the goal.
