@@ -598,6 +598,19 @@ fn a_wiped_leader_waits_for_the_learner_that_it_has_promoted() {
 }
 
 #[test]
+fn a_learner_is_promoted_only_behind_committed_entries() {
+    let mut cluster = awaiting_a_third_member();
+    let pending = cluster.publish(0, 100);
+    cluster.create(2, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.run(400);
+    assert_eq!(cluster.status(2).last, cluster.status(0).last);
+    assert!(!cluster.is_committed(0, pending), "one of two voters has it");
+    cluster.touch(1).1.delays = None;
+    cluster.await_rest(1000, 1);
+    assert_eq!(cluster.status(2).members.iter().filter(|member| member.is_voter).count(), 3);
+}
+
+#[test]
 fn many_groups_get_new_leaders_evenly() {
     let mut cluster = Cluster::new(3, Limits::default());
     let groups = Vec::from_iter((1..=600).map(|number| GroupId { place: number * 0x9e37_79b9, number }));

@@ -273,7 +273,10 @@ impl Group {
             return;
         }
         let has_caught_up = |id| self.keeps_up(cx.now, &cx.common.links, id) && self.node.matched(id) >= members.index;
-        let learner = members.learners.iter().copied().find(|learner| has_caught_up(*learner));
+        // A voter counts from the append on. Open entries could be committed by one that has yet to hear of its promotion,
+        // and whose log a replica in doubt therefore passes over.
+        let is_settled = self.node.commit() == self.node.entries().last().index;
+        let learner = members.learners.iter().copied().find(|learner| is_settled && has_caught_up(*learner));
         let stranger = leading.joining.first().copied().filter(|_| members.all().count() < MEMBERS_MAX);
         let Some(server) = learner.or(stranger) else { return };
         self.propose(cx.common.turn, members.entry_that_advances(server));
