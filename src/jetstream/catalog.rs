@@ -643,7 +643,7 @@ impl Catalog {
     ) -> Result<(), ApiError> {
         self.last_creation.0 += 1;
         let command = command(config.clone(), self.last_creation);
-        self.growth.admit(office.now(), (&config, None), |room| office.admit(command, room))?;
+        self.growth.admit_new(office.now(), &config, |room| office.admit(command, room))?;
         self.accounts.entry(account.to_owned()).or_default().creations.insert(config.name.clone(), self.last_creation);
         self.add(account, config);
         Ok(())
@@ -748,8 +748,8 @@ impl Catalog {
         let mut config = config.replacing(&known)?;
         self.inherit(account, &mut config);
         self.check_room(office, account, &config, Some(&known))?;
-        let command = Command::Update { asker: asker.clone(), config: config.clone() };
-        self.growth.admit(office.now(), (&config, Some(&known)), |room| office.admit(command, room))?;
+        let command = || Command::Update { asker: asker.clone(), config: config.clone() };
+        self.growth.admit_update(office.now(), (&config, &known), |room| office.admit(command(), room))?;
         self.add(&account.name, config);
         self.accounts[&*account.name].unshare(office, asker.account, &known);
         Ok(())

@@ -11,9 +11,9 @@ use crate::base::clock::Tick;
 /// A configuration of up to this size is updated however full the disk is, unless it grows: a lower limit may make room.
 const MINOR_UPDATE_BYTES: usize = 64 << 10;
 
-/// Most bytes of configurations that are taken without room before the logs have counted them. Their records are garbage
-/// until two checkpoints have passed.
-const ALLOWANCE_BYTES: u64 = 256 << 10;
+/// Most bytes of such updates while there is no room. Their records are garbage until two checkpoints have passed, and a
+/// log without room may not afford those.
+const ALLOWANCE_BYTES: usize = 128 << 10;
 
 /// A new stream with no larger a configuration needs only the room that every stream needs.
 const SMALL_BYTES: usize = 4 << 10;
@@ -21,68 +21,74 @@ const SMALL_BYTES: usize = 4 << 10;
 /// After so long the logs have counted a configuration themselves, and other servers have told of that.
 const COUNTED_AFTER_NS: i64 = 2_000_000_000;
 
-/// Bytes that the logs may not have counted yet.
+/// Bytes of the updates that were taken without room since one has last found some.
 #[derive(Debug, Default)]
-struct Recent {
+pub(super) struct Allowance {
+    spent: usize,
+}
+
+impl Allowance {
+    pub(super) fn covers(&self, bytes: usize) -> bool {
+        bytes <= MINOR_UPDATE_BYTES && self.spent + bytes <= ALLOWANCE_BYTES
+    }
+
+    /// An update of so many bytes is taken.
+    pub(super) fn count(&mut self, bytes: usize, has_room: bool) {
+        self.spent = if has_room { 0 } else { self.spent + bytes };
+    }
+}
+
+/// Bytes of the configurations that the catalog has taken lately.
+#[derive(Debug, Default)]
+pub(super) struct ConfigGrowth {
     /// In the period that has begun at `since`, and in the one before it.
     bytes: [u64; 2],
     since: Tick,
+    allowance: Allowance,
 }
 
-impl Recent {
-    fn sum(&mut self, now: Tick) -> u64 {
+impl ConfigGrowth {
+    /// Offers a new configuration to `admit`, with the room to grow that it needs.
+    pub(super) fn admit_new<E>(
+        &mut self,
+        now: Tick,
+        config: &StreamConfig,
+        admit: impl FnOnce(u64) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let bytes = document_of(config).to_string().len();
+        if bytes <= SMALL_BYTES {
+            return admit(0);
+        }
+        admit(self.recent_bytes(now) + bytes as u64)?;
+        self.bytes[0] += bytes as u64;
+        Ok(())
+    }
+
+    /// The same for an update. A minor one that is refused is offered again, as one that needs no room.
+    pub(super) fn admit_update<E>(
+        &mut self,
+        now: Tick,
+        (config, old): (&StreamConfig, &StreamConfig),
+        mut admit: impl FnMut(u64) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let document = document_of(config);
+        let bytes = document.to_string().len();
+        let with_room = admit(self.recent_bytes(now) + bytes as u64);
+        let has_room = with_room.is_ok();
+        let is_minor = || self.allowance.covers(bytes) && text_bytes(&document) <= text_bytes(&document_of(old));
+        with_room.or_else(|refusal| if is_minor() { admit(0) } else { Err(refusal) })?;
+        self.allowance.count(bytes, has_room);
+        self.bytes[0] += bytes as u64;
+        Ok(())
+    }
+
+    fn recent_bytes(&mut self, now: Tick) -> u64 {
         match (now - self.since) / COUNTED_AFTER_NS {
             0 => {}
             1 => (self.bytes, self.since) = ([0, self.bytes[0]], now),
             _ => (self.bytes, self.since) = ([0, 0], now),
         }
         self.bytes.iter().sum()
-    }
-
-    fn add(&mut self, bytes: usize) {
-        self.bytes[0] += bytes as u64;
-    }
-}
-
-/// Limits the rate of configurations that are taken however full the disk is.
-#[derive(Debug, Default)]
-pub(super) struct Allowance(Recent);
-
-impl Allowance {
-    /// Returns whether it covers a configuration of so many bytes.
-    pub(super) fn spend(&mut self, now: Tick, bytes: usize) -> bool {
-        let is_covered = bytes <= MINOR_UPDATE_BYTES && self.0.sum(now) + bytes as u64 <= ALLOWANCE_BYTES;
-        if is_covered {
-            self.0.add(bytes);
-        }
-        is_covered
-    }
-}
-
-/// The configurations that the catalog has taken lately.
-#[derive(Debug, Default)]
-pub(super) struct ConfigGrowth {
-    with_room: Recent,
-    without_room: Allowance,
-}
-
-impl ConfigGrowth {
-    /// Offers a configuration to `admit`, with the room to grow that it needs: none if it is not to be refused.
-    pub(super) fn admit<E>(
-        &mut self,
-        now: Tick,
-        (config, old): (&StreamConfig, Option<&StreamConfig>),
-        admit: impl FnOnce(u64) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let document = document_of(config);
-        let bytes = document.to_string().len();
-        let is_no_larger = |old| text_bytes(&document) <= text_bytes(&document_of(old));
-        if old.map_or(bytes <= SMALL_BYTES, is_no_larger) && self.without_room.spend(now, bytes) {
-            return admit(0);
-        }
-        admit(self.with_room.sum(now) + bytes as u64)?;
-        self.with_room.add(bytes);
-        Ok(())
     }
 }
 
@@ -111,42 +117,45 @@ mod tests {
         serde_json::from_value(serde_json::json!({"name": "S", "description": "x".repeat(padding)})).unwrap()
     }
 
+    /// Whether an update is taken with so much room.
+    fn takes(growth: &mut ConfigGrowth, seconds: i64, configs: (&StreamConfig, &StreamConfig), room: u64) -> bool {
+        let admit = |needed| if needed <= room { Ok(()) } else { Err(()) };
+        growth.admit_update(Tick::default() + seconds * 1_000_000_000, configs, admit).is_ok()
+    }
+
     #[test]
     fn large_configurations_count_together_until_the_logs_know_of_them() {
         let (mut growth, large) = (ConfigGrowth::default(), config(100_000));
-        let mut needed = |seconds: i64, configs, outcome| {
+        let mut needed = |seconds: i64, outcome| {
             let mut room = 0;
-            let _ = growth.admit(Tick::default() + seconds * 1_000_000_000, configs, |needed| {
+            let _ = growth.admit_new(Tick::default() + seconds * 1_000_000_000, &large, |needed| {
                 room = needed;
                 outcome
             });
             room / 100_000
         };
-        assert_eq!(needed(10, (&large, None), Ok(())), 1);
-        assert_eq!(needed(11, (&large, None), Err(())), 2);
-        assert_eq!(needed(12, (&large, Some(&large)), Ok(())), 2, "what is refused does not count");
-        assert_eq!(needed(14, (&large, None), Ok(())), 2);
-        assert_eq!(needed(20, (&large, None), Ok(())), 1);
+        assert_eq!(needed(10, Ok(())), 1);
+        assert_eq!(needed(11, Err(())), 2);
+        assert_eq!(needed(12, Ok(())), 2, "what is refused does not count");
+        assert_eq!(needed(14, Ok(())), 2);
+        assert_eq!(needed(20, Ok(())), 1);
     }
 
     #[test]
-    fn a_burst_of_minor_updates_needs_room() {
+    fn only_room_renews_the_allowance() {
         let (mut growth, config) = (ConfigGrowth::default(), config(60_000));
-        let mut is_exempt = |seconds: i64| {
-            growth.admit(Tick::default() + seconds * 1_000_000_000, (&config, Some(&config)), Err) == Err(0)
-        };
-        assert_eq!([10, 10, 10, 11, 11, 13, 15].map(&mut is_exempt), [true, true, true, true, false, false, true]);
+        let taken = [(10, 0), (20, 0), (30, 0), (1000, 0), (1010, 100_000), (1011, 0)]
+            .map(|(seconds, room)| takes(&mut growth, seconds, (&config, &config), room));
+        assert_eq!(taken, [true, true, false, false, true, true]);
     }
 
     #[test]
     fn small_streams_and_minor_updates_need_no_room() {
-        let needed = |new: StreamConfig, old: Option<_>| {
-            ConfigGrowth::default().admit(Tick::default(), (&new, old.map(config).as_ref()), Err).unwrap_err()
-        };
-        assert_eq!(needed(config(100), None), 0);
-        assert_eq!(needed(StreamConfig { max_msgs: 1 << 60, ..config(10_000) }, Some(10_000)), 0);
-        assert_eq!(needed(config(100), Some(900_000)), 0);
-        assert!(needed(config(1001), Some(1000)) > 1000, "small steps add up");
-        assert!(needed(StreamConfig { description: "\u{1}".repeat(1000), ..config(0) }, Some(1000)) > 6000, "escapes");
+        assert_eq!(ConfigGrowth::default().admit_new(Tick::default(), &config(100), Err), Err(0));
+        let is_minor = |new: StreamConfig, old| takes(&mut ConfigGrowth::default(), 0, (&new, &config(old)), 0);
+        assert!(is_minor(StreamConfig { max_msgs: 1 << 60, ..config(10_000) }, 10_000));
+        assert!(is_minor(config(100), 900_000));
+        assert!(!is_minor(config(1001), 1000), "small steps add up");
+        assert!(!is_minor(StreamConfig { description: "\u{1}".repeat(1000), ..config(0) }, 1000), "escapes");
     }
 }

@@ -46,8 +46,6 @@ const NAMES_PER_PAGE: usize = 1024;
 const CONSUMERS_PER_PAGE: usize = 256;
 /// Characters of a name that the server gives.
 const NAME_CHARS: usize = 8;
-/// The subject of a copier may grow to this length on a full disk.
-const COPIER_SUBJECT_BYTES: usize = 256;
 
 /// A consumer.
 #[derive(Debug)]
@@ -416,7 +414,7 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        if !admit_update(context, &mut self.leader.updates_without_room, key, (&config, &entry.config), record.len()) {
+        if !admit_update(context, &mut self.leader.updates_without_room, key, &config, record.len()) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -765,19 +763,24 @@ fn admit_update(
     context: &Context<'_>,
     allowance: &mut Allowance,
     key: ConsumerKey,
-    (config, old): (&ConsumerConfig, &ConsumerConfig),
+    config: &ConsumerConfig,
     record_bytes: usize,
 ) -> bool {
     let (store, of) = (&context.store, key.stream);
     let bytes = recorded_bytes(context, of, &config.engine(), record_bytes);
     let former = store.consumer(key).zip(store.consumer_meta(key));
     let former = former.map_or(0, |(consumer, meta)| recorded_bytes(context, of, consumer.config(), meta.len()));
+    if bytes == 0 {
+        return true;
+    }
     // The subject of a copier changes whenever it asks again.
-    let longer_by = config.deliver_subject.len().min(COPIER_SUBJECT_BYTES).saturating_sub(old.deliver_subject.len());
-    let slack = if config.sourcing { longer_by.min(SLACK_BYTES) } else { 0 };
-    bytes == 0
-        || store.has_room_for_consumer(of, bytes, former)
-        || bytes <= former + slack && allowance.spend(context.now.tick(), bytes)
+    let slack = if config.sourcing { SLACK_BYTES } else { 0 };
+    let has_room = store.has_room_for_consumer(of, bytes, former);
+    let is_taken = has_room || bytes <= former + slack && allowance.covers(bytes);
+    if is_taken {
+        allowance.count(bytes, has_room);
+    }
+    is_taken
 }
 
 /// What a consumer of a stream takes of the disks, if its record has so many bytes.
