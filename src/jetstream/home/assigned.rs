@@ -221,7 +221,7 @@ impl Home {
             return self.remove_stream(context, of);
         }
         // Its group commits nothing more, so all that is said of the deletion waits for the log.
-        let restored_for = self.leader.restores.end(context, of);
+        let restored_for = self.end_restore(context, of);
         if let Some(entry) = self.streams.get(&of)
             && let Some(account) = entry.account.or(restored_for)
         {

@@ -4,7 +4,6 @@
 //! that was not committed, and the home drops what was under way. Publishers hear nothing, since the next leader may
 //! still commit their messages.
 
-use super::answers::refuse;
 use super::consumers::pull::status;
 use super::{Asker, Context, Home, Task, post};
 use crate::base::server_id::ServerId;
@@ -52,7 +51,7 @@ impl Home {
 
     /// Forgets a stream that is led no longer. Nothing here may change it, or look at its draft.
     fn close(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let (restored_for, entry) = (self.leader.restores.end(context, of), &self.streams[&of]);
+        let (restored_for, entry) = (self.end_restore(context, of), &self.streams[&of]);
         let (served_in, config) = (entry.account, entry.config.clone());
         if let Some(account) = served_in.or(restored_for) {
             self.leader.answers.close_replica(account, &config.name);
@@ -70,10 +69,6 @@ impl Home {
             }
         }
         let mut entry = self.streams.remove(&of).expect("it was there a moment ago");
-        if let Some(restorer) = &entry.intake.restorer {
-            // The next leader may still commit the end of the restore.
-            refuse(context, restorer, &errors::UNAVAILABLE);
-        }
         entry.charge.set(context.server, 0);
         entry.schedules.set_timer(&mut self.leader.timers, of, None);
         self.note_growth(of);

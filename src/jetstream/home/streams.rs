@@ -323,7 +323,7 @@ impl Home {
 
     /// Deletes a stream that is served, is being restored, or belongs to an account without JetStream.
     pub(super) fn remove_stream(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
-        self.leader.restores.end(context, of);
+        self.end_restore(context, of);
         self.refuse_backlog(context, of);
         for key in self.consumers_of(of) {
             self.remove_consumer(context, key);

@@ -13,12 +13,15 @@ mod unpacker;
 pub(super) use self::transfer::{Owner, Restores};
 use self::transfer::{Progress, Restore};
 use self::unpacker::{Change, Contents};
+use super::answers::refuse;
 use super::operations::Operation;
 use super::publish::append::{Origin, Rejection};
 use super::sourcing::Occasion;
 use super::{Asker, Context, Home, Leader, StreamEntry, Task, Timer};
+use crate::auth::AccountNo;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::errors;
 use crate::jetstream::catalog::Creation;
 use crate::jetstream::records::StreamRecord;
 use crate::shard::service::ServiceMessage;
@@ -105,6 +108,16 @@ impl Home {
         if let Some(contents) = self.leader.restores.answer(context, &mut self.leader.answers, of) {
             self.finish_restore(context, of, contents);
         }
+    }
+
+    /// Tells whoever restores a stream that it is deleted, or led here no longer. Returns the account of a restore whose
+    /// data was still coming.
+    pub(super) fn end_restore(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
+        if let Some(restorer) = self.streams.get_mut(&of).and_then(|entry| entry.intake.restorer.take()) {
+            // The next leader may still commit the end of the restore.
+            refuse(context, &restorer, &errors::UNAVAILABLE);
+        }
+        self.leader.restores.end(context, of)
     }
 
     #[inline]

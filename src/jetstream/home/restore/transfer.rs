@@ -250,7 +250,7 @@ impl Restores {
 
     /// Ends the restore of a stream that is deleted or led no longer, and tells whoever waits. Returns its account, if
     /// there was one.
-    pub(in crate::jetstream::home) fn end(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
+    pub(super) fn end(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
         let Restore { asker, waiting, end, .. } = *self.remove(context, of)?;
         let error = answers::failure(END_ANSWER_TYPE, &ApiError::restore(CANCELLED));
         waiting.into_iter().chain(end).for_each(|reply| post(context.out, asker.account, &reply, 0, &error));
