@@ -24,6 +24,8 @@
 //! knows of such an entry by a commit record behind damage, or as the end of a transfer that broke off. It records and
 //! reports that entry, and all who are in doubt hold logs against it as against the best one, so nobody is elected. A
 //! loss that has left no such trace cannot be told from a write that a power cut has torn, and the group goes on.
+//!
+//! `tools/model` checks these rules in all orders of events.
 
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;

@@ -1,0 +1,99 @@
+//! Tries every order of the steps of a small Raft group whose replicas lose entries and votes.
+//!
+//! The model restates the rules of `src/storage/replication/group/doubt.rs`, so a change there needs one here. It leaves
+//! out what only keeps a group from going on (known commits), and transfers, which are appends to it. It says nothing of
+//! whether a group makes progress; the simulator does.
+
+mod doubt;
+mod group;
+mod log;
+
+use std::process::ExitCode;
+
+use clap::builder::RangedU64ValueParser;
+use clap::{Parser, ValueEnum};
+use stateright::{Checker, Model};
+
+use crate::log::{ENTRIES_MAX, SERVERS_MAX};
+
+/// Checks that no committed entry is lost within these bounds, or prints a run that loses one.
+#[derive(Clone, Copy, Debug, Parser)]
+struct Bounds {
+    #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(2..SERVERS_MAX as u64))]
+    voters: usize,
+    /// A further server is a learner, and may be promoted
+    #[arg(long)]
+    learner: bool,
+    /// No other server loses anything
+    #[arg(long, requires = "learner")]
+    only_learner_loses: bool,
+    #[arg(long, default_value_t = 1)]
+    campaigns: u8,
+    #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..=ENTRIES_MAX as u64))]
+    entries: usize,
+    /// Restarts with a cut or wiped log
+    #[arg(long, default_value_t = 2)]
+    losses: u8,
+    /// Leaves out a rule, to show what it is for
+    #[arg(long)]
+    broken: Option<Broken>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Broken {
+    LearnersNotAsked,
+    MajorityOfReports,
+    NoLeadersReport,
+    PromotionBehindOpenEntries,
+    VoteNotSpent,
+}
+
+/// Returns how many states are safe, or a flaw and the steps to it.
+fn check(bounds: Bounds) -> Result<usize, String> {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let checker = bounds.checker().threads(threads).spawn_bfs().join();
+    match checker.discoveries().into_values().next() {
+        None => Ok(checker.unique_state_count()),
+        Some(run) => Err(format!("{}: {:?}", run.last_state().flaw().unwrap_or_default(), run.into_actions())),
+    }
+}
+
+fn main() -> ExitCode {
+    match check(Bounds::parse()) {
+        Ok(states) => println!("all {states} states are safe"),
+        Err(flaw) => {
+            println!("{flaw}");
+            return ExitCode::FAILURE;
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check_with(flags: &str) -> Result<usize, String> {
+        check(Bounds::parse_from(["leat-model"].into_iter().chain(flags.split_whitespace())))
+    }
+
+    #[test]
+    fn small_groups_are_safe() {
+        for flags in ["--voters 3", "--voters 3 --campaigns 2 --losses 1", "--voters 2 --learner --losses 1"] {
+            assert!(check_with(flags).expect(flags) > 10_000, "{flags}");
+        }
+    }
+
+    #[test]
+    fn broken_rules_are_noticed() {
+        for (flags, flaw) in [
+            ("--broken majority-of-reports", "a leader lacks"),
+            ("--broken vote-not-spent --campaigns 2", "two leaders"),
+            ("--broken learners-not-asked --voters 2 --learner", "a leader lacks"),
+            ("--broken promotion-behind-open-entries --voters 2 --learner", "a leader lacks"),
+        ] {
+            let found = check_with(&format!("{flags} --losses 1")).expect_err(flags);
+            assert!(found.contains(flaw), "{flags}: {found}");
+        }
+    }
+}
