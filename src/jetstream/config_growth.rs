@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::api::config::stream::StreamConfig;
+use super::api::config::stream::{StorageType, StreamConfig};
 use crate::base::clock::Tick;
 
 /// A configuration of up to this size is updated however full the disk is, unless it grows: a lower limit may make room.
@@ -77,7 +77,10 @@ impl ConfigGrowth {
         let has_room = with_room.is_ok();
         let is_minor = || self.allowance.covers(bytes) && text_bytes(&document) <= text_bytes(&document_of(old));
         with_room.or_else(|refusal| if is_minor() { admit(0) } else { Err(refusal) })?;
-        self.allowance.count(bytes, has_room);
+        // That a stream in memory is taken says nothing of the disks.
+        if !has_room || config.storage != StorageType::Memory {
+            self.allowance.count(bytes, has_room);
+        }
         self.bytes[0] += bytes as u64;
         Ok(())
     }
@@ -147,6 +150,9 @@ mod tests {
         let taken = [(10, 0), (20, 0), (30, 0), (1000, 0), (1010, 100_000), (1011, 0)]
             .map(|(seconds, room)| takes(&mut growth, seconds, (&config, &config), room));
         assert_eq!(taken, [true, true, false, false, true, true]);
+        let in_memory = StreamConfig { storage: StorageType::Memory, ..config.clone() };
+        assert!(takes(&mut growth, 1020, (&in_memory, &in_memory), u64::MAX));
+        assert_eq!([1030, 1040].map(|seconds| takes(&mut growth, seconds, (&config, &config), 0)), [true, false]);
     }
 
     #[test]
