@@ -15,8 +15,10 @@ const MINOR_UPDATE_BYTES: usize = 64 << 10;
 /// log without room may not afford those.
 const ALLOWANCE_BYTES: usize = 128 << 10;
 
-/// A new stream with no larger a configuration needs only the room that every stream needs.
-const SMALL_BYTES: usize = 4 << 10;
+/// A new stream with no larger a configuration needs only the room that every stream needs, unless it comes in a burst of
+/// more bytes than the other.
+const SMALL_BYTES: u64 = 4 << 10;
+const BURST_BYTES: u64 = 32 << 10;
 
 /// After so long the logs have counted a configuration themselves, and other servers have told of that.
 const COUNTED_AFTER_NS: i64 = 2_000_000_000;
@@ -55,12 +57,10 @@ impl ConfigGrowth {
         config: &StreamConfig,
         admit: impl FnOnce(u64) -> Result<(), E>,
     ) -> Result<(), E> {
-        let bytes = document_of(config).to_string().len();
-        if bytes <= SMALL_BYTES {
-            return admit(0);
-        }
-        admit(self.recent_bytes(now) + bytes as u64)?;
-        self.bytes[0] += bytes as u64;
+        let bytes = document_of(config).to_string().len() as u64;
+        let room = self.recent_bytes(now) + bytes;
+        admit(if bytes <= SMALL_BYTES && room <= BURST_BYTES { 0 } else { room })?;
+        self.bytes[0] += bytes;
         Ok(())
     }
 
@@ -142,6 +142,14 @@ mod tests {
         assert_eq!(needed(12, Ok(())), 2, "what is refused does not count");
         assert_eq!(needed(14, Ok(())), 2);
         assert_eq!(needed(20, Ok(())), 1);
+    }
+
+    #[test]
+    fn a_burst_of_small_streams_needs_room() {
+        let (mut growth, config) = (ConfigGrowth::default(), config(3000));
+        let without_room = |needed| if needed == 0 { Ok(()) } else { Err(()) };
+        let taken = (0..100).filter(|_| growth.admit_new(Tick::default(), &config, without_room).is_ok());
+        assert!((5..12).contains(&taken.count()));
     }
 
     #[test]
