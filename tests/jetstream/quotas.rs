@@ -134,6 +134,33 @@ fn a_restore_that_fills_the_disk_fails_and_gives_its_space_back() {
     }
 }
 
+#[test]
+fn a_full_disk_ends_the_updates_of_consumers_but_not_the_moves_of_a_copier() {
+    let Some(disk) = SmallDisk::of_mebibytes(12) else {
+        return eprintln!("skipped: mounting a tmpfs needs root");
+    };
+    let server = Server::builder().shards(1).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("U", &json!({}));
+    api.create_stream("Q", &json!({"retention": "workqueue"}));
+    let copier = |nth: usize| {
+        let config = json!({
+            "name": "copy", "direct": true, "sourcing": true, "ack_policy": "none", "flow_control": true,
+            "idle_heartbeat": 1_000_000_000, "deliver_subject": format!("to.{nth}"),
+        });
+        json!({"stream_name": "Q", "config": config})
+    };
+    let large = |nth: usize| json!({"metadata": {"text": format!("{nth:04}").repeat(500)}});
+    api.expect("CONSUMER.CREATE.Q.copy", &copier(0));
+    assert_eq!(error_of(&api.create_consumer("U", "C", &large(0))), 0);
+    // Another program takes the space, and messages find that out.
+    let _ = std::fs::write(format!("{}/other", disk.path()), vec![0; 12 << 20]);
+    wait_until("the disk is full", PATIENCE, || error_of(&api.ask("U", &"x".repeat(100_000))) == 10023);
+    let mut is_refused = |name: &str, nth| error_of(&api.create_consumer("U", name, &large(nth))) == 10023;
+    assert!((1..2000).any(|nth| is_refused(&format!("C{nth}"), nth) && is_refused("C", nth)), "the allowance ends");
+    (1..100).for_each(|nth| drop(api.expect("CONSUMER.CREATE.Q.copy", &copier(nth))));
+}
+
 /// Cleaning takes the segments that such messages share with garbage, and each of them moves as a whole.
 #[test]
 fn a_disk_that_is_full_of_messages_larger_than_a_segment_keeps_room_for_a_purge() {

@@ -8,8 +8,8 @@ use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint::Reader;
 use crate::storage::stream::Stream;
 
-/// A leader lets a configuration vary by less than this on any disk, as that of a copier does with its subject.
-pub(crate) const SLACK_BYTES: usize = 64;
+/// A configuration may vary by less than this on any disk, as that of a copier does with its subject.
+const SLACK_BYTES: usize = 64;
 
 /// The consumers of a stream, which are not open.
 pub(super) struct ConsumerReplay<'a> {

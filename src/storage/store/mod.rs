@@ -60,7 +60,6 @@ use std::sync::Arc;
 
 pub(crate) use answers::WaitingAnswers;
 pub use changing::Messages;
-pub(crate) use consumer_replay::SLACK_BYTES;
 #[cfg(test)]
 pub(crate) use delivery::consumers_served;
 pub use key_values::Values;

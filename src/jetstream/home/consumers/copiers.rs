@@ -29,6 +29,9 @@ use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
 
+/// See [`only_moves`].
+const MOVING_BYTES_MAX: usize = 256;
+
 /// The same as in nats-server, so that copiers go on when a stream moves between the two.
 fn identity(created: Time) -> String {
     reference_hash(&WireTime(Some(created)).text())
@@ -76,6 +79,18 @@ pub(super) fn keep_start(config: &mut ConsumerConfig, known: &ConsumerConfig) {
         config.deliver_policy = known.deliver_policy;
         (config.opt_start_seq, config.opt_start_time) = (known.opt_start_seq, known.opt_start_time);
     }
+}
+
+/// Whether an update is that of a copier that asks again, and changes no more than its short subject and its position.
+/// A full disk takes those, since the copies of a work queue may be what makes room.
+pub(super) fn only_moves(config: &ConsumerConfig, known: &ConsumerConfig) -> bool {
+    let rest = |config: &ConsumerConfig| {
+        let mut rest = ConsumerConfig { deliver_subject: String::new(), ..config.clone() };
+        rest.metadata.remove(COPIED_METADATA);
+        rest
+    };
+    let moving_bytes = config.deliver_subject.len() + config.metadata.get(COPIED_METADATA).map_or(0, String::len);
+    config.sourcing && moving_bytes <= MOVING_BYTES_MAX && rest(config) == rest(known)
 }
 
 impl Home {

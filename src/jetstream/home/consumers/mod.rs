@@ -40,12 +40,14 @@ use crate::jetstream::{API_LEVEL, Server};
 use crate::shard::service::Letter;
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, SLACK_BYTES, Search};
+use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
 
 const NAMES_PER_PAGE: usize = 1024;
 const CONSUMERS_PER_PAGE: usize = 256;
 /// Characters of a name that the server gives.
 const NAME_CHARS: usize = 8;
+/// The largest record of a copier's consumer that may move however full the disk is.
+const COPIER_BYTES_MAX: usize = 4 << 10;
 
 /// A consumer.
 #[derive(Debug)]
@@ -414,7 +416,9 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
-        if !admit_update(context, &mut self.leader.updates_without_room, key, &config, record.len()) {
+        let allowance = &mut self.leader.updates_without_room;
+        let is_exempt = record.len() <= COPIER_BYTES_MAX && copiers::only_moves(&config, &entry.config);
+        if !is_exempt && !admit_update(context, allowance, key, &config, record.len()) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -773,10 +777,8 @@ fn admit_update(
     if bytes == 0 {
         return true;
     }
-    // The subject of a copier changes whenever it asks again.
-    let slack = if config.sourcing { SLACK_BYTES } else { 0 };
     let has_room = store.has_room_for_consumer(of, bytes, former);
-    let is_taken = has_room || bytes <= former + slack && allowance.covers(bytes);
+    let is_taken = has_room || bytes <= former && allowance.covers(bytes);
     if is_taken {
         allowance.count(bytes, has_room);
     }
