@@ -15,9 +15,10 @@ const MINOR_UPDATE_BYTES: usize = 64 << 10;
 /// log without room may not afford those.
 const ALLOWANCE_BYTES: usize = 128 << 10;
 
-/// A new stream with no larger a configuration needs only the room that every stream needs, unless it comes in a burst of
-/// more bytes than the other.
+/// A new stream with no larger a configuration needs only the room that every stream needs.
 const SMALL_BYTES: u64 = 4 << 10;
+
+/// That ends when the catalog has lately taken so many bytes: servers tell too late that they have no room.
 const BURST_BYTES: u64 = 32 << 10;
 
 /// After so long the logs have counted a configuration themselves, and other servers have told of that.

@@ -29,7 +29,7 @@ use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
 
-/// See [`only_moves`].
+/// Of the subject and the position that a copier may change on a full disk.
 const MOVING_BYTES_MAX: usize = 256;
 
 /// The same as in nats-server, so that copiers go on when a stream moves between the two.
