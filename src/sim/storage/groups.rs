@@ -227,6 +227,11 @@ impl Cluster {
         self.status_of(server, GROUP).expect("has a replica")
     }
 
+    /// How many voters a server knows of.
+    fn voters(&self, server: usize) -> usize {
+        self.status(server).members.iter().filter(|member| member.is_voter).count()
+    }
+
     fn running(&self) -> impl Iterator<Item = usize> {
         (0..self.servers.len()).filter(|at| !self.servers[*at].is_cut_off && !self.servers[*at].is_frozen)
     }
@@ -511,7 +516,7 @@ fn members_join_one_at_a_time() {
     cluster.await_leader(3500);
     cluster.store(1, 100);
     cluster.await_rest(300, 4);
-    assert_eq!(cluster.status(4).members.iter().filter(|member| member.is_voter).count(), 5);
+    assert_eq!(cluster.voters(4), 5);
 }
 
 /// Five servers, of which the first four vote and the last is a learner without a replica.
@@ -534,7 +539,7 @@ fn a_server_joins_while_the_leader_is_replaced() {
     cluster.kill(0);
     cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
     cluster.await_rest(3000, 0);
-    assert_eq!(cluster.status(4).members.iter().filter(|member| member.is_voter).count(), 5);
+    assert_eq!(cluster.voters(4), 5);
 }
 
 #[test]
@@ -542,7 +547,7 @@ fn a_replica_that_is_wiped_during_its_promotion_waits_for_the_leader() {
     let mut cluster = awaiting_a_fifth_member();
     (1..4).for_each(|server| cluster.servers[server].delays = Some(0));
     cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
-    cluster.until(500, "a promotion", |cluster| cluster.status(4).members.iter().filter(|it| it.is_voter).count() == 5);
+    cluster.until(500, "a promotion", |cluster| cluster.voters(4) == 5);
     cluster.run(10);
     let promotion = std::mem::take(&mut cluster.servers[2].inbox);
     let pending = cluster.publish(0, 100);
@@ -584,7 +589,7 @@ fn awaiting_a_third_member() -> Cluster {
 fn a_wiped_leader_waits_for_the_learner_that_it_has_promoted() {
     let mut cluster = awaiting_a_third_member();
     cluster.create(2, GROUP, Birth::Joining, Durability::Flushed);
-    cluster.until(500, "a promotion", |cluster| cluster.status(2).members.iter().filter(|it| it.is_voter).count() == 3);
+    cluster.until(500, "a promotion", |cluster| cluster.voters(2) == 3);
     cluster.store(1, 100);
     cluster.servers[2].is_frozen = true;
     cluster.kill(0);
@@ -607,7 +612,7 @@ fn a_learner_is_promoted_only_behind_committed_entries() {
     assert!(!cluster.is_committed(0, pending), "one of two voters has it");
     cluster.touch(1).1.delays = None;
     cluster.await_rest(1000, 1);
-    assert_eq!(cluster.status(2).members.iter().filter(|member| member.is_voter).count(), 3);
+    assert_eq!(cluster.voters(2), 3);
 }
 
 #[test]
