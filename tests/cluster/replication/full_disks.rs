@@ -192,7 +192,7 @@ fn a_restore_whose_consumers_fit_only_one_by_one_is_refused() {
     let answer = api.try_restore("S", &request, &chunks);
     assert_eq!(answer["error"]["description"], "restore failed: its consumers: insufficient resources");
     create(&mut caller, "U", &json!({}));
-    caller.store("U", "later");
+    await_room(&mut caller, "U");
     cluster.await_healthy();
 }
 
