@@ -23,20 +23,17 @@ import itertools
 import json
 import os
 import pathlib
-import queue
-import shutil
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
-import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-PATIENCE = 30
-PACKAGES = {"ip": "iproute2", "tc": "iproute2", "nft": "nftables", "unshare": "util-linux", "mount": "mount"}
+from faults.client import Client
+from faults.machine import ROOT, Missing, attempts, need, need_root, program, run
+
 # A silent link is given up within some seconds.
 IMPATIENT = 'ping_interval: "1s", ping_max: 2'
 GATEWAYS = 'gateways: [{ name: A, url: "nats://first.test:7000" }, { name: B, url: "nats://second.test:7000" }]'
@@ -50,63 +47,6 @@ LINKS = {
     "gateway": (f"gateway {{ name: A, port: 7000, {GATEWAYS} }}", f"gateway {{ name: B, port: 7000, {GATEWAYS} }}", 2),
     "leafnode": ("leafnodes { port: 7000 }", 'leafnodes { remotes: [{ url: "nats://first.test:7000" }] }', 1),
 }
-
-
-class Missing(Exception):
-    """What this machine lacks for a scenario."""
-
-
-def run(*command: str, needs: str | None = None) -> str:
-    """`needs`: what the kernel lacks if the command fails."""
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode == 0:
-        return done.stdout
-    said = f"{' '.join(command)}: {done.stderr.strip()}"
-    raise Missing(f"{needs} ({said})") if needs else RuntimeError(said)
-
-
-def need(*programs: str) -> None:
-    for program in programs:
-        if not shutil.which(program):
-            raise Missing(f"{program} (apt install {PACKAGES[program]})")
-
-
-def attempts(what: str) -> Iterator[None]:
-    """For a loop that is left when something has happened."""
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        yield
-        time.sleep(0.05)
-    raise RuntimeError(f"waited in vain until {what}")
-
-
-class Client:
-    """A connection that answers pings by itself."""
-
-    def __init__(self, connection: socket.socket) -> None:
-        self.connection, self.sending = connection, threading.Lock()
-        self.messages: queue.Queue[tuple[str, str]] = queue.Queue()
-        self.send('CONNECT {"verbose":false,"headers":true,"no_responders":true}')
-        threading.Thread(target=self.read, daemon=True).start()
-
-    def send(self, *lines: str) -> None:
-        with self.sending:
-            self.connection.sendall("".join(f"{line}\r\n" for line in lines).encode())
-
-    def publish(self, subject: str, text: str) -> None:
-        self.send(f"PUB {subject} {len(text)}", text)
-
-    def read(self) -> None:
-        with contextlib.suppress(OSError), self.connection, self.connection.makefile("rb") as lines:
-            for line in lines:
-                verb, *words = line.decode().split()
-                if verb == "PING":
-                    self.send("PONG")
-                elif verb in ("MSG", "HMSG"):
-                    self.messages.put((words[0], lines.read(int(words[-1]) + 2).decode().strip()))
-
-    def arrived(self) -> list[tuple[str, str]]:
-        return [self.messages.get() for _ in range(self.messages.qsize())]
 
 
 class Host:
@@ -173,8 +113,7 @@ class Pair:
     """Two hosts with a cable. All of it goes when `stack` is closed, whatever has happened."""
 
     def __init__(self, stack: contextlib.ExitStack, link: str, programs: list[str]) -> None:
-        if os.geteuid() != 0:
-            raise Missing("root")
+        need_root()
         need("ip", "unshare", "mount")
         self.link, self.programs = link, programs
         self.folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="leat-partitions-")))
@@ -191,8 +130,8 @@ class Pair:
         (self.folder / "hosts").write_text(f"{address} first.test\n192.0.2.2 second.test\n")
 
     def start(self, settings: str = "") -> None:
-        for host, program, block in zip(self.hosts, self.programs, LINKS[self.link][:2], strict=True):
-            host.start(program, f"{settings}\n{block}")
+        for host, server, block in zip(self.hosts, self.programs, LINKS[self.link][:2], strict=True):
+            host.start(server, f"{settings}\n{block}")
             host.subscribe("kept")
             host.subscribe("gone")
         self.await_flow("kept")
@@ -310,13 +249,6 @@ def build() -> str:
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     built = [json.loads(line).get("executable") for line in done.stdout.splitlines()]
     return str(next(filter(None, built), None) or sys.exit(f"Leat does not build: {' '.join(command)}"))
-
-
-def program(name: str) -> str:
-    found = shutil.which(name)
-    if not found:
-        raise argparse.ArgumentTypeError(f"{name} is no program")
-    return str(pathlib.Path(found).absolute())
 
 
 def main() -> None:

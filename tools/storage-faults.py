@@ -32,183 +32,11 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-MIB = 1 << 20
-
-
-class Missing(Exception):
-    """Something that a scenario needs is not there."""
-
-
-def run(*command: str | pathlib.Path) -> str:
-    words = [str(word) for word in command]
-    done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
-    if done.returncode != 0:
-        raise RuntimeError(f"{' '.join(words)}: {done.stdout.strip()}")
-    return done.stdout.strip()
-
-
-def succeeds(*command: str | pathlib.Path) -> bool:
-    return subprocess.run(command, capture_output=True, check=False).returncode == 0
-
-
-def wait_for(what: str, condition: Callable[[], bool]) -> None:
-    for _ in range(500):
-        if condition():
-            return
-        time.sleep(0.02)
-    raise RuntimeError(f"{what}: not after ten seconds")
-
-
-# ---- what is needed
-
-PACKAGES = {
-    "nbdkit": "nbdkit",
-    "nbdfuse": "libnbd-bin",
-    "fusermount3": "fuse3",
-    "mkfs.ext4": "e2fsprogs",
-    "mkfs.btrfs": "btrfs-progs",
-    "losetup": "mount",
-    "mount": "mount",
-}
-
-
-def need_root() -> None:
-    if os.geteuid() != 0:
-        raise Missing("root")
-
-
-def need_programs(*names: str) -> None:
-    for name in names:
-        if shutil.which(name) is None:
-            raise Missing(f"{name} (apt install {PACKAGES[name]})")
-
-
-def need_loop() -> None:
-    need_root()
-    need_programs("losetup", "mkfs.ext4", "mount")
-    if not pathlib.Path("/dev/loop-control").exists():
-        raise Missing("/dev/loop-control (modprobe loop)")
-
-
-def need_nbd() -> None:
-    need_loop()
-    need_programs("nbdkit", "nbdfuse", "fusermount3")
-    if not pathlib.Path("/dev/fuse").exists():
-        raise Missing("/dev/fuse (modprobe fuse)")
-    for name in ("cache", "error"):
-        if not succeeds("nbdkit", f"--filter={name}", "null", "--dump-plugin"):
-            raise Missing(f"the filter {name} of nbdkit")
-
-
-# ---- disks
-
-
-class Disks:
-    """Images, what serves them, and mounts. All of it goes when this is closed, whatever has happened."""
-
-    def __init__(self) -> None:
-        self.stack = contextlib.ExitStack()
-        self.folder = pathlib.Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="leat-faults-")))
-
-    def __enter__(self) -> "Disks":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stack.close()
-
-    def image(self, name: str, mib: int) -> pathlib.Path:
-        path = self.folder / name
-        with path.open("wb") as file:
-            file.truncate(mib * MIB)
-        return path
-
-    @contextlib.contextmanager
-    def loop(self, file: pathlib.Path) -> Iterator[pathlib.Path]:
-        device = pathlib.Path(run("losetup", "--find", "--show", file))
-        try:
-            yield device
-        finally:
-            run("losetup", "--detach", device)
-
-    @contextlib.contextmanager
-    def mounted(self, device: str | pathlib.Path, *options: str) -> Iterator[pathlib.Path]:
-        point = self.folder / "disk"
-        point.mkdir(exist_ok=True)
-        run("mount", *options, device, point)
-        try:
-            yield point
-        finally:
-            # Whoever has it open is a child that was killed just now.
-            wait_for(f"umount {point}", lambda: succeeds("umount", point))
-
-
-class NbdDisk:
-    """A disk that nbdkit serves from an image, through nbdfuse and a loop device, with ext4 on it."""
-
-    def __init__(
-        self, disks: Disks, filters: list[str], parameters: list[str], journal: pathlib.Path | None = None
-    ) -> None:
-        """`journal`: a device for ext4's journal, where that is not to fail with the rest."""
-        self.disks, self.filters, self.parameters, self.journal = disks, filters, parameters, journal
-        self.image = disks.image("image", 1024)
-        self.failing = disks.folder / "failing"
-        self.parts = contextlib.ExitStack()
-        disks.stack.callback(self.down)
-
-    def up(self) -> pathlib.Path:
-        """Returns the device."""
-        folder = self.disks.folder
-        address, point = folder / "socket", folder / "nbd"
-        address.unlink(missing_ok=True)
-        point.mkdir(exist_ok=True)
-        filters = [f"--filter={name}" for name in self.filters]
-        served = ["file", str(self.image), *self.parameters]
-        command = ["nbdkit", "--foreground", "--unix", str(address), *filters, *served]
-        self.server = subprocess.Popen(command, stderr=subprocess.DEVNULL)
-        self.parts.callback(self.cut)
-        wait_for("nbdkit", address.exists)
-        # Its complaints about a server that is gone are what is wanted.
-        client = subprocess.Popen(["nbdfuse", point, "--unix", address], stderr=subprocess.DEVNULL)
-        self.parts.callback(client.wait)
-        self.parts.callback(succeeds, "fusermount3", "-u", "-z", point)
-        wait_for("nbdfuse", (point / "nbd").exists)
-        return self.parts.enter_context(self.disks.loop(point / "nbd"))
-
-    def mount(self) -> pathlib.Path:
-        return self.parts.enter_context(self.disks.mounted(self.up()))
-
-    def down(self) -> None:
-        self.parts.close()
-
-    def make_file_system(self) -> None:
-        device = self.up()
-        options = ["-J", f"device={self.journal}"] if self.journal else []
-        run("mkfs.ext4", "-q", *options, device)
-        self.down()
-
-    # What a driver orders.
-
-    def cut(self) -> None:
-        self.server.send_signal(signal.SIGKILL)
-        self.server.wait()
-
-    def restore(self) -> None:
-        self.down()
-        self.mount()
-
-    def fail(self) -> None:
-        # The file system's own records are not to be what fails: it would be read-only from then on.
-        run("sync", "--file-system", self.disks.folder / "disk")
-        self.failing.touch()
-
-    def heal(self) -> None:
-        self.failing.unlink()
+from faults.disks import Disks, NbdDisk, loses_what_is_not_flushed, need_loop, need_nbd
+from faults.machine import ROOT, Missing, need, need_root, run
 
 
 class Control:
@@ -306,26 +134,6 @@ def power_fails(tests: Tests, name: str, suite: str) -> str:
         return tests(name, suite=suite, LEAT_STORAGE_DIR=mount, LEAT_STORAGE_CONTROL=control.path)
 
 
-def loses_what_is_not_flushed(disk: NbdDisk) -> None:
-    """A disk that kept everything would show nothing."""
-    content = os.urandom(MIB)
-
-    def write(place: int, *how: str) -> None:
-        command = ["dd", f"of={device}", "bs=1M", f"seek={place}", "iflag=fullblock", *how]
-        subprocess.run(command, input=content, check=True, capture_output=True)
-
-    device = disk.up()
-    write(0, "oflag=direct", "conv=notrunc,fdatasync")
-    write(1, "oflag=direct", "conv=notrunc")
-    disk.cut()
-    disk.down()
-    with disk.up().open("rb") as file:
-        found = file.read(2 * MIB)
-    disk.down()
-    if found != content + bytes(MIB):
-        raise RuntimeError("this disk does not lose exactly what was not flushed")
-
-
 def jetstream_kill(tests: Tests) -> str:
     return tests("jetstream::nothing_acknowledged_is_lost_when_the_server_is_killed")
 
@@ -380,7 +188,7 @@ def full(tests: Tests) -> str:
 
 def full_btrfs(tests: Tests) -> str:
     need_loop()
-    need_programs("mkfs.btrfs")
+    need("mkfs.btrfs")
     with Disks() as disks:
         image = disks.image("image", 128)
         run("mkfs.btrfs", "--quiet", image)
@@ -390,7 +198,7 @@ def full_btrfs(tests: Tests) -> str:
 
 def full_tmpfs(tests: Tests) -> str:
     need_root()
-    need_programs("mount")
+    need("mount")
     with Disks() as disks:
         return full_twice(tests, disks.stack.enter_context(disks.mounted("tmpfs", "-t", "tmpfs", "-o", "size=64m")))
 

@@ -1,0 +1,1 @@
+"""What the tools that deal faults are made of. `machine`, `client` and `disks` serve all of them."""
