@@ -1,10 +1,11 @@
 //! The options of `leat-bench verify`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::units::ServerUrl;
+use crate::units::{self, ServerUrl};
 
 /// The options of `verify`. Of the common ones it takes `--url`, `--duration`, `--json` and `--quiet`.
 #[derive(Args, Clone, Debug)]
@@ -24,6 +25,12 @@ pub(crate) struct Verify {
     /// Replicas of each stream; with more than one, --binary is started as a cluster of at least three servers
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub(crate) replicas: u8,
+    /// Run this shell command once in each round, to deal a fault to a running cluster and heal it
+    #[arg(long, value_name = "COMMAND", conflicts_with = "binary")]
+    pub(crate) fault: Option<String>,
+    /// How long a cluster may take to recover from a fault
+    #[arg(long, value_name = "TIME", default_value = "90s", value_parser = units::duration)]
+    pub(crate) patience: Duration,
     /// Decides settings, requests and faults; each round takes the next number [default: random]
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u32>,

@@ -19,9 +19,6 @@ use crate::failure::{Failure, Outcome};
 /// How long one server stays away: sometimes too short for an election, and sometimes long enough to fall far behind.
 const DOWNTIME_MS: Range<u64> = 0..3000;
 
-/// Longest wait for a cluster in which all servers run.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
-
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -90,11 +87,23 @@ pub(super) async fn await_current(stream: &Stream) -> Outcome<Vec<String>> {
     poll(&stream.target, &format!("STREAM.INFO.{}", stream.name), &what, servers).await
 }
 
+/// Waits until a stream has a leader, and returns its server.
+pub(super) async fn await_leader(stream: &Stream) -> Outcome<String> {
+    let leader = |info: &Value| info["cluster"]["leader"].as_str().map(str::to_owned);
+    let what = format!("{} has no leader", stream.name);
+    poll(&stream.target, &format!("STREAM.INFO.{}", stream.name), &what, leader).await
+}
+
+/// The info of a stream; `null` if none comes.
+pub(super) async fn info(stream: &Stream) -> Value {
+    ask(&stream.target, &format!("STREAM.INFO.{}", stream.name), &Value::Null).await
+}
+
 /// Has leaders of a stream step down until this server leads.
 pub(super) async fn make_leader(stream: &Stream, server: &str) -> Outcome<()> {
     let (call, begin) = (format!("STREAM.LEADER.STEPDOWN.{}", stream.name), Instant::now());
     while await_current(stream).await?[0] != server {
-        if begin.elapsed() > RECOVERY_TIMEOUT {
+        if begin.elapsed() > stream.target.patience {
             return Err(Failure::new(format!("{server} does not become the leader of {}", stream.name)));
         }
         ask(&stream.target, &call, &json!({"placement": {"preferred": server}})).await;
@@ -106,15 +115,18 @@ pub(super) async fn make_leader(stream: &Stream, server: &str) -> Outcome<()> {
 
 /// Repeats a request until `read` finds what it wants in the answer.
 async fn poll<T>(target: &Target, call: &str, what: &str, read: impl Fn(&Value) -> Option<T>) -> Outcome<T> {
-    let begin = Instant::now();
+    let (begin, mut last) = (Instant::now(), Value::Null);
     loop {
         let answer = ask(target, call, &Value::Null).await;
         if let Some(found) = read(&answer) {
             return Ok(found);
         }
+        if !answer.is_null() {
+            last = answer;
+        }
         target.ensure_running()?;
-        if begin.elapsed() > RECOVERY_TIMEOUT {
-            return Err(Failure::new(format!("{what}; the last answer was {answer}")));
+        if begin.elapsed() > target.patience {
+            return Err(Failure::new(format!("{what}; the last answer was {last}")));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -10,6 +10,8 @@
 pub(crate) mod args;
 mod client;
 mod cluster;
+mod external;
+mod losses;
 mod report;
 mod round;
 mod setup;
@@ -64,6 +66,9 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
     if has_copies && verify.replicas > 1 {
         return Err(Failure::new("the workload `copies` has streams with one replica"));
     }
+    if verify.fault.is_some() && verify.replicas == 1 {
+        return Err(Failure::new("--fault is for replicated streams, and needs --replicas of 2 or more"));
+    }
     let mut setup = verify.binary.as_ref().map(|binary| Setup::new(binary, verify)).transpose()?;
     let urls = match (&setup, &verify.urls[..]) {
         (Some(_), _) => Vec::new(),
@@ -71,9 +76,9 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
         (None, urls) => urls.to_vec(),
     };
     let leafnode = setup.as_mut().filter(|_| has_copies).map(Setup::add_leafnode).transpose()?;
-    let mut target = Target::new(urls, setup, level, verify.replicas)?;
+    let mut target = Target::new(urls, setup, level, verify)?;
     target.copier =
-        leafnode.map(|leafnode| Target::new(Vec::new(), Some(leafnode), level, 1)).transpose()?.map(Box::new);
+        leafnode.map(|leafnode| Target::new(Vec::new(), Some(leafnode), level, verify)).transpose()?.map(Box::new);
     let seed = verify.seed.unwrap_or_else(|| fastrand::u32(..1_000_000));
     let run = Run {
         options,
@@ -120,7 +125,8 @@ impl Run<'_> {
         progress.clear();
         // The end of the server explains whatever else has failed.
         let outcome = self.target.ensure_running().and(outcome);
-        if self.target.folder().is_some() {
+        let is_evidence = self.verify.fault.is_some() && (outcome.is_err() || self.report.borrow().has_violations());
+        if self.target.folder().is_some() || is_evidence {
             return outcome;
         }
         let mut deleted = Ok(());
@@ -167,6 +173,13 @@ impl Run<'_> {
         }
         self.report.borrow_mut().rounds += 1;
         round.streams.iter().for_each(|stream| self.report.borrow_mut().count_operations(stream));
+        self.report.borrow_mut().longest_recovery = self.target.longest_recovery.get();
+        // A cluster that has not recovered may still show what it has lost.
+        for stream in streams.iter().filter(|stream| stream.counts_losses()) {
+            let known = stream.lost.borrow().len();
+            outcome = outcome.and(losses::count(stream).await);
+            self.report.borrow_mut().lost += stream.lost.borrow().len() - known;
+        }
         for stream in &streams {
             if outcome.is_ok() {
                 outcome = round::audit(stream).await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use leat::verify::{Answer, Level, Promise, Request, Violation};
 use serde::Serialize;
@@ -21,6 +22,11 @@ pub(super) struct Report {
     wipes: u64,
     freezes: u64,
     step_downs: u64,
+    /// Runs of the command of `--fault`.
+    external_faults: u64,
+    /// Acknowledged messages of `log` that a replica has lacked after one.
+    pub(super) lost: usize,
+    pub(super) longest_recovery: Option<Duration>,
     counts: BTreeMap<Workload, Counts>,
     /// The first violation of each promise by each workload.
     findings: BTreeMap<(Workload, Promise), Finding>,
@@ -57,6 +63,9 @@ impl Report {
             wipes: 0,
             freezes: 0,
             step_downs: 0,
+            external_faults: 0,
+            lost: 0,
+            longest_recovery: None,
             counts,
             findings,
         }
@@ -69,6 +78,7 @@ impl Report {
             Fault::Wipe => self.wipes += 1,
             Fault::Freeze => self.freezes += 1,
             Fault::StepDown => self.step_downs += 1,
+            Fault::External => self.external_faults += 1,
         }
     }
 
@@ -99,7 +109,7 @@ impl Report {
     }
 
     pub(super) fn has_violations(&self) -> bool {
-        !self.findings.is_empty()
+        !self.findings.is_empty() || self.lost > 0
     }
 
     /// A workload that has stored nothing, and so has proved nothing.
@@ -113,7 +123,10 @@ impl Report {
         let (stored, reads) = (total(|counts| counts.stored), total(|counts| counts.reads));
         let Report { rounds, kills, stops, wipes, freezes, step_downs, .. } = self;
         let mut faults = format!("kills {kills}, stops {stops}");
-        if self.replicas > 1 {
+        if self.external_faults > 0 {
+            let recovery = self.longest_recovery.map_or("none".to_owned(), |time| format!("{time:.1?}"));
+            faults = format!("faults {}, longest recovery {recovery}, lost {}", self.external_faults, self.lost);
+        } else if self.replicas > 1 {
             faults += &format!(", wipes {wipes}, freezes {freezes}, step-downs {step_downs}");
         }
         format!("rounds {rounds}, stored {stored}, reads {reads}, {faults}, violations {}", self.findings.len())
@@ -132,6 +145,8 @@ impl Report {
         json!({
             "seed": self.seed, "strict": self.level == Level::Strict, "rounds": self.rounds, "kills": self.kills,
             "stops": self.stops, "wipes": self.wipes, "freezes": self.freezes, "step_downs": self.step_downs,
+            "external_faults": self.external_faults, "lost": self.lost,
+            "longest_recovery_s": self.longest_recovery.map(|time| time.as_secs_f64()),
             "replicas": self.replicas, "workloads": workloads, "violations": violations.collect::<Vec<_>>(),
         })
     }

@@ -10,11 +10,10 @@ use tokio::time::sleep;
 
 use super::args::Workload;
 use super::client::Client;
-use super::cluster;
 use super::setup::Segments;
 use super::stream::{Storage, Stream};
 use super::target::Target;
-use super::workloads;
+use super::{cluster, external, workloads};
 use crate::failure::{Failure, Outcome};
 use crate::sys;
 
@@ -23,6 +22,9 @@ const CALM_EVERY: u32 = 4;
 
 /// How long a server runs between two faults.
 const UPTIME_MS: std::ops::Range<u64> = 300..1200;
+
+/// Further time before the fault of another program, which is to find messages that it can harm.
+const LOAD_BEFORE_COMMAND: Duration = Duration::from_secs(1);
 
 pub(super) struct Round {
     pub(super) seed: u32,
@@ -36,7 +38,8 @@ impl Round {
     /// Chooses what the round will do. The names of its streams begin with `prefix`.
     pub(super) fn plan(target: &Rc<Target>, prefix: &str, seed: u32, workloads: &[Workload]) -> Round {
         let rng = Rng::with_seed(seed.into());
-        let has_faults = target.folder().is_some() && !seed.is_multiple_of(CALM_EVERY);
+        let has_faults =
+            target.fault_command.is_some() || target.folder().is_some() && !seed.is_multiple_of(CALM_EVERY);
         let storages: &[Storage] = match (has_faults, target.folder()) {
             (true, _) => &[Storage::File],
             // No server replicates streams with `persist_mode: async`.
@@ -73,7 +76,13 @@ impl Round {
         for stream in &self.streams {
             workloads::start(stream, &mut self.rng, &mut tasks);
         }
-        self.supervise(all, Instant::now() + time).await?;
+        match &self.target.fault_command {
+            Some(command) => {
+                sleep(LOAD_BEFORE_COMMAND + Duration::from_millis(self.rng.u64(UPTIME_MS))).await;
+                external::deal_fault(&self.target, &self.streams, command).await?;
+            }
+            None => self.supervise(all, Instant::now() + time).await?,
+        }
         self.streams.iter().for_each(|stream| stream.is_busy.set(false));
         tasks.join_all().await;
 

@@ -1,9 +1,10 @@
 //! One stream under test: its configuration, and the history that its clients record.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use leat::verify::{Answer, Config, ConsumerId, Filter, History, Level, OpId, Query, Request, Retention};
+use leat::verify::{Answer, Config, ConsumerId, Filter, History, Level, OpId, Query, Request, Retention, Time};
 use serde_json::{Value, json};
 
 use super::args::Workload;
@@ -34,6 +35,12 @@ pub(super) struct Stream {
     pub(super) is_busy: Cell<bool>,
     /// Nobody writes any more, and all replicas have been current since.
     pub(super) is_at_rest: Cell<bool>,
+    /// When the latest of the messages that were acknowledged was sent.
+    pub(super) last_stored_sent: Cell<Time>,
+    /// The publishes that were acknowledged, with their numbers, if it [counts losses](Stream::counts_losses).
+    pub(super) acknowledged: RefCell<Vec<(OpId, u64)>>,
+    /// Those of them that a replica has lacked.
+    pub(super) lost: RefCell<BTreeSet<OpId>>,
 }
 
 impl Stream {
@@ -73,6 +80,22 @@ impl Stream {
             consumers,
             is_busy,
             is_at_rest: Cell::new(false),
+            last_stored_sent: Cell::default(),
+            acknowledged: RefCell::default(),
+            lost: RefCell::default(),
+        }
+    }
+
+    /// Whether each acknowledged message is looked for on each replica. Only `log` removes none.
+    pub(super) fn counts_losses(&self) -> bool {
+        self.workload == Workload::Log && self.target.fault_command.is_some()
+    }
+
+    /// Notes the acknowledgement of a message that was sent at this time.
+    pub(super) fn note_stored(&self, publish: OpId, seq: u64, sent: Time) {
+        self.last_stored_sent.set(self.last_stored_sent.get().max(sent));
+        if self.counts_losses() {
+            self.acknowledged.borrow_mut().push((publish, seq));
         }
     }
 

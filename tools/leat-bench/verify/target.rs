@@ -13,6 +13,7 @@ use leat::verify::{Level, Restart, Time};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
+use super::args::Verify;
 use super::setup::{Segments, Setup};
 use crate::failure::Outcome;
 use crate::process::Process;
@@ -47,6 +48,8 @@ pub(super) enum Fault {
     Freeze,
     /// The leaders of all streams are asked to step down.
     StepDown,
+    /// Whatever the command of `--fault` does.
+    External,
 }
 
 /// A fault that is over, for the report and the histories.
@@ -70,6 +73,12 @@ pub(super) struct Target {
     pub(super) level: Level,
     /// Of each stream.
     pub(super) replicas: u8,
+    /// Longest wait for a cluster in which all servers run.
+    pub(super) patience: Duration,
+    /// The shell command that deals faults to servers that others have started.
+    pub(super) fault_command: Option<String>,
+    /// The longest time from the end of that command until all streams had stored a new message.
+    pub(super) longest_recovery: Cell<Option<Duration>>,
     /// Shared by the clients that are changing a configuration. At the standard level a fault waits for them, because
     /// nats-server loses a whole stream if it is killed between writing its configuration and the checksum of that.
     pub(super) settings: RwLock<()>,
@@ -99,7 +108,8 @@ pub(super) struct Target {
 
 impl Target {
     /// The servers at these addresses, or those that [`Target::start`] will start.
-    pub(super) fn new(given: Vec<ServerUrl>, setup: Option<Setup>, level: Level, replicas: u8) -> Outcome<Target> {
+    pub(super) fn new(given: Vec<ServerUrl>, setup: Option<Setup>, level: Level, options: &Verify) -> Outcome<Target> {
+        let replicas = options.replicas;
         let folder = setup.as_ref().map(|setup| setup.installation.folder.clone());
         let setups = match setup {
             Some(setup) if replicas > 1 => setup.cluster(replicas.max(3).into())?,
@@ -109,6 +119,9 @@ impl Target {
         Ok(Target {
             level,
             replicas,
+            patience: options.patience,
+            fault_command: options.fault.clone(),
+            longest_recovery: Cell::default(),
             settings: RwLock::new(()),
             copier: None,
             given,
@@ -321,7 +334,7 @@ impl Target {
             Fault::Kill | Fault::Wipe => libc::SIGKILL,
             Fault::Stop => libc::SIGTERM,
             Fault::Freeze => libc::SIGSTOP,
-            Fault::StepDown => return,
+            Fault::StepDown | Fault::External => return,
         };
         for server in self.victims() {
             server.url.take();
@@ -333,6 +346,8 @@ impl Target {
     pub(super) fn finish(&self) {
         let (fault, begin) = self.down.take().expect("a fault has begun");
         let kind = match fault {
+            // Nothing says that it has ended all servers, and with them the requests that have no answer.
+            Fault::External => Restart::Failover,
             _ if self.victims().len() < self.servers.len() => Restart::Failover,
             Fault::Stop => Restart::Stop,
             _ => Restart::Kill,

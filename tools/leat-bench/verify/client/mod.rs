@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 pub(super) use self::consumers::Reply;
+pub(super) use self::reads::message_in;
 use super::stream::Stream;
 use crate::connection::{Connection, TIMEOUT};
 use crate::failure::{Failure, Outcome};

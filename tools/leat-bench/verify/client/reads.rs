@@ -11,6 +11,7 @@ use super::consumers::Delivery;
 use super::{Client, unexpected};
 use crate::connection::{Connection, Inbox, Message, TIMEOUT};
 use crate::failure::{Failure, Outcome};
+use crate::verify::stream::Stream;
 
 const NO_MESSAGE_FOUND: u64 = 10037;
 const STATUS_END_OF_BATCH: u16 = 204;
@@ -153,17 +154,7 @@ impl Client {
 
     async fn get(&mut self, body: &Value) -> Outcome<Option<Seen>> {
         let answer = self.api(&format!("STREAM.MSG.GET.{}", self.stream.name), body).await?;
-        if answer["error"]["err_code"] == NO_MESSAGE_FOUND {
-            return Ok(None);
-        }
-        let message = &answer["message"];
-        let bytes = |field: &str| BASE64.decode(message[field].as_str().unwrap_or_default().as_bytes()).ok();
-        match (message["seq"].as_u64(), message["subject"].as_str(), bytes("hdrs"), bytes("data")) {
-            (Some(seq), Some(subject), Some(headers), Some(payload)) => {
-                Ok(Some(self.stream.history.borrow().recognise(seq, subject, &headers, &payload)))
-            }
-            _ => Err(unexpected(&answer)),
-        }
+        message_in(&self.stream, &answer)
     }
 
     async fn direct_get(&mut self, suffix: &str, body: &str) -> Outcome<Option<Seen>> {
@@ -243,6 +234,21 @@ impl Client {
     fn record_since(&mut self, begin: Time, query: Query, found: Vec<Seen>) {
         let op = self.stream.history.borrow_mut().begin(self.number(), begin, Request::Read(query));
         self.record_found(op, found);
+    }
+}
+
+/// The message in the answer to `STREAM.MSG.GET`, unless the server says that there is none.
+pub(in crate::verify) fn message_in(stream: &Stream, answer: &Value) -> Outcome<Option<Seen>> {
+    if answer["error"]["err_code"] == NO_MESSAGE_FOUND {
+        return Ok(None);
+    }
+    let message = &answer["message"];
+    let bytes = |field: &str| BASE64.decode(message[field].as_str().unwrap_or_default().as_bytes()).ok();
+    match (message["seq"].as_u64(), message["subject"].as_str(), bytes("hdrs"), bytes("data")) {
+        (Some(seq), Some(subject), Some(headers), Some(payload)) => {
+            Ok(Some(stream.history.borrow().recognise(seq, subject, &headers, &payload)))
+        }
+        _ => Err(unexpected(answer)),
     }
 }
 

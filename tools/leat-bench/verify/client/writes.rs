@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use leat::verify::{Answer, BatchPart, Filter, OpId, Publish, Request};
+use leat::verify::{Answer, BatchPart, Filter, OpId, Publish, Request, Time};
 use serde_json::json;
 
 use super::{Client, outcome_of};
@@ -18,6 +18,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(in crate::verify) struct Sent {
     /// The operations that the answer is for: one, or the parts of a batch.
     ops: Vec<OpId>,
+    /// The publish of the (last) message: an earlier operation if it is sent again.
+    publish: OpId,
+    time: Time,
     inbox: Inbox,
 }
 
@@ -125,7 +128,7 @@ impl Client {
     fn send_message(&mut self, publish: OpId, ops: Vec<OpId>) -> Sent {
         let inbox = self.connection().reply_inbox();
         self.queue(publish, Some(&inbox));
-        Sent { ops, inbox }
+        Sent { ops, publish, time: self.stream.target.now(), inbox }
     }
 
     fn queue(&mut self, publish: OpId, reply: Option<&Inbox>) {
@@ -141,6 +144,9 @@ impl Client {
                 Answer::Conflict if sent.ops.len() > 1 => Answer::Refused("a condition of the batch fails".to_owned()),
                 other => other.clone(),
             };
+            if let Answer::Stored(seq) = answer {
+                self.stream.note_stored(if behind == 0 { sent.publish } else { *op }, seq, sent.time);
+            }
             self.stream.finish(*op, answer);
         }
     }

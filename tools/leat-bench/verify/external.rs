@@ -1,0 +1,57 @@
+//! A fault that another program deals, and how long streams take to store messages again after it.
+
+use std::process::Command;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use leat::verify::Level;
+use tokio::time::sleep;
+
+use super::cluster;
+use super::stream::Stream;
+use super::target::{Fault, Target};
+use crate::failure::{Failure, Outcome};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Runs a shell command that deals a fault and heals it. Then waits until each of these streams, which have clients,
+/// has stored a message that was sent afterwards, and all their replicas are current.
+pub(super) async fn deal_fault(target: &Target, streams: &[Rc<Stream>], command: &str) -> Outcome<()> {
+    let no_changes = if target.level == Level::Standard { Some(target.settings.write().await) } else { None };
+    target.begin(Fault::External);
+    let outcome = async {
+        run(command).await?;
+        drop(no_changes);
+        await_writes(target, streams).await?;
+        for stream in streams {
+            cluster::await_current(stream).await?;
+        }
+        Ok(())
+    };
+    let outcome = outcome.await;
+    target.finish();
+    outcome
+}
+
+async fn run(command: &str) -> Outcome<()> {
+    let mut child = Command::new("sh").args(["-c", command]).spawn().map_err(Failure::during("cannot start sh"))?;
+    loop {
+        match child.try_wait()? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(Failure::new(format!("the command of --fault has failed ({status})"))),
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+async fn await_writes(target: &Target, streams: &[Rc<Stream>]) -> Outcome<()> {
+    let (healed, begin) = (target.now(), Instant::now());
+    while let Some(stream) = streams.iter().find(|stream| stream.last_stored_sent.get() < healed) {
+        if begin.elapsed() > target.patience {
+            return Err(Failure::new(format!("{} stores no message after the fault", stream.name)));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    target.longest_recovery.set(target.longest_recovery.get().max(Some(begin.elapsed())));
+    Ok(())
+}
