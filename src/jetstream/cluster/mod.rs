@@ -505,7 +505,7 @@ impl Cluster {
         self.mirrors.review(desk, &self.directory, &self.peers);
         self.report_unknown_streams(desk);
         let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
-        let handover = self.unserved.turn(desk, &self.directory, &self.peers);
+        let handover = self.unserved.turn(desk, &self.directory, &self.peers, &self.replicas);
         deadlines.into_iter().chain([questions, handover, self.founding.deadline()]).flatten().min()
     }
 

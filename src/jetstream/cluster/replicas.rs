@@ -126,8 +126,12 @@ impl Replicas {
         self.led.contains(&number)
     }
 
+    pub(super) fn led(&self) -> impl Iterator<Item = u64> {
+        self.led.iter().copied()
+    }
+
     pub(super) fn all_leads(&self) -> Message {
-        Message::Leads { is_complete: true, gained: self.led.iter().copied().collect(), lost: Vec::new() }
+        Message::Leads { is_complete: true, gained: self.led().collect(), lost: Vec::new() }
     }
 
     /// Tells what has changed in this turn.

@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 use super::Desk;
 use super::directory::Directory;
 use super::peers::Peers;
+use super::replicas::Replicas;
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::jetstream::accounts::Accounts;
@@ -40,12 +41,17 @@ impl Unserved {
     }
 
     /// Hands over what is due, and returns when there is more.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) -> Option<Tick> {
+    pub(super) fn turn(
+        &mut self,
+        desk: &mut Desk<'_>,
+        directory: &Directory,
+        peers: &Peers,
+        replicas: &Replicas,
+    ) -> Option<Tick> {
         if self.due.take_if(|due| *due <= desk.now.tick()).is_none() {
             return self.due;
         }
-        let led = peers.member(peers.me).into_iter().flat_map(|me| &me.leads);
-        let led = led.filter_map(|number| directory.assignment(*number));
+        let led = replicas.led().filter_map(|number| directory.assignment(number));
         for assignment in led.filter(|assignment| self.accounts.contains(&assignment.account)) {
             let serves = |id: &ServerId| {
                 let hello = peers.member(*id).and_then(|peer| peer.hello.as_ref());
