@@ -18,6 +18,8 @@ pub(crate) enum Rule {
     NoDoubt,
     /// A leader goes by what a follower has confirmed before its restart.
     ProgressOutlivesRestart,
+    /// A leader changes the members for a goal that a later one has replaced.
+    EarlierGoalPursued,
     /// The runs of an entry share the index with those that they replace.
     ReplacedRunsIndexed,
     /// Cleaning takes segments with entries that are not applied.

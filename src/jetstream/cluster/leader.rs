@@ -3,7 +3,7 @@
 //! The catalog and the leader's directory are ahead of what is committed. So whatever follows from them waits for the
 //! commit of all that was recorded before, or for a read barrier, which shows that this server still leads.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::directory::{Directory, Key, ServerRecord, StreamRecord};
@@ -23,6 +23,7 @@ use crate::jetstream::home::{Asker, post};
 use crate::shard::service::Outbox;
 use crate::storage::log::{Incarnation, Pending, Urgency};
 use crate::storage::replication::GroupId;
+use crate::storage::shared::SharedLog;
 use crate::storage::store::Store;
 
 /// Bytes that may wait for commits. Further requests are refused.
@@ -286,12 +287,15 @@ impl Session<'_, '_> {
     pub(super) fn enrol(&mut self) {
         let peers = self.peers;
         for (id, hello) in peers.hellos().filter(|(id, _)| peers.is_online(*id)) {
-            self.desk.log.groups.add_member(self.draft.of, id);
             if self.draft.directory.servers.get(&id) != Some(&hello.record) {
                 self.put(Key::Server(id), Some(&hello.record));
                 self.draft.directory.servers.insert(id, hello.record.clone());
             }
         }
+        let (SharedLog { groups, store, .. }, of) = (&mut *self.desk.log, self.draft.of);
+        let members = groups.status(self.desk.now, store, of).into_iter().flat_map(|status| status.members);
+        let servers = members.map(|member| member.id).chain(self.draft.directory.servers.keys().copied());
+        groups.set_goal(of, 0, &Vec::from_iter(BTreeSet::from_iter(servers)));
     }
 
     fn candidates(&self) -> Vec<Candidate<'_>> {

@@ -319,7 +319,7 @@ impl Cluster {
                 }
             },
             Event::QuorumLost(_) => tracing::warn!("JetStream cluster metadata has NO quorum, stalled"),
-            Event::Yields(_) => {}
+            Event::Yields(_) | Event::GoalReached { .. } => {}
         }
         true
     }
@@ -586,7 +586,7 @@ impl Cluster {
         let (now, SharedLog { store, groups, .. }) = (desk.now, &mut *desk.log);
         let mut entered = None;
         self.founding.review(now, store, (&self.peers, self.boot), |store, Entry { cluster, servers, is_founding }| {
-            let birth = if is_founding { Birth::Fresh } else { Birth::Joining };
+            let birth = if is_founding { Birth::Fresh } else { Birth::Late };
             let of =
                 groups.create(now, store, GroupId::meta(cluster), &servers, birth, stream::Config::default(), META);
             entered = Some((of, cluster));

@@ -16,7 +16,7 @@ use crate::jetstream::catalog::place_key;
 use crate::jetstream::cluster::{self, Assignment, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::replication::{Birth, GroupId};
+use crate::storage::replication::{Birth, GroupId, Members};
 use crate::storage::shared::Places;
 
 /// How long a stream that is to be restored waits for whoever has asked for that.
@@ -58,6 +58,7 @@ impl Home {
                 (of, pending)
             }
         };
+        context.store.learn_members(context.now, context.groups, of, Members::new(0, &assignment.servers, &[]));
         let known = &mut self.assigned.get_mut(&of).expect("a number stands for a stream").assignment;
         if known.as_ref().is_none_or(|known| known.version() <= assignment.version()) {
             context.store.set_compression(of, assignment.config.is_compressed());

@@ -45,7 +45,7 @@ impl Home {
                 cluster::leads(context.out, number, false);
             }
             Event::QuorumLost(_) => announce_leadership(context, of, false),
-            Event::LeaderChanged(_) => {}
+            Event::LeaderChanged(_) | Event::GoalReached { .. } => {}
         }
     }
 

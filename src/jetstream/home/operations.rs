@@ -17,7 +17,7 @@ use crate::storage::consumer::{
     self, Consumer, Delivery, Event, MemberId, NotAccepted, Occupied, PullRequest, RequestId, Target,
 };
 use crate::storage::log::{Durable, Incarnation, Message, Pending, Urgency};
-use crate::storage::replication::{Birth, GroupId, Groups};
+use crate::storage::replication::{Birth, GroupId, Groups, Members};
 use crate::storage::store::{
     self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, Store, Values,
 };
@@ -209,6 +209,11 @@ impl<'a> StoreView<'a> {
         meta: &[u8],
     ) -> Incarnation {
         groups.create(now, self.0, id, members, birth, config, meta)
+    }
+
+    /// See [`Groups::learn_members`].
+    pub(super) fn learn_members(&mut self, now: &Clock, groups: &mut Groups, of: Incarnation, members: Members) {
+        groups.learn_members(now, self.0, of, members);
     }
 
     /// See [`Store::with_consumer`].

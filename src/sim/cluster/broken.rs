@@ -51,6 +51,11 @@ fn progress_outlives_restart() {
 }
 
 #[test]
+fn earlier_goal_pursued() {
+    is_caught(Rule::EarlierGoalPursued, &[ChangedMembers, StepDown], "are current", 0);
+}
+
+#[test]
 fn replaced_runs_indexed() {
     is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 14);
 }

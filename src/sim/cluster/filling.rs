@@ -13,7 +13,7 @@ const CONSUMERS_THAT_FIT: usize = 12;
 /// A world with one group on disk, which has three or five members and keeps what it gets.
 fn world_to_fill(seed: u64) -> World {
     let fits = |world: &World| match &world.histories[..] {
-        [one] => one.kind == Kind::Plain && one.founders % 2 == 1 && !one.config.is_memory() && !one.compresses,
+        [one] => one.kind == Kind::Plain && one.roster.fewest % 2 == 1 && !one.config.is_memory() && !one.compresses,
         _ => false,
     };
     (seed << 10..).map(World::new).find(fits).expect("there are seeds without end")
@@ -24,7 +24,7 @@ fn full_world(seed: u64) -> World {
     let mut world = world_to_fill(seed);
     world.shared.large_one_in = 1;
     // A minority of the disks may be large. One of those may lead.
-    let members = world.histories[0].members.clone();
+    let members = world.histories[0].roster.members.clone();
     for (place, index) in members.iter().enumerate() {
         let is_large = place > members.len() / 2 && world.shared.rng.bool();
         let mebibytes = if is_large { 1 << 10 } else { world.shared.rng.u64(9..14) };
@@ -76,10 +76,10 @@ fn new_consumers_leave_full_disks_the_room_for_a_purge() {
 fn a_leader_with_a_full_follower_stays_while_the_other_catches_up() {
     // In 113, cleaning moves a message in parts that the cache has from its former place.
     for seed in [113].into_iter().filter(|_| are_fixed()).chain(seeds(6)) {
-        let has_three = |world: &World| world.histories[0].members.len() == 3;
+        let has_three = |world: &World| world.histories[0].roster.members.len() == 3;
         let mut world = (seed << 5..).map(world_to_fill).find(has_three).expect("there are seeds without end");
         world.shared.large_one_in = 1;
-        let members = world.histories[0].members.clone();
+        let members = world.histories[0].roster.members.clone();
         let term_of = |world: &World, index: usize| Some(world.servers[index].process.as_ref()?.tenures.get(&0)?.term);
         world.await_sleep();
         let (leader, term) = members.iter().find_map(|at| Some((*at, term_of(&world, *at)?))).expect("one leads");

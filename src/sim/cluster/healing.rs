@@ -62,21 +62,25 @@ impl World {
         self.await_that(40, "all replicas are current, owe no accounts, and sleep", |world| {
             let is_current = |group: usize| {
                 let (history, mut applied) = (&world.histories[group], None);
-                history.members.iter().all(|index| {
-                    let status = world.process(*index).and_then(|Process { groups, clock, store, .. }| {
-                        // A damaged follower may owe the account of a message that it has lost, until it leads.
-                        let is_damaged = world.servers[*index].is_damaged;
-                        let is_settled = |of: &_| store.stream(*of).is_some_and(|it| it.owed() == 0 || is_damaged);
-                        let of = groups.find(history.id).filter(is_settled);
-                        groups.status(clock, store, of?)
-                    });
-                    status.is_some_and(|status| {
-                        let voters = status.members.iter().filter(|member| member.is_voter).count();
-                        (status.is_asleep && status.leader.is_some() && !status.is_in_doubt && !status.is_catching_up)
-                            && voters == history.members.len()
-                            && status.applied == *applied.get_or_insert(status.last)
+                history.roster.goal.is_none()
+                    && history.roster.members.iter().all(|index| {
+                        let status = world.process(*index).and_then(|Process { groups, clock, store, .. }| {
+                            // A damaged follower may owe the account of a message that it has lost, until it leads.
+                            let is_damaged = world.servers[*index].is_damaged;
+                            let is_settled = |of: &_| store.stream(*of).is_some_and(|it| it.owed() == 0 || is_damaged);
+                            let of = groups.find(history.id).filter(is_settled);
+                            groups.status(clock, store, of?)
+                        });
+                        status.is_some_and(|status| {
+                            let voters = status.members.iter().filter(|member| member.is_voter).count();
+                            (status.is_asleep
+                                && status.leader.is_some()
+                                && !status.is_in_doubt
+                                && !status.is_catching_up)
+                                && voters == history.roster.members.len()
+                                && status.applied == *applied.get_or_insert(status.last)
+                        })
                     })
-                })
             };
             (0..world.servers.len()).all(|index| world.process(index).is_some())
                 && world.groups().into_iter().all(is_current)
@@ -93,7 +97,7 @@ impl World {
         self.await_sleep();
         let mut replicas = Vec::new();
         for (group, history) in self.groups().into_iter().map(|group| (group, &self.histories[group])) {
-            for index in history.members.iter().copied() {
+            for index in history.roster.members.iter().copied() {
                 let Process { groups, store, .. } = self.process(index).expect("all servers run");
                 let of = groups.find(history.id).expect("each member has a replica");
                 history.check_promises(index, store, of);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MS;
+use super::roster::Roster;
 use crate::storage::consumer::progress::Progress;
 use crate::storage::log::{Incarnation, Message, Time};
 use crate::storage::replication::GroupId;
@@ -68,9 +69,7 @@ pub(super) struct History {
     pub(super) kind: Kind,
     pub(super) config: Config,
     pub(super) compresses: bool,
-    pub(super) founders: usize,
-    /// The founders, and then those that were added.
-    pub(super) members: Vec<usize>,
+    pub(super) roster: Roster,
     pub(super) is_deleted: bool,
     /// The members that have lost entries, each until it has applied this index.
     pub(super) forgetful: BTreeMap<usize, u64>,
@@ -186,8 +185,7 @@ impl History {
             kind,
             config,
             compresses: rng.bool(),
-            founders: members.len(),
-            members,
+            roster: Roster::new(members),
             is_deleted: false,
             forgetful: BTreeMap::new(),
             is_void: false,
@@ -233,11 +231,11 @@ impl History {
     /// Whether each committed entry is still somewhere if this server loses its own.
     pub(super) fn can_spare(&self, server: usize) -> bool {
         let others = self.forgetful.keys().filter(|other| **other != server).count();
-        !self.members.contains(&server) || (others + 1) * 2 <= self.founders
+        !self.roster.members.contains(&server) || (others + 1) * 2 <= self.roster.fewest
     }
 
     pub(super) fn note_loss(&mut self, server: usize) {
-        if self.members.contains(&server) {
+        if self.roster.members.contains(&server) {
             self.is_void |= !self.can_spare(server);
             self.forgetful.insert(server, self.applied() + 1);
         }

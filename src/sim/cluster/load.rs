@@ -359,7 +359,7 @@ impl Leader<'_> {
     /// Requires that a payload or value has been flushed by a majority.
     fn require_flushed(&self, serial: u64) {
         let holders = self.shared.written.get(&serial).into_iter().flatten().filter(|count| **count > 0).count();
-        let is_safe = self.history.config.is_memory() || holders * 2 > self.history.founders;
+        let is_safe = self.history.config.is_memory() || holders * 2 > self.history.roster.fewest_ever;
         self.history.require(is_safe, format_args!("{serial} is acknowledged, and flushed by {holders}"));
     }
 

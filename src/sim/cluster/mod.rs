@@ -2,7 +2,7 @@
 //! by links that delay, hold and break (`network`). Their clocks differ in pace and in date.
 //!
 //! Up to three groups with two to five members, in files or in memory, have limits and retentions of all kinds
-//! (`history`). Clients ask every server that takes itself for a leader (`load`), and faults hit in between (`world`).
+//! (`history`), and their members change (`roster`). Clients ask every server that takes itself for a leader (`load`), and faults hit in between (`world`).
 //! Segments and caches are small, so cleaning, checkpoints and transfers are frequent.
 //!
 //! Checked at each step:
@@ -34,6 +34,7 @@ mod healing;
 mod history;
 mod load;
 mod network;
+mod roster;
 mod server;
 mod stopping;
 mod world;
@@ -49,7 +50,7 @@ const SECOND: i64 = 1_000 * MS;
 
 const OF_NETWORK: &[Fault] = &[Fault::Pause, Fault::Isolation, Fault::HeldLink, Fault::BrokenLink, Fault::Cleaning];
 const OF_PROCESSES: &[Fault] = &[Fault::Kill, Fault::PowerCut, Fault::PowerCutOfAll, Fault::Stop];
-const OF_OPERATORS: &[Fault] = &[Fault::StepDown, Fault::AddedMember, Fault::DeletedGroup];
+const OF_OPERATORS: &[Fault] = &[Fault::StepDown, Fault::ChangedMembers, Fault::DeletedGroup];
 const OF_DISKS: &[Fault] = &[Fault::FullDisk, Fault::StalledDisk, Fault::FailingWrites];
 
 fn server_id(index: usize) -> ServerId {
@@ -96,6 +97,13 @@ fn damaged_disks() {
     // behind damage, with numbers that are given again; an entry that makes no sense to a follower that sleeps.
     let faults = [OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]];
     withstands(&faults, &[1_001_693, 1_007_963, 1_012_131, 1_016_665, 1_112_944]);
+}
+
+#[test]
+fn changing_members() {
+    let faults =
+        [&[Fault::ChangedMembers; 12], OF_NETWORK, OF_PROCESSES, &[Fault::StalledDisk, Fault::Wipe, Fault::Wipe]];
+    withstands(&faults, &[]);
 }
 
 #[test]

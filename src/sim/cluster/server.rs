@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use super::history::{History, serials_in};
 use super::load::{Ask, Leader, Tenure};
 use super::network::{Network, Port, Signal};
+use super::roster::ids;
 use super::world::Shared;
 use super::{MS, SECOND, server_id};
 use crate::base::clock::{Clock, Tick, Time};
+use crate::base::server_id::ServerId;
 use crate::sim::storage::disk::Disk;
 use crate::storage::consumer::{self, Delivery, Target};
 use crate::storage::log::segments::Sizes;
@@ -55,6 +57,9 @@ pub(super) struct Process {
     /// By the index of the group.
     pub(super) asks: Vec<(usize, Ask)>,
     pub(super) tenures: BTreeMap<usize, Tenure>,
+    /// Of each roster: the revision that it has heard of, and the goal in that.
+    pub(super) revisions: BTreeMap<usize, u64>,
+    goals: BTreeMap<usize, Vec<ServerId>>,
     /// The entry at which each replica was last compared.
     compared: BTreeMap<usize, EntryId>,
     last_entries: BTreeMap<usize, EntryId>,
@@ -158,14 +163,16 @@ impl Server {
             outcomes: Vec::new(),
             asks: Vec::new(),
             tenures: BTreeMap::new(),
+            revisions: BTreeMap::new(),
+            goals: BTreeMap::new(),
             compared: BTreeMap::new(),
             last_entries: BTreeMap::new(),
             face: Face::default(),
             phase: Phase::Serving,
         };
         let birth = if std::mem::replace(&mut self.has_run, true) { Birth::Late } else { Birth::Fresh };
-        for (group, history) in histories.iter().enumerate().filter(|(_, history)| history.members.contains(&index)) {
-            process.reconcile(group, history, birth);
+        for (group, history) in histories.iter().enumerate() {
+            process.reconcile(index, group, history, birth);
         }
         self.process = Some(process);
     }
@@ -214,6 +221,7 @@ impl Server {
         let (index, now, is_damaged) = (self.index, shared.now, self.is_damaged);
         let free = (self.disk.capacity < u64::MAX).then(|| self.disk.free());
         let process = self.enter(now).expect("only a process takes turns");
+        process.take_events(index, shared, histories);
         process.store.set_free_space(free.unwrap_or(1 << 40));
         // After a pause, clients may be heard before the other servers.
         if shared.rng.bool() {
@@ -287,23 +295,33 @@ impl Process {
         }
     }
 
-    /// Creates or deletes the replica of a group that this server is a member of.
-    pub(super) fn reconcile(&mut self, group: usize, history: &History, birth: Birth) {
-        let Self { groups, store, clock, .. } = self;
+    /// Creates or deletes this server's replica of a group, and tells it of the roster.
+    pub(super) fn reconcile(&mut self, index: usize, group: usize, history: &History, birth: Birth) {
+        let (Self { groups, store, clock, face, .. }, roster) = (&mut *self, &history.roster);
         let known = groups.find(history.id);
-        if history.is_deleted {
-            self.tenures.remove(&group);
+        if history.is_deleted || !roster.members.contains(&index) {
             if let Some(of) = known {
                 groups.remove(of);
-                store.delete_stream(clock, of, &mut self.face).expect("a group has its replica");
+                store.delete_stream(clock, of, face).expect("a group has its replica");
             }
-            return;
+            self.tenures.remove(&group);
+        } else {
+            let (members, config) = (ids(&roster.members), history.config.clone());
+            let birth = if roster.revision > 0 { Birth::Late } else { birth };
+            let of =
+                known.unwrap_or_else(|| groups.create(clock, store, history.id, &members, birth, config, b"first"));
+            groups.learn_members(clock, store, of, roster.certain());
+            store.set_compression(of, history.compresses);
         }
-        let members = Vec::from_iter(history.members.iter().copied().map(server_id));
-        let birth = if members.len() > history.founders { Birth::Joining } else { birth };
-        let config = history.config.clone();
-        let of = known.unwrap_or_else(|| groups.create(clock, store, history.id, &members, birth, config, b"first"));
-        store.set_compression(of, history.compresses);
+        self.revisions.insert(group, roster.revision);
+        self.goals.insert(group, roster.goal.as_deref().map(ids).unwrap_or_default());
+        self.pursue_goal(group);
+    }
+
+    fn pursue_goal(&mut self, group: usize) {
+        if let Some(tenure) = self.tenures.get(&group) {
+            self.groups.set_goal(tenure.of, self.revisions[&group], &self.goals[&group]);
+        }
     }
 
     fn leader<'a>(&'a mut self, group: usize, shared: &'a mut Shared, all: &'a mut [History]) -> Option<Leader<'a>> {
@@ -332,9 +350,16 @@ impl Process {
                     assert!(self.tenures.insert(group, Tenure::new(of, status.term)).is_none(), "it leads twice");
                     self.leader(group, shared, histories).expect("it leads").begin();
                     self.asks.push((group, Ask::Write));
+                    self.pursue_goal(group);
                 }
                 Event::Yields(_) => self.tenures.get_mut(&group).expect("only a leader yields").is_yielding = true,
                 Event::Follows(_) => drop(self.tenures.remove(&group).expect("it has led")),
+                Event::GoalReached { goal, members_version, .. } => {
+                    shared.delicate_moments += 1;
+                    let History { roster, forgetful, .. } = &mut histories[group];
+                    roster.reached(goal, members_version);
+                    forgetful.retain(|server, _| roster.members.contains(server));
+                }
                 Event::LeaderChanged(_) | Event::QuorumLost(_) => {}
             }
         }
@@ -362,9 +387,6 @@ impl Process {
             }
             if let Some(tenure) = self.tenures.get_mut(&group) {
                 tenure.misses_member = status.members.iter().any(|member| member.is_offline);
-                let added = history.members[history.founders..].iter().map(|member| server_id(*member));
-                let mut strangers = added.filter(|added| status.members.iter().all(|member| member.id != *added));
-                strangers.next().into_iter().for_each(|stranger| self.groups.add_member(of, stranger));
             }
             let replica = self.store.replica(of).expect("a group has its replica");
             let last = replica.unapplied().next_back().map_or(replica.applied(), |entry| entry.id);

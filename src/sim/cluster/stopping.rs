@@ -8,7 +8,8 @@ use crate::storage::rules::{Rule, break_rule};
 
 /// Worlds with three servers, which all have a replica of one group on disk.
 fn worlds_of(kind: Kind) -> impl Iterator<Item = World> {
-    let fits = move |history: &History| history.kind == kind && history.founders == 3 && !history.config.is_memory();
+    let fits =
+        move |history: &History| history.kind == kind && history.roster.fewest == 3 && !history.config.is_memory();
     (0..)
         .map(World::new)
         .filter(move |world| world.servers.len() == 3 && matches!(&world.histories[..], [one] if fits(one)))

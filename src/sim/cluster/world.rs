@@ -34,7 +34,7 @@ pub(super) enum Fault {
     StalledDisk,
     FailingWrites,
     StepDown,
-    AddedMember,
+    ChangedMembers,
     DeletedGroup,
     /// All segments are cleaned, which brings checkpoints too.
     Cleaning,
@@ -254,6 +254,14 @@ impl World {
             if processes.filter(|process| process.tenures.contains_key(&group)).count() > 1 && self.shared.rng.bool() {
                 self.ask(group, Ask::Read);
             }
+            for index in 0..self.servers.len() {
+                let process = self.servers[index].process.as_ref();
+                let is_outdated =
+                    process.is_some_and(|it| it.revisions[&group] < self.histories[group].roster.revision);
+                if is_outdated && self.shared.rng.u8(..4) == 0 {
+                    self.reconcile(group, index);
+                }
+            }
         }
         for (server, mended_at) in self.servers.iter_mut().zip(&self.mended_at) {
             if *mended_at <= now && (server.disk.capacity < u64::MAX || server.disk.faults != Faults::default()) {
@@ -333,7 +341,7 @@ impl World {
                     let _ = process.groups.step_down(&process.clock, tenure.of, (choice > 0).then(|| server_id(other)));
                 }
             }
-            Fault::AddedMember => self.add_member(group, other),
+            Fault::ChangedMembers => self.histories[group].roster.change(&mut self.shared.rng, count),
             Fault::DeletedGroup if group > 0 => {
                 self.histories[group].is_deleted = true;
                 (0..count).for_each(|index| self.reconcile(group, index));
@@ -347,19 +355,10 @@ impl World {
         }
     }
 
-    fn add_member(&mut self, group: usize, index: usize) {
-        let history = &mut self.histories[group];
-        // A founder that has lost its replica has to find a group to join.
-        if history.applied() > 0 && !history.config.is_memory() && !history.members.contains(&index) {
-            history.members.push(index);
-            self.reconcile(group, index);
-        }
-    }
-
     fn reconcile(&mut self, group: usize, index: usize) {
         let process = self.servers[index].enter(self.shared.now).filter(|process| process.phase != Phase::Stopping);
         if let Some(process) = process {
-            process.reconcile(group, &self.histories[group], Birth::Late);
+            process.reconcile(index, group, &self.histories[group], Birth::Late);
         }
     }
 
@@ -434,8 +433,8 @@ impl World {
     pub(super) fn describe(&self) -> String {
         let mut lines = String::new();
         for (group, history) in self.histories.iter().enumerate().filter(|(_, history)| !history.is_deleted) {
-            lines += &format!("\ngroup {group}: {:?}, {:?}", history.members, history.config);
-            for index in &history.members {
+            lines += &format!("\ngroup {group}: {:?}, {:?}", history.roster.members, history.config);
+            for index in &history.roster.members {
                 let status = self.servers[*index].process.as_ref().and_then(|process| {
                     process.groups.status(&process.clock, &process.store, process.groups.find(history.id)?)
                 });

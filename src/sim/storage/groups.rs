@@ -10,9 +10,10 @@ use super::disk::Disk;
 use super::world::{ID, STORE};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
+use crate::storage::consumer;
 use crate::storage::log::segments::Sizes;
 use crate::storage::log::{self, Incarnation, Pending};
-use crate::storage::replication::{Birth, Event, GroupId, Groups, Limits, Status, Transport};
+use crate::storage::replication::{Birth, Event, GroupId, Groups, Limits, Members, Status, Transport};
 use crate::storage::store::{Options, Store};
 use crate::storage::stream::{self, Durability, Inbound};
 
@@ -131,6 +132,12 @@ impl Cluster {
         let (now, Server { store, groups, .. }) = self.touch(server);
         let config = stream::Config { durability, ..Default::default() };
         groups.create(&now, store, group, &[id(0), id(1), id(2)], birth, config, b"meta");
+    }
+
+    /// A later goal has a higher number.
+    fn set_goal(&mut self, leader: usize, voters: &[usize]) {
+        let (of, number) = (self.of(leader), self.now as u64);
+        self.touch(leader).1.groups.set_goal(of, number, &Vec::from_iter(voters.iter().copied().map(id)));
     }
 
     fn set_links(&mut self, server: usize, is_up: bool) {
@@ -505,10 +512,9 @@ fn members_join_one_at_a_time() {
     (0..3).for_each(|server| cluster.create(server, GROUP, Birth::Fresh, Durability::Flushed));
     cluster.await_leader(50);
     cluster.store(3, 100);
-    let of = cluster.of(0);
+    cluster.set_goal(0, &[0, 1, 2, 3, 4]);
     for server in 3..5 {
-        cluster.touch(0).1.groups.add_member(of, id(server));
-        cluster.create(server, GROUP, Birth::Joining, Durability::Flushed);
+        cluster.create(server, GROUP, Birth::Late, Durability::Flushed);
     }
     cluster.await_rest(1000, 3);
     (0..5).for_each(|server| cluster.kill(server));
@@ -524,12 +530,9 @@ fn awaiting_a_fifth_member() -> Cluster {
     let mut cluster = Cluster::new(5, Limits::default());
     (0..3).for_each(|server| cluster.create(server, GROUP, Birth::Fresh, Durability::Flushed));
     cluster.await_leader(50);
-    cluster.create(3, GROUP, Birth::Joining, Durability::Flushed);
-    let of = cluster.of(0);
-    for server in 3..5 {
-        cluster.touch(0).1.groups.add_member(of, id(server));
-        cluster.run(300);
-    }
+    cluster.create(3, GROUP, Birth::Late, Durability::Flushed);
+    cluster.set_goal(0, &[0, 1, 2, 3, 4]);
+    cluster.run(600);
     cluster
 }
 
@@ -537,8 +540,10 @@ fn awaiting_a_fifth_member() -> Cluster {
 fn a_server_joins_while_the_leader_is_replaced() {
     let mut cluster = awaiting_a_fifth_member();
     cluster.kill(0);
-    cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
-    cluster.await_rest(3000, 0);
+    cluster.create(4, GROUP, Birth::Late, Durability::Flushed);
+    let leader = cluster.await_leader(2000);
+    cluster.set_goal(leader, &[0, 1, 2, 3, 4]);
+    cluster.await_rest(1000, 0);
     assert_eq!(cluster.voters(4), 5);
 }
 
@@ -546,7 +551,7 @@ fn a_server_joins_while_the_leader_is_replaced() {
 fn a_replica_that_is_wiped_during_its_promotion_waits_for_the_leader() {
     let mut cluster = awaiting_a_fifth_member();
     (1..4).for_each(|server| cluster.servers[server].delays = Some(0));
-    cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.create(4, GROUP, Birth::Late, Durability::Flushed);
     cluster.until(500, "a promotion", |cluster| cluster.voters(4) == 5);
     cluster.run(10);
     let promotion = std::mem::take(&mut cluster.servers[2].inbox);
@@ -555,7 +560,7 @@ fn a_replica_that_is_wiped_during_its_promotion_waits_for_the_leader() {
     cluster.kill(4);
     cluster.restart_wiped(4);
     cluster.servers[0].delays = Some(4);
-    cluster.create(4, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.create(4, GROUP, Birth::Late, Durability::Flushed);
     cluster.run(20);
     // The leader has not heard of the wipe, and counts that replica. Server 2 gets the promotion alone.
     (cluster.servers[1].delays, cluster.servers[2].delays, cluster.servers[2].inbox) = (None, None, promotion);
@@ -578,8 +583,7 @@ fn awaiting_a_third_member() -> Cluster {
         groups.create(&now, store, GROUP, &[id(0), id(1)], Birth::Fresh, stream::Config::default(), b"meta");
     }
     cluster.await_leader(50);
-    let of = cluster.of(0);
-    cluster.touch(0).1.groups.add_member(of, id(2));
+    cluster.set_goal(0, &[0, 1, 2]);
     cluster.run(300);
     cluster.servers[1].delays = Some(0);
     cluster
@@ -588,14 +592,14 @@ fn awaiting_a_third_member() -> Cluster {
 #[test]
 fn a_wiped_leader_waits_for_the_learner_that_it_has_promoted() {
     let mut cluster = awaiting_a_third_member();
-    cluster.create(2, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.create(2, GROUP, Birth::Late, Durability::Flushed);
     cluster.until(500, "a promotion", |cluster| cluster.voters(2) == 3);
     cluster.store(1, 100);
     cluster.servers[2].is_frozen = true;
     cluster.kill(0);
     cluster.restart_wiped(0);
     cluster.servers[1].delays = None;
-    cluster.create(0, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.create(0, GROUP, Birth::Late, Durability::Flushed);
     cluster.run(4000);
     assert_eq!(cluster.leader_of(GROUP), None, "neither has the message");
     cluster.servers[2].is_frozen = false;
@@ -606,13 +610,104 @@ fn a_wiped_leader_waits_for_the_learner_that_it_has_promoted() {
 fn a_learner_is_promoted_only_behind_committed_entries() {
     let mut cluster = awaiting_a_third_member();
     let pending = cluster.publish(0, 100);
-    cluster.create(2, GROUP, Birth::Joining, Durability::Flushed);
+    cluster.create(2, GROUP, Birth::Late, Durability::Flushed);
     cluster.run(400);
     assert_eq!(cluster.status(2).last, cluster.status(0).last);
     assert!(!cluster.is_committed(0, pending), "one of two voters has it");
     cluster.touch(1).1.delays = None;
     cluster.await_rest(1000, 1);
     assert_eq!(cluster.voters(2), 3);
+}
+
+#[test]
+fn members_change_while_entries_are_always_open() {
+    let mut cluster = Cluster::new(4, Limits::default());
+    (0..3).for_each(|server| cluster.create(server, GROUP, Birth::Fresh, Durability::Flushed));
+    cluster.await_leader(50);
+    cluster.create(3, GROUP, Birth::Late, Durability::Flushed);
+    cluster.set_goal(0, &[0, 1, 3]);
+    for _ in 0..300 {
+        cluster.publish(0, 100);
+        cluster.step();
+    }
+    assert!(matches!(cluster.servers[0].events.last(), Some(Event::GoalReached { members_version: 3, .. })));
+    cluster.kill(2);
+    cluster.await_rest(300, 300);
+}
+
+#[test]
+fn a_wiped_replica_does_not_wait_for_one_that_was_removed() {
+    let mut cluster = Cluster::plain();
+    cluster.store(1, 100);
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.restart(1);
+    let leader = cluster.await_leader(5000);
+    cluster.set_goal(leader, &[0, 1]);
+    cluster.until(500, "a removal", |cluster| cluster.voters(1 - leader) == 2);
+    cluster.await_rest(500, 1);
+    cluster.kill(1);
+    cluster.restart_wiped(1);
+    cluster.create(1, GROUP, Birth::Late, Durability::Flushed);
+    let of = cluster.of(1);
+    let (now, Server { store, groups, .. }) = cluster.touch(1);
+    groups.learn_members(&now, store, of, Members::new(0, &[id(0), id(1), id(2)], &[]));
+    cluster.await_rest(3000, 1);
+}
+
+/// The first server has a stream with three messages, a consumer and a value, and makes a replica of it.
+fn converted(durability: Durability) -> Cluster {
+    let mut cluster = Cluster::new(3, Limits::default());
+    let (now, Server { store, .. }) = cluster.touch(0);
+    let (of, _) = store.create_stream(&now, stream::Config { durability, ..Default::default() }, b"meta");
+    let config = consumer::Config { memory: true, ..Default::default() };
+    store.create_consumer(&now, of, config, consumer::Origin::default(), b"C").expect("is valid");
+    (0..3).for_each(|_| _ = store.publish(&now, of, &Inbound { subject: b"s", ..Inbound::default() }));
+    loop {
+        let (now, Server { store, groups, .. }) = cluster.touch(0);
+        let values = |_: &Store| [(b"key".to_vec(), b"value".to_vec())].into();
+        if groups.convert(&now, store, (of, GROUP), &[id(1), id(2)], values) {
+            break;
+        }
+        cluster.step();
+    }
+    cluster.await_leader(50);
+    (1..3).for_each(|server| cluster.create(server, GROUP, Birth::Late, durability));
+    cluster
+}
+
+#[test]
+fn a_stream_without_a_group_becomes_a_replica() {
+    for durability in [Durability::Flushed, Durability::Interval, Durability::Memory] {
+        for restarts in [false, true].into_iter().filter(|restarts| !restarts || durability != Durability::Memory) {
+            let mut cluster = converted(durability);
+            cluster.store(1, 100);
+            if restarts {
+                cluster.kill(0);
+                cluster.restart(0);
+                cluster.await_leader(1000);
+            }
+            cluster.set_goal(0, &[0, 1, 2]);
+            cluster.until(2000, "three voters", |cluster| cluster.voters(1) == 3 && cluster.voters(2) == 3);
+            cluster.await_rest(500, 4);
+            cluster.kill(0);
+            let leader = cluster.await_leader(500);
+            let (store, of) = (&cluster.servers[leader].store, cluster.of(leader));
+            assert_eq!(store.stream(of).map(stream::Stream::messages), Some(4));
+            assert_eq!((store.consumers(of).count(), store.value(of, b"key")), (1, Some(&b"value"[..])));
+        }
+    }
+}
+
+#[test]
+fn a_learner_in_memory_goes_on_empty_with_its_only_voter() {
+    let mut cluster = converted(Durability::Memory);
+    cluster.await_rest(2000, 3);
+    cluster.kill(0);
+    cluster.restart(0);
+    cluster.await_leader(2000);
+    cluster.store(1, 100);
+    cluster.await_rest(2000, 1);
 }
 
 #[test]

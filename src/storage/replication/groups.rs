@@ -9,13 +9,13 @@ use super::frame::{self, Fitness, Item, Sender};
 use super::group::{Common, Context, Group};
 use super::links::{Links, PIECE_BYTES_MAX};
 use super::message::Message;
-use super::state::State;
+use super::state::{Members, State};
 use super::timing::STALL_NS;
 use super::{Birth, Event, GroupId, Status, StepDownError, Transport};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
-use crate::storage::log::{Incarnation, LogId};
-use crate::storage::store::{Next, Proposal, Store};
+use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::store::{Next, Proposal, Set, Store};
 use crate::storage::stream;
 
 /// Most transfers that a log sends at a time.
@@ -148,7 +148,7 @@ impl Groups {
     }
 
     /// Creates this server's replica of a group, as an empty stream. All founders name the same `members`, of which the
-    /// first campaigns at once. For [`Birth::Joining`] they are any servers that may know the members.
+    /// first campaigns at once. For [`Birth::Late`] they are any servers that may know the members.
     ///
     /// # Panics
     /// Before the start, or if the group has a replica here.
@@ -167,11 +167,33 @@ impl Groups {
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = Group::first_state(id, me, members, birth);
         let (of, pending) = store.create_replica(now, config, meta, &state.encode());
-        let group = Group::create(&mut context(now, store, &mut self.common), (of, pending), state, members);
-        self.by_id.insert(id, of);
+        self.add(now, store, (of, pending), state, members);
+        of
+    }
+
+    /// Makes a stream without a group the first replica of one, and its only voter. The other `servers` are learners.
+    /// Returns `false` while the stream is not at rest: see [`Store::convert_to_replica`].
+    pub(crate) fn convert(
+        &mut self,
+        now: &Clock,
+        store: &mut Store,
+        (of, id): (Incarnation, GroupId),
+        servers: &[ServerId],
+        values: impl FnOnce(&Store) -> Set,
+    ) -> bool {
+        let me = self.me.expect("groups are created after the start");
+        assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
+        let state = State { members: Members::new(0, &[me], servers), ..Group::first_state(id, me, &[], Birth::Fresh) };
+        let pending = store.convert_to_replica(now, of, &state.encode(), values);
+        pending.map(|pending| self.add(now, store, (of, pending), state, &[me])).is_some()
+    }
+
+    fn add(&mut self, now: &Clock, store: &mut Store, new: (Incarnation, Pending), state: State, members: &[ServerId]) {
+        let (of, _) = new;
+        self.by_id.insert(state.id, of);
+        let group = Group::create(&mut context(now, store, &mut self.common), new, state, members);
         self.insert(of, group);
         self.touch(of);
-        of
     }
 
     /// Forgets a group, without an event. The caller deletes its stream.
@@ -234,11 +256,18 @@ impl Groups {
         Ok(())
     }
 
-    /// Makes a server a learner, and a voter once it has caught up. Only a leader does so, and it forgets the wish with
-    /// its lead unless the learner was added by then.
-    pub(crate) fn add_member(&mut self, of: Incarnation, server: ServerId) {
-        if let Some(slot) = self.slots.get_mut(&of) {
-            slot.group.add_member(server);
+    /// Has a leader change the members until they are `voters`; the first of these is its preferred successor. It forgets
+    /// the goal with its lead. Once a change for a goal is committed, goals with lower numbers have no effect.
+    pub(crate) fn set_goal(&mut self, of: Incarnation, number: u64, voters: &[ServerId]) {
+        if self.slots.get_mut(&of).is_some_and(|slot| slot.group.set_goal(number, voters)) {
+            self.touch(of);
+        }
+    }
+
+    /// Tells a replica of members that are known to be committed.
+    pub(crate) fn learn_members(&mut self, now: &Clock, store: &mut Store, of: Incarnation, members: Members) {
+        let cx = &mut context(now, store, &mut self.common);
+        if self.slots.get_mut(&of).is_some_and(|slot| slot.group.learn_members(cx, members)) {
             self.touch(of);
         }
     }

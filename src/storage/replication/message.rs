@@ -63,6 +63,7 @@ pub(super) enum Body {
     RequestVote {
         campaign: Campaign,
         last: EntryId,
+        members_version: u64,
     },
     Vote {
         is_pre_vote: bool,
@@ -87,7 +88,8 @@ pub(super) enum Body {
         committed: EntryId,
         is_leader: bool,
         matched: u64,
-        members: Box<Members>,
+        /// The latest that are certain, and those in effect.
+        members: Box<[Members; 2]>,
     },
     /// A step of the transfer with this number.
     Transfer(u64, Step),
@@ -169,8 +171,8 @@ impl Message {
             Body::HeartbeatResponse { read, sleep, needs_transfer } => {
                 numbers(out, &[HEARTBEAT_RESPONSE, read, sleep, needs_transfer.into()]);
             }
-            Body::RequestVote { campaign, last } => {
-                numbers(out, &[REQUEST_VOTE, campaign as u64, last.term, last.index])
+            Body::RequestVote { campaign, last, members_version } => {
+                numbers(out, &[REQUEST_VOTE, campaign as u64, last.term, last.index, members_version]);
             }
             Body::Vote { is_pre_vote, is_granted } => numbers(out, &[VOTE, is_pre_vote.into(), is_granted.into()]),
             Body::Resign { successor } => {
@@ -182,7 +184,7 @@ impl Message {
             Body::Report { boot, round, last, committed, is_leader, matched, members } => {
                 numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index]);
                 numbers(out, &[is_leader.into(), matched]);
-                members.put(out);
+                members.iter().for_each(|members| members.put(out));
             }
             Body::Transfer(transfer, Step::Offer) => numbers(out, &[OFFER, transfer]),
             Body::Transfer(transfer, Step::Accept { start, commit }) => {
@@ -231,7 +233,8 @@ impl Message {
             },
             REQUEST_VOTE => {
                 let kinds = [Campaign::PreVote, Campaign::Election, Campaign::Handover];
-                Body::RequestVote { campaign: *kinds.get(reader.small().ok()? as usize)?, last: entry_id(reader)? }
+                let campaign = *kinds.get(reader.small().ok()? as usize)?;
+                Body::RequestVote { campaign, last: entry_id(reader)?, members_version: number(reader)? }
             }
             VOTE => Body::Vote { is_pre_vote: take_flag(reader)?, is_granted: take_flag(reader)? },
             RESIGN => Body::Resign { successor: take_server(reader)? },
@@ -244,7 +247,7 @@ impl Message {
                 committed: entry_id(reader)?,
                 is_leader: take_flag(reader)?,
                 matched: take_counter(reader)?,
-                members: Box::new(Members::take(reader)?),
+                members: Box::new([Members::take(reader)?, Members::take(reader)?]),
             },
             kind => {
                 let transfer = number(reader)?;

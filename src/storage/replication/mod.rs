@@ -6,7 +6,7 @@
 //! each call, and all chance from one seeded generator, so a simulation repeats exactly.
 //!
 //! ```text
-//!       JetStream            Event ^   | create, step_down, add_member, status
+//!       JetStream            Event ^   | create, step_down, set_goal, status
 //!           |                      |   v
 //!   +-------v-------+  Proposal  +-------------------------------+  frames
 //!   | Store         +------------> Groups: timers, cache, links  <----------> other servers
@@ -19,7 +19,8 @@
 //! |---|---|
 //! | the order within a turn; which groups are visited | [`groups`] |
 //! | what waits for a flush | [`group`] |
-//! | what the crate does, and is kept from; changes of members | [`raft`] |
+//! | what the crate does, and is kept from | [`raft`] |
+//! | changes of members | `group/members.rs` |
 //! | losing a leader, campaigns | `group/election.rs` |
 //! | heartbeats, reads, sleep | `group/leading.rs` |
 //! | stepping down | `group/handover.rs` |
@@ -53,4 +54,5 @@ mod timing;
 
 pub(crate) use frame::{FRAME_KINDS, split};
 pub(crate) use groups::{Groups, Limits};
+pub(crate) use state::Members;
 pub(crate) use surface::{Birth, Event, GroupId, MemberStatus, Role, Status, StepDownError, Transport};

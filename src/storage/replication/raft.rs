@@ -37,8 +37,8 @@ static LOGGER: LazyLock<slog::Logger> = LazyLock::new(|| slog::Logger::root(slog
 pub(super) struct Node {
     raft: Raft<Storage>,
     committed_members: Members,
-    /// Those of later entries, in order.
-    proposed_members: Vec<Members>,
+    /// Those of later entries, in order, each with its index.
+    proposed_members: Vec<(u64, Members)>,
 }
 
 /// What a node begins with.
@@ -71,8 +71,7 @@ impl Node {
             skip_bcast_commit: !announces_commits,
             ..raft::Config::new(me.get())
         };
-        let proposed = entries.after(entries.base().index).filter_map(Members::of_entry);
-        let proposed_members = proposed.filter(|proposed| proposed.index > members.index).collect();
+        let proposed_members = entries.after(entries.base().index).filter_map(|it| proposal(it, &members)).collect();
         let (vote, commit) = (vote.map_or(0, ServerId::get), entries.base().index);
         let storage = Storage { entries, hard_state: HardState { term, vote, commit, ..HardState::default() } };
         let raft = Raft::new(&config, storage, &LOGGER).expect("the configuration is constant and valid");
@@ -131,7 +130,12 @@ impl Node {
 
     /// The members in effect.
     pub(super) fn members(&self) -> &Members {
-        self.proposed_members.last().unwrap_or(&self.committed_members)
+        self.proposed_members.last().map_or(&self.committed_members, |(_, members)| members)
+    }
+
+    /// The latest that are certain. A change is proposed only when the one before it is committed.
+    pub(super) fn certain_members(&self) -> &Members {
+        self.proposed_members.iter().nth_back(1).map_or(&self.committed_members, |(_, members)| members)
     }
 
     pub(super) fn committed_members(&self) -> &Members {
@@ -144,15 +148,21 @@ impl Node {
 
     /// Takes note that the entries up to `index` are committed. Returns whether they hold members.
     pub(super) fn commit_members(&mut self, index: u64) -> bool {
-        let count = self.proposed_members.partition_point(|members| members.index <= index);
+        let count = self.proposed_members.partition_point(|(at, _)| *at <= index);
         let latest = self.proposed_members.drain(..count).next_back();
-        latest.map(|members| self.committed_members = members).is_some()
+        latest.map(|(_, members)| self.committed_members = members).is_some()
     }
 
-    /// Takes members that the leader knows to be committed, if they are newer than those known here.
+    /// Whether members that are committed are news here.
+    pub(super) fn lacks_members(&self, members: &Members) -> bool {
+        let known = &self.committed_members;
+        !members.voters.is_empty() && (members.version > known.version || known.voters.is_empty())
+    }
+
+    /// Takes members that are committed, if it [lacks](Node::lacks_members) them. Only a follower does.
     pub(super) fn learn_members(&mut self, members: Members) {
-        if members.index > self.committed_members.index || self.committed_members.voters.is_empty() {
-            self.proposed_members.retain(|proposed| proposed.index > members.index);
+        if self.lacks_members(&members) {
+            self.proposed_members.retain(|(_, proposed)| proposed.version > members.version);
             self.committed_members = members;
             self.configure();
         }
@@ -189,7 +199,7 @@ impl Node {
                 step.context = read_context(read);
                 MessageType::MsgHeartbeatResponse
             }
-            Body::RequestVote { campaign, last } => {
+            Body::RequestVote { campaign, last, .. } => {
                 let last = if broken(Rule::VoteForWorseLog) { self.entries().last() } else { last };
                 (step.log_term, step.index) = (last.term, last.index);
                 if campaign == Campaign::Handover {
@@ -230,7 +240,7 @@ impl Node {
 
     fn body_of(&self, message: eraftpb::Message, shared: u64, sleep: u64) -> Option<Body> {
         let named = EntryId { term: message.log_term, index: message.index };
-        let read = read_number(&message.context);
+        let (read, members_version) = (read_number(&message.context), self.members().version);
         Some(match message.msg_type {
             MessageType::MsgAppend => {
                 let probes = self.raft.prs().get(message.to).is_some_and(|to| to.state == ProgressState::Probe);
@@ -250,10 +260,12 @@ impl Node {
                 Body::Heartbeat { commit, committed: self.commit(), shared, read, sleep }
             }
             MessageType::MsgHeartbeatResponse => Body::HeartbeatResponse { read, sleep, needs_transfer: false },
-            MessageType::MsgRequestPreVote => Body::RequestVote { campaign: Campaign::PreVote, last: named },
+            MessageType::MsgRequestPreVote => {
+                Body::RequestVote { campaign: Campaign::PreVote, last: named, members_version }
+            }
             MessageType::MsgRequestVote => {
                 let campaign = if message.context.is_empty() { Campaign::Election } else { Campaign::Handover };
-                Body::RequestVote { campaign, last: named }
+                Body::RequestVote { campaign, last: named, members_version }
             }
             MessageType::MsgRequestPreVoteResponse => Body::Vote { is_pre_vote: true, is_granted: !message.reject },
             MessageType::MsgRequestVoteResponse => Body::Vote { is_pre_vote: false, is_granted: !message.reject },
@@ -415,12 +427,12 @@ impl Node {
     fn stabilize(&mut self) {
         let log = &mut self.raft.raft_log;
         let Some(first) = log.unstable.entries.first().map(|entry| entry.index) else { return };
-        let mut have_changed = self.proposed_members.last().is_some_and(|members| members.index >= first);
-        self.proposed_members.retain(|members| members.index < first);
+        let mut have_changed = self.proposed_members.last().is_some_and(|(at, _)| *at >= first);
+        self.proposed_members.retain(|(at, _)| *at < first);
         for entry in &log.unstable.entries {
             let entry = RaftEntry { id: EntryId { term: entry.term, index: entry.index }, data: entry.data.clone() };
-            if let Some(members) = Members::of_entry(&entry).filter(|new| new.index > self.committed_members.index) {
-                self.proposed_members.push(members);
+            if let Some(proposal) = proposal(&entry, &self.committed_members) {
+                self.proposed_members.push(proposal);
                 have_changed = true;
             }
             log.store.entries.put(entry);
@@ -497,6 +509,11 @@ impl raft::Storage for Storage {
     fn snapshot(&self, _: u64, _: u64) -> raft::Result<eraftpb::Snapshot> {
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
+}
+
+/// The members in an entry, with its index, if they are newer than the `committed` ones.
+fn proposal(entry: &RaftEntry, committed: &Members) -> Option<(u64, Members)> {
+    Members::of_entry(entry).filter(|members| members.version > committed.version).map(|it| (entry.id.index, it))
 }
 
 fn crate_entry(entry: &RaftEntry) -> eraftpb::Entry {

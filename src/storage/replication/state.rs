@@ -3,10 +3,12 @@
 //! Numbers are varints, but for servers and places, which take eight bytes, lowest first.
 //!
 //! ```text
-//! members           index of their entry | count | voters, ascending | count | learners, ascending
-//! membership entry  MEMBERS | count | voters | count | learners
+//! members           version | goal | count | voters, ascending | count | learners, ascending
+//! membership entry  MEMBERS | members
 //! state             VERSION | place | number | server | term | vote or 0 | in doubt | committed: term, index | members
 //! ```
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -22,16 +24,18 @@ pub(super) const MEMBERS_MAX: usize = 255;
 const COUNTER_MAX: u64 = 1 << 62;
 /// The tag of an entry that holds members.
 const MEMBERS: u8 = 2;
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// Before the first entry.
 pub(super) const ORIGIN: EntryId = EntryId { term: 0, index: 0 };
 
 /// The servers of a group. Without any, a replica has not learned them yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Members {
-    /// The entry that has made them; 0 for the founders.
-    pub(super) index: u64,
+pub(crate) struct Members {
+    /// Counts the changes. The index of their entry would not do: the log of a group in memory may begin again.
+    pub(super) version: u64,
+    /// The number of the goal that the last change was made for.
+    pub(super) goal: u64,
     pub(super) voters: SmallVec<[ServerId; 3]>,
     pub(super) learners: SmallVec<[ServerId; 1]>,
 }
@@ -53,11 +57,12 @@ pub(super) struct State {
 }
 
 impl Members {
-    pub(super) fn founders(servers: &[ServerId]) -> Self {
-        let mut voters = SmallVec::from_slice(servers);
-        voters.sort_unstable();
-        voters.dedup();
-        Self { voters, ..Self::default() }
+    /// Those of `servers` that are no `voters` are learners.
+    pub(crate) fn new(version: u64, voters: &[ServerId], servers: &[ServerId]) -> Self {
+        let voters = BTreeSet::from_iter(voters.iter().copied().take(MEMBERS_MAX));
+        let learners = servers.iter().copied().filter(|server| !voters.is_empty() && !voters.contains(server));
+        let learners = BTreeSet::from_iter(learners.take(MEMBERS_MAX)).into_iter().collect();
+        Self { version: version.min(COUNTER_MAX - 1), goal: 0, voters: voters.into_iter().collect(), learners }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = ServerId> {
@@ -77,47 +82,31 @@ impl Members {
         self.voters.iter().filter(|voter| counts(**voter)).count() * 2 > self.voters.len()
     }
 
-    /// The data of the entry that makes a stranger a learner, or a learner a voter.
-    pub(super) fn entry_that_advances(&self, server: ServerId) -> Bytes {
-        let mut next = self.clone();
-        if let Ok(at) = next.learners.binary_search(&server) {
-            next.learners.remove(at);
-            next.voters.push(server);
-            next.voters.sort_unstable();
-        } else {
-            next.learners.push(server);
-            next.learners.sort_unstable();
-        }
+    /// The data of the entry that makes them.
+    pub(super) fn entry(&self) -> Bytes {
         let mut data = vec![MEMBERS];
-        next.put_servers(&mut data);
+        self.put(&mut data);
         data.into()
     }
 
     /// The members that an entry holds, if it is a well-formed membership entry.
     pub(super) fn of_entry(entry: &RaftEntry) -> Option<Self> {
         let mut reader = Reader::new(entry.data.strip_prefix(&[MEMBERS])?);
-        let members = Self::take_servers(&mut reader, entry.id.index)?;
+        let members = Self::take(&mut reader)?;
         (reader.end().is_ok() && !members.voters.is_empty()).then_some(members)
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        varint::put(out, self.index);
-        self.put_servers(out);
-    }
-
-    pub(super) fn take(reader: &mut Reader<'_>) -> Option<Self> {
-        let index = take_counter(reader)?;
-        Self::take_servers(reader, index)
-    }
-
-    fn put_servers(&self, out: &mut Vec<u8>) {
+        varint::put(out, self.version);
+        varint::put(out, self.goal);
         for servers in [&self.voters[..], &self.learners[..]] {
             varint::put(out, servers.len() as u64);
             servers.iter().for_each(|server| put_server(out, Some(*server)));
         }
     }
 
-    fn take_servers(reader: &mut Reader<'_>, index: u64) -> Option<Self> {
+    pub(super) fn take(reader: &mut Reader<'_>) -> Option<Self> {
+        let (version, goal) = (take_counter(reader)?, reader.number().ok()?);
         let mut list = || {
             let count = reader.count().ok().filter(|count| *count <= MEMBERS_MAX)?;
             let servers = (0..count).map(|_| take_server(reader)?).collect::<Option<Vec<_>>>()?;
@@ -125,7 +114,7 @@ impl Members {
         };
         let (voters, learners) = (list()?, list()?);
         let are_apart = learners.iter().all(|learner| !voters.is_empty() && !voters.contains(learner));
-        are_apart.then(|| Self { index, voters: voters[..].into(), learners: learners[..].into() })
+        are_apart.then(|| Self { version, goal, voters: voters[..].into(), learners: learners[..].into() })
     }
 }
 

@@ -35,11 +35,9 @@ impl GroupId {
 pub(crate) enum Birth {
     /// The group is new, and this server has never had a replica of it.
     Fresh,
-    /// This server may have had a replica of the group, and lost it: the replica is in doubt.
+    /// This server joins a group that exists, or may have had a replica of it and lost that. The replica is in doubt, and
+    /// learns the members from the others.
     Late,
-    /// The leader [adds](super::Groups::add_member) this server to a group that exists. It learns the members from the
-    /// leader, and takes no part until then.
-    Joining,
 }
 
 /// What has happened to a replica.
@@ -56,14 +54,20 @@ pub(crate) enum Event {
     LeaderChanged(Incarnation),
     /// It has been without a leader for longer than elections take. Comes once until there is a leader again.
     QuorumLost(Incarnation),
+    /// It leads, and members of this version are committed that are what a [goal](super::Groups::set_goal) wants.
+    GoalReached { of: Incarnation, goal: u64, members_version: u64 },
 }
 
 impl Event {
     /// The replica that it is about.
     #[must_use]
     pub(crate) fn of(self) -> Incarnation {
-        let (Self::Leads(of) | Self::Yields(of) | Self::Follows(of) | Self::LeaderChanged(of) | Self::QuorumLost(of)) =
-            self;
+        let (Self::Leads(of)
+        | Self::Yields(of)
+        | Self::Follows(of)
+        | Self::LeaderChanged(of)
+        | Self::QuorumLost(of)
+        | Self::GoalReached { of, .. }) = self;
         of
     }
 }
@@ -114,6 +118,8 @@ pub(crate) struct Status {
     pub(crate) is_catching_up: bool,
     /// Whether the group sleeps.
     pub(crate) is_asleep: bool,
+    /// How often the members have changed.
+    pub(crate) members_version: u64,
     /// All members, this server included, in the order of their ids.
     pub(crate) members: Vec<MemberStatus>,
 }

@@ -44,9 +44,8 @@ fn server(number: u64) -> ServerId {
 fn any_members(random: &mut Rng) -> Members {
     let (voters, learners): (Vec<_>, Vec<_>) =
         (2..5).filter(|_| random.bool()).map(server).partition(|id| id.get() < 4);
-    let mut members = Members::founders(&[&voters[..], &[server(random.u64(1..3))]].concat());
-    (members.index, members.learners) = (random.u64(..6), learners.into());
-    members
+    let voters = [&voters[..], &[server(random.u64(1..3))]].concat();
+    Members { goal: random.u64(..3), ..Members::new(random.u64(..6), &voters, &learners) }
 }
 
 /// A well-formed message near a term and an index, where most of them have an effect.
@@ -61,7 +60,7 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         0..4 => {
             let previous = id(random);
             let entries = (1..random.u64(1..4)).map(|after| {
-                let data = any_members(random).entry_that_advances(server(5));
+                let data = any_members(random).entry();
                 let data = if random.u8(..8) == 0 { data } else { Bytes::new() };
                 RaftEntry { id: EntryId { term, index: previous.index + after }, data }
             });
@@ -79,7 +78,7 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         9 => Body::HeartbeatResponse { read: random.u64(..3), sleep: random.u64(..2), needs_transfer: random.bool() },
         10 => {
             let campaign = [Campaign::PreVote, Campaign::Election, Campaign::Handover][random.usize(..3)];
-            Body::RequestVote { campaign, last: id(random) }
+            Body::RequestVote { campaign, last: id(random), members_version: random.u64(..6) }
         }
         11..17 => Body::Vote { is_pre_vote: random.bool(), is_granted: random.u8(..8) > 0 },
         17 | 18 => Body::Resign { successor: ServerId::new(random.u64(..3)) },
@@ -91,7 +90,7 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
             committed: id(random),
             is_leader: random.bool(),
             matched: index(random),
-            members: Box::new(any_members(random)),
+            members: Box::new([any_members(random), any_members(random)]),
         },
         _ => Body::Transfer(
             1,
@@ -200,6 +199,7 @@ fn no_frame_makes_a_replica_panic() {
             if groups.leads(of) {
                 turns_as_leader += 1;
                 store.publish(&now, of, &Inbound { subject: b"s", ..Inbound::default() }).expect("is taken");
+                groups.set_goal(of, random.u64(..3), &any_members(random).voters);
             }
             groups.end_turn(&now, store, &mut Nowhere);
             store.turn(&now, &mut Nowhere, &mut requests);

@@ -17,7 +17,7 @@ const SEVERAL: u8 = 3;
 const DELETE_UNDER: u8 = 4;
 
 /// Values by key.
-pub(super) type Set = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(crate) type Set = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Changes of a set that belong to an entry of a stream: see [`Store::append`].
 #[derive(Debug)]

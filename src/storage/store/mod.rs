@@ -62,6 +62,7 @@ pub(crate) use answers::WaitingAnswers;
 pub use changing::Messages;
 #[cfg(test)]
 pub(crate) use delivery::consumers_served;
+pub(crate) use key_values::Set;
 pub use key_values::Values;
 pub use notice::{FileOf, Notice};
 pub use opening::{Opened, Report};

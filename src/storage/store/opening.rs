@@ -304,6 +304,8 @@ impl Opening {
     fn replay(&mut self, run: &PlacedRun, record: &[u8]) -> Option<()> {
         let of = run.stream;
         match run.kind {
+            // They are from before the stream had a group, and its snapshot from after that.
+            Kind::StreamMeta | Kind::Consumer if self.streams.get(&of).is_some_and(|slot| slot.replica.is_some()) => {}
             Kind::StreamMeta => {
                 let Some((config, meta)) = decode_meta(record) else {
                     self.config_lost(of);

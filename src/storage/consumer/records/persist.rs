@@ -237,6 +237,14 @@ impl Consumer {
         self.reserved_durable = 0;
     }
 
+    /// As [`Consumer::stop`], before a snapshot from which it goes on in a replica. All consumers are recorded there.
+    pub(crate) fn stop_for_replica(&mut self) {
+        self.stop(&mut Vec::new());
+        if self.config.memory {
+            self.config = Config { memory: false, ..Config::clone(&self.config) }.shared();
+        }
+    }
+
     /// A consumer from its snapshot. [`Consumer::replay`] of all that was recorded after it and [`Consumer::opened`]
     /// follow.
     ///

@@ -11,6 +11,9 @@
 //!   one that remembers: also a learner, whose promotion this replica may have forgotten. The signs: the store says that it
 //!   may have lost something, the replica was created later than its group, or a leader knows more of its log than it has.
 //!
+//! Its members are all that it or a report names, but for those of a version before one that is known to be committed: a
+//! server that was removed need not answer.
+//!
 //! A replica that no report names as a voter does with a majority of reports, so a server can join while another is down.
 //! The leader of the highest term must be among them: it alone may have promoted the replica, and still count what that
 //! had confirmed.
@@ -24,6 +27,9 @@
 //! knows of such an entry by a commit record behind damage, or as the end of a transfer that broke off. It records and
 //! reports that entry, and all who are in doubt hold logs against it as against the best one, so nobody is elected. A
 //! loss that has left no such trace cannot be told from a write that a power cut has torn, and the group goes on.
+//!
+//! A learner in memory empties itself whenever a voter has restarted. The voters may go on empty, and it could not follow
+//! another history.
 //!
 //! `tools/model` checks these rules in all orders of events.
 
@@ -47,8 +53,10 @@ pub(super) struct Doubt {
     goal: Option<Report>,
     /// The highest that was reported.
     term: u64,
-    /// Somebody knows this replica as a voter.
-    is_voter: bool,
+    /// The version of the latest members that are known to be committed.
+    certain: u64,
+    /// The latest version of members in which this replica is a voter.
+    voter_in: Option<u64>,
     /// What this replica itself knows to be committed.
     committed: EntryId,
     /// The end of all caution, unless the replica is in doubt.
@@ -59,9 +67,9 @@ pub(super) struct Doubt {
 #[derive(Debug)]
 struct Asked {
     id: ServerId,
-    /// Somebody knows it as a member, and as a voter.
-    is_member: bool,
-    is_voter: bool,
+    /// The latest versions of members in which it is one, and a voter.
+    member_in: Option<u64>,
+    voter_in: Option<u64>,
     boot: Option<u64>,
     /// Of this round.
     report: Option<Report>,
@@ -85,7 +93,7 @@ impl Doubt {
     /// Returns `None` if there are too many.
     fn server(&mut self, id: ServerId) -> Option<&mut Asked> {
         if self.servers.len() < MEMBERS_MAX && self.servers.iter().all(|asked| asked.id != id) {
-            self.servers.push(Asked { id, is_member: false, is_voter: false, boot: None, report: None });
+            self.servers.push(Asked { id, member_in: None, voter_in: None, boot: None, report: None });
             self.ask_at = Tick::MIN;
         }
         self.servers.iter_mut().find(|asked| asked.id == id)
@@ -98,21 +106,31 @@ impl Doubt {
         is_new
     }
 
-    fn learn_members(&mut self, me: ServerId, members: &Members) {
-        self.is_voter |= members.is_voter(me);
-        for id in members.all().filter(|id| *id != me) {
-            if let Some(asked) = self.server(id) {
-                asked.is_member = true;
-                asked.is_voter |= members.is_voter(id);
+    /// The first of them are certain.
+    fn learn_members(&mut self, me: ServerId, all: [&Members; 2]) {
+        self.certain = self.certain.max(all[0].version);
+        for members in all {
+            let voter_in = |id| members.is_voter(id).then_some(members.version);
+            self.voter_in = self.voter_in.max(voter_in(me));
+            for id in members.all().filter(|id| *id != me) {
+                if let Some(asked) = self.server(id) {
+                    asked.member_in = asked.member_in.max(Some(members.version));
+                    asked.voter_in = asked.voter_in.max(voter_in(id));
+                }
             }
         }
     }
 
+    /// Whether members of this version may be in effect somewhere.
+    fn stands(&self, version: Option<u64>) -> bool {
+        version >= Some(self.certain)
+    }
+
     fn has_enough_reports(&self) -> bool {
-        if self.is_voter {
-            return self.servers.iter().all(|asked| !asked.is_member || asked.report.is_some());
+        if self.stands(self.voter_in) {
+            return self.servers.iter().all(|asked| !self.stands(asked.member_in) || asked.report.is_some());
         }
-        let voters = self.servers.iter().filter(|asked| asked.is_voter);
+        let voters = self.servers.iter().filter(|asked| self.stands(asked.voter_in));
         let (count, answered) = (voters.clone().count(), voters.filter(|asked| asked.report.is_some()).count());
         answered * 2 > count && (answered == count || self.has_leaders_report())
     }
@@ -123,7 +141,7 @@ impl Doubt {
 
     /// Whether those who have reported are asked again, since one of them may come to lead.
     fn awaits_leader(&self) -> bool {
-        !self.is_voter && self.goal.is_none() && !self.has_leaders_report()
+        !self.stands(self.voter_in) && self.goal.is_none() && !self.has_leaders_report()
     }
 
     /// Believes a round that has enough reports, or begins the next. Without a sign of loss the first is good enough.
@@ -133,14 +151,15 @@ impl Doubt {
             (self.round, self.ask_at) = (self.round + 1, Tick::MIN);
             return;
         }
-        // What only a learner has was not committed, and nobody could be elected with it.
-        let reports = self.servers.iter().filter(|asked| asked.is_voter).filter_map(|asked| asked.report);
-        let own = Report { last: ORIGIN, committed: self.committed, leads: None };
-        self.goal = Some(reports.fold(own, |best, report| Report {
-            last: best.last.max(report.last),
-            committed: best.committed.max(report.committed),
-            ..best
-        }));
+        let mut goal = Report { last: ORIGIN, committed: self.committed, leads: None };
+        for (asked, report) in self.servers.iter().filter_map(|asked| Some((asked, asked.report?))) {
+            goal.committed = goal.committed.max(report.committed);
+            // Nobody could be elected with what only a learner has.
+            if self.stands(asked.voter_in) {
+                goal.last = goal.last.max(report.last);
+            }
+        }
+        self.goal = Some(goal);
     }
 
     fn is_met_by(&self, last: EntryId) -> bool {
@@ -157,19 +176,27 @@ impl Group {
             has_met_start: false,
             goal: None,
             term: 0,
-            is_voter: false,
+            certain: 0,
+            voter_in: None,
             committed: self.known_commit(cx),
             until: cx.now + CAUTION_NS,
             ask_at: cx.now,
         };
-        doubt.learn_members(self.state.me, self.node.members());
         others.iter().filter(|other| **other != self.state.me).for_each(|other| _ = doubt.server(*other));
         self.doubt = Some(Box::new(doubt));
+        self.ask_members();
+    }
+
+    /// A replica in doubt takes note of the members that it knows itself.
+    pub(super) fn ask_members(&mut self) {
+        let members = [self.node.certain_members(), self.node.members()];
+        self.doubt.iter_mut().for_each(|doubt| doubt.learn_members(self.state.me, members));
     }
 
     /// A group in memory goes on without what all have lost.
     fn known_commit(&self, cx: &Context<'_>) -> EntryId {
-        if self.is_memory(cx) { ORIGIN } else { self.state.committed }
+        let applied = self.node.entries().id(self.node.entries().applied()).unwrap_or(ORIGIN);
+        if self.is_memory(cx) { ORIGIN } else { self.state.committed.max(applied) }
     }
 
     /// Tells the operator if the group has stopped for want of a committed entry.
@@ -213,12 +240,35 @@ impl Group {
 
     /// `matched` is from before the asker's progress was forgotten.
     pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, round: u64, matched: u64) {
-        let (last, members) = (self.reported_last(cx), Box::new(self.node.members().clone()));
+        let members = self.node.members();
+        if round == 0 && self.is_memory(cx) && members.is_voter(from) && !members.is_voter(self.state.me) {
+            self.begin_anew(cx);
+        }
+        let last = self.reported_last(cx);
+        let members = Box::new([self.node.certain_members().clone(), self.node.members().clone()]);
         let (committed, is_leader) = (self.known_commit(cx), self.node.is_leader());
         self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members });
         if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {
             self.send(cx, from, Body::Inquiry { round });
         }
+    }
+
+    /// Makes a learner in memory what it is after a start.
+    fn begin_anew(&mut self, cx: &mut Context<'_>) {
+        if self.node.entries().last() == ORIGIN && !self.is_incomplete && self.receiving.is_none() {
+            return;
+        }
+        self.receiving = None;
+        self.record_doubt();
+        self.empty(cx);
+        self.writes.iter_mut().for_each(|write| (write.last, write.held) = Default::default());
+        self.begin_doubt(cx, &[]);
+    }
+
+    fn empty(&mut self, cx: &mut Context<'_>) {
+        self.write(cx);
+        cx.store.empty_replica(self.of);
+        self.reload_entries(cx);
     }
 
     /// A replica in memory that is in the middle of a transfer cannot lead, and the others may go on empty without it.
@@ -229,9 +279,7 @@ impl Group {
             return last;
         }
         if self.receiving.is_none() {
-            self.write(cx);
-            cx.store.empty_replica(self.of);
-            self.reload_entries(cx);
+            self.empty(cx);
         }
         ORIGIN
     }
@@ -241,7 +289,7 @@ impl Group {
             return;
         };
         let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
-        doubt.learn_members(self.state.me, &members);
+        doubt.learn_members(self.state.me, members.each_ref());
         doubt.meet(from, boot);
         doubt.term = doubt.term.max(message.term);
         // Any other later report would only move the goal.
@@ -252,6 +300,8 @@ impl Group {
         if doubt.goal.is_none() && message.term >= self.node.term() && matched > self.node.entries().last().index {
             self.record_doubt();
         }
+        let [certain, _] = *members;
+        self.learn_members(cx, certain);
     }
 
     /// Asks, and ends the waiting and the restriction when it is time.

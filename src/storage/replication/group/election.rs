@@ -180,7 +180,11 @@ impl Group {
     }
 
     pub(super) fn take_vote_request(&mut self, cx: &mut Context<'_>, from: ServerId, message: Message) {
-        let Body::RequestVote { campaign, last } = message.body else { return };
+        let Body::RequestVote { campaign, last, members_version } = message.body else { return };
+        // A server that was removed may not know it, and its log is the best one once a group in memory has lost its own.
+        if members_version < self.node.committed_members().version && !self.node.members().has(from) {
+            return;
+        }
         if message.term > self.node.term() {
             self.take_resignation(cx, from, message.term, None);
         }

@@ -1,4 +1,4 @@
-//! What a leader does: proposals, reads, heartbeats, new members, and putting its group to sleep.
+//! What a leader does: proposals, reads, heartbeats, and putting its group to sleep.
 //!
 //! A leader *serves* once it has applied the first entry of its term, and with it all earlier ones. It resigns when it
 //! has not had a majority for a while, so that clients of a minority get an error and no silence.
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::handover::Handover;
+use super::members::Goal;
 use super::sending::Sending;
 use super::space::Blockage;
 use super::{Context, Group, Wants};
@@ -20,7 +21,6 @@ use crate::base::server_id::ServerId;
 use crate::storage::replication::Event;
 use crate::storage::replication::links::Links;
 use crate::storage::replication::message::{Body, Message};
-use crate::storage::replication::state::MEMBERS_MAX;
 use crate::storage::replication::timing::{ABSENCE_NS, ELECTION_NS, HEARTBEAT_NS, MINORITY_NS, next_multiple};
 use crate::storage::rules::{Rule, broken};
 
@@ -38,14 +38,15 @@ pub(super) struct Leading {
     sleep: u64,
     wants_sleep: bool,
     is_asleep: bool,
-    has_proposed: bool,
+    pub(super) has_proposed: bool,
     /// Counts of reads in this term.
     reads_asked: u64,
     reads_begun: u64,
     reads_confirmed: u64,
     minority_since: Option<Tick>,
-    /// Servers that are to become members.
-    joining: Vec<ServerId>,
+    pub(super) goal: Option<Goal>,
+    /// Proposals that wait for a change of the members.
+    pub(super) deferred: Option<Vec<Bytes>>,
     pub(super) handover: Option<Handover>,
     /// Full followers leave it no majority for messages.
     pub(super) lacks_room: bool,
@@ -80,7 +81,8 @@ impl Leading {
             reads_begun: 0,
             reads_confirmed: 0,
             minority_since: None,
-            joining: Vec::new(),
+            goal: None,
+            deferred: None,
             handover: None,
             lacks_room: false,
             blockage: None,
@@ -119,6 +121,9 @@ impl Group {
     /// What is not proposed is never committed: [`Event::Follows`] has come, or will.
     pub(in crate::storage::replication) fn propose(&mut self, turn: u64, data: Bytes) {
         if let Some(leading) = self.taking_proposals(turn) {
+            if let Some(deferred) = &mut leading.deferred {
+                return deferred.push(data);
+            }
             leading.has_proposed = true;
             self.node.propose(data);
         }
@@ -134,13 +139,6 @@ impl Group {
         let leading = self.leading.as_deref_mut().filter(|leading| leading.serves)?;
         leading.wake();
         leading.handover.is_none_or(|handover| handover.takes_proposals(turn)).then_some(leading)
-    }
-
-    pub(in crate::storage::replication) fn add_member(&mut self, server: ServerId) {
-        let Some(leading) = &mut self.leading else { return };
-        if !self.node.members().has(server) && !leading.joining.contains(&server) {
-            leading.joining.push(server);
-        }
     }
 
     /// Stops leading, if the node has.
@@ -247,9 +245,9 @@ impl Group {
         self.beat(cx, wants);
     }
 
-    /// Members only ever come.
     fn list_followers(&mut self) {
         let Some(leading) = &mut self.leading else { return };
+        leading.followers.retain(|follower| self.node.members().has(follower.id));
         for id in self.node.members().all().filter(|id| *id != self.state.me) {
             if leading.follower_mut(id).is_none() {
                 leading.followers.push(Follower {
@@ -261,26 +259,6 @@ impl Group {
                 });
             }
         }
-    }
-
-    /// Adds a learner, or promotes one that has caught up: one at a time, and only after a commit in this term.
-    fn change_members(&mut self, cx: &mut Context<'_>) {
-        let Some(leading) = self.leading.as_ref().filter(|leading| leading.serves && leading.handover.is_none()) else {
-            return;
-        };
-        let members = self.node.members();
-        if self.node.has_proposed_members() || (members.learners.is_empty() && leading.joining.is_empty()) {
-            return;
-        }
-        let has_caught_up = |id| self.keeps_up(cx.now, &cx.common.links, id) && self.node.matched(id) >= members.index;
-        // A voter counts from the append on. Open entries could be committed by one that has yet to hear of its promotion,
-        // and whose log a replica in doubt therefore passes over.
-        let is_settled = self.node.commit() == self.node.entries().last().index;
-        let learner = members.learners.iter().copied().find(|learner| is_settled && has_caught_up(*learner));
-        let stranger = leading.joining.first().copied().filter(|_| members.all().count() < MEMBERS_MAX);
-        let Some(server) = learner.or(stranger) else { return };
-        self.propose(cx.common.turn, members.entry_that_advances(server));
-        self.leading.iter_mut().for_each(|leading| leading.joining.retain(|joining| *joining != server));
     }
 
     /// Drops the entries that no follower is going to be sent.

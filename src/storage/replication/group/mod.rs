@@ -11,6 +11,7 @@ mod doubt;
 mod election;
 mod handover;
 mod leading;
+mod members;
 mod receiving;
 mod sending;
 mod space;
@@ -142,7 +143,7 @@ struct Held(Vec<(ServerId, Message)>);
 impl Group {
     /// The state of a replica that is about to be created.
     pub(super) fn first_state(id: GroupId, me: ServerId, members: &[ServerId], birth: Birth) -> State {
-        let members = if birth == Birth::Joining { Members::default() } else { Members::founders(members) };
+        let members = if birth == Birth::Late { Members::default() } else { Members::new(0, members, &[]) };
         State { id, me, term: 1, vote: None, is_in_doubt: birth != Birth::Fresh, committed: ORIGIN, members }
     }
 
@@ -153,7 +154,8 @@ impl Group {
         state: State,
         members: &[ServerId],
     ) -> Self {
-        let mut group = Self::new(cx.now, of, state, Entries::new(ORIGIN, []));
+        let applied = cx.store.replica(of).map_or(ORIGIN, Replica::applied);
+        let mut group = Self::new(cx.now, of, state, Entries::new(applied, []));
         group.await_flush(cx, pending, None);
         if group.state.is_in_doubt {
             group.begin_doubt(cx, members);
@@ -227,7 +229,7 @@ impl Group {
             return;
         }
         let matched = self.node.matched(from);
-        self.meet(from, sender);
+        self.meet(from, sender, message.body == Body::Inquiry { round: 0 });
         let term = message.term;
         match message.body {
             Body::Inquiry { round } => self.answer_inquiry(cx, from, sender.boot, round, matched),
@@ -337,6 +339,7 @@ impl Group {
             is_in_doubt: self.state.is_in_doubt,
             is_catching_up: self.is_incomplete || self.receiving.is_some(),
             is_asleep: self.leading.as_ref().map_or(self.following.is_asleep(), |leading| leading.is_asleep()),
+            members_version: node.members().version,
             members,
         }
     }
@@ -366,12 +369,12 @@ impl Group {
         server == self.state.me || links.is_reachable(server, self.log_of(server))
     }
 
-    /// Notes where a replica is. One that has restarted may have lost what it had confirmed.
-    fn meet(&mut self, id: ServerId, Sender { log, boot, .. }: Sender) {
+    /// Notes where a replica is. One that has restarted, or `begins` anew, may have lost what it had confirmed.
+    fn meet(&mut self, id: ServerId, Sender { log, boot, .. }: Sender, begins: bool) {
         let met = Peer { id, log, boot };
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) else { return self.peers.push(met) };
-        if std::mem::replace(peer, met).boot != boot && self.leading.is_some() && !broken(Rule::ProgressOutlivesRestart)
-        {
+        let is_new = std::mem::replace(peer, met).boot != boot || begins;
+        if is_new && self.leading.is_some() && !broken(Rule::ProgressOutlivesRestart) {
             self.node.forget_progress(id);
             self.restart_follower(id);
         }

@@ -14,10 +14,13 @@
 //! **Applied entries are not read again.** A follower that needs any which the leader no longer has in memory gets a
 //! *transfer* (`transfer.rs`). So cleaning owes the group nothing but the segments of entries that are not applied.
 //!
+//! **A stream without a group** can become the first replica of one, with all that it has (`conversion.rs`).
+//!
 //! **A replica in memory** records only its creation and its Raft state. It is empty after each start.
 
 mod applying;
 mod committed;
+mod conversion;
 mod entry;
 mod leading;
 mod records;

@@ -10,6 +10,7 @@
 //! | 4 commit | id: the entries up to this one are applied |
 //! | 5 transfer | index, the last message so far: from here on messages and removals come as for a stream without a group |
 //! | 6 transferred | id; configuration, the stream's ending, what is [committed](Committed) beside it, and its summary |
+//! | 7 conversion | Raft state with its length; the rest as in form 6, without the id |
 //!
 //! An entry counts only if it follows the one before, and a commit only if the entry with its id is there. So behind
 //! damage a replica stays in an earlier state of its group, from which it catches up.
@@ -36,6 +37,7 @@ const ENTRY: u8 = 3;
 const COMMIT: u8 = 4;
 const TRANSFER: u8 = 5;
 const TRANSFERRED: u8 = 6;
+const CONVERSION: u8 = 7;
 
 pub(super) fn creation(state: &[u8], base: &[u8]) -> Vec<u8> {
     let mut record = vec![CREATION];
@@ -72,6 +74,13 @@ pub(super) fn transfer(index: u64, start: u64) -> Vec<u8> {
 pub(super) fn transferred(id: EntryId, ending: &[u8]) -> Vec<u8> {
     let mut record = vec![TRANSFERRED];
     id.encode(&mut record);
+    record.extend_from_slice(ending);
+    record
+}
+
+pub(super) fn conversion(state: &[u8], ending: &[u8]) -> Vec<u8> {
+    let mut record = vec![CONVERSION];
+    put_bytes(&mut record, state);
     record.extend_from_slice(ending);
     record
 }
@@ -212,12 +221,14 @@ impl Recovery {
         let Some(slot) = slots.get_mut(&of).filter(|slot| slot.replica.is_some()) else {
             if form == CREATION {
                 slots.insert(of, create(of, rest)?);
+            } else if let Some(slot) = slots.get_mut(&of).filter(|_| form == CONVERSION) {
+                slot.replay_conversion(reader.bytes().ok()?, reader.rest());
             }
             return Some(());
         };
         let replica = slot.replica.as_mut()?;
         match form {
-            CREATION => {}
+            CREATION | CONVERSION => {}
             STATE => replica.state = rest.into(),
             COMMIT => {
                 let id = EntryId::decode(reader)?;

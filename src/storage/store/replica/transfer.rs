@@ -128,7 +128,7 @@ impl Replica {
 
 impl StreamSlot {
     /// The last item of a transfer from this replica.
-    fn end_of_transfer(&mut self) -> Vec<u8> {
+    pub(super) fn end_of_transfer(&mut self) -> Vec<u8> {
         let (stream, replica) = (&self.stream, self.replica.as_mut().expect("a group has its replica"));
         let mut end = Vec::new();
         put_bytes(&mut end, &encode_meta(stream.config(), &[]));

@@ -1,0 +1,128 @@
+//! Changes of the members: a leader moves them towards a *goal*, one server at a time.
+//!
+//! A new server is added as a learner, and promoted when it keeps up. A voter is removed only while more vote than the
+//! goal has, so a move never leaves fewer replicas than before. A leader that is to go hands over first. No change is made
+//! unless a majority of the new voters keeps up.
+//!
+//! A change counts from its append on. It is proposed only when all earlier entries are committed: otherwise those could be
+//! committed by a voter that has yet to hear of its promotion, and whose log a replica in doubt therefore passes over. So
+//! the leader defers other proposals until then, which takes one commit.
+//!
+//! The members name the goal that they were made for. A later leader that has heard only of an earlier goal changes nothing,
+//! so a server that a reached goal lacks may delete its replica.
+
+use super::{Context, Group};
+use crate::base::server_id::ServerId;
+use crate::storage::replication::Event;
+use crate::storage::replication::state::{MEMBERS_MAX, Members};
+use crate::storage::replication::timing::ELECTION_NS;
+use crate::storage::rules::{Rule, broken};
+
+#[derive(Debug)]
+pub(super) struct Goal {
+    number: u64,
+    voters: Vec<ServerId>,
+}
+
+/// What a leader does next for its goal.
+enum Move {
+    Wait,
+    Propose(Members),
+    HandOver(ServerId),
+    Report,
+}
+
+impl Group {
+    /// Returns whether it is taken.
+    pub(in crate::storage::replication) fn set_goal(&mut self, number: u64, voters: &[ServerId]) -> bool {
+        let leading = self.leading.as_mut().filter(|_| !voters.is_empty());
+        leading.map(|leading| leading.goal = Some(Goal { number, voters: voters.to_vec() })).is_some()
+    }
+
+    /// Takes members that are committed. Returns whether they were new.
+    pub(in crate::storage::replication) fn learn_members(&mut self, cx: &mut Context<'_>, members: Members) -> bool {
+        let in_effect = self.node.members();
+        let is_in_effect = (in_effect.version, &in_effect.voters) == (members.version, &members.voters);
+        if !self.node.lacks_members(&members) || is_in_effect && self.leading.is_some() {
+            return false;
+        }
+        // What it has counted so far was of other voters.
+        if self.leading.is_some() || self.node.campaign_under_way().is_some() {
+            self.lose_leader(cx, ELECTION_NS);
+        }
+        self.node.learn_members(members);
+        self.is_state_changed = true;
+        self.ask_members();
+        true
+    }
+
+    /// Part of a leader's visit.
+    pub(super) fn change_members(&mut self, cx: &mut Context<'_>) {
+        let next = self.next_move(cx);
+        let Some(leading) = &mut self.leading else { return };
+        let mut proposals = Vec::new();
+        match next {
+            Move::Wait => {}
+            Move::Propose(_) if self.node.commit() < self.node.entries().last().index => {
+                leading.deferred.get_or_insert_default();
+                return;
+            }
+            Move::Propose(members) => proposals.push(members.entry()),
+            // Without a successor, the next change of a follower brings another try.
+            Move::HandOver(successor) => _ = self.step_down(cx.now, &cx.common.links, Some(successor)),
+            Move::Report => {
+                let (of, members_version) = (self.of, self.node.members().version);
+                let reached =
+                    leading.goal.take().map(|goal| Event::GoalReached { of, goal: goal.number, members_version });
+                cx.common.events.extend(reached);
+            }
+        }
+        let Some(leading) = &mut self.leading else { return };
+        for data in proposals.into_iter().chain(leading.deferred.take().into_iter().flatten()) {
+            leading.wake();
+            leading.has_proposed = true;
+            self.node.propose(data);
+        }
+    }
+
+    fn next_move(&self, cx: &Context<'_>) -> Move {
+        let leading = self.leading.as_ref().filter(|leading| leading.serves && leading.handover.is_none());
+        let Some(goal) = leading.and_then(|leading| leading.goal.as_ref()) else { return Move::Wait };
+        let (members, me) = (self.node.members(), self.state.me);
+        // Of a group in memory only the records of its state outlast a restart.
+        let is_recorded = !self.node.has_proposed_members() && (!self.is_memory(cx) || self.writes.is_empty());
+        if !is_recorded || goal.number < members.goal && !broken(Rule::EarlierGoalPursued) {
+            return Move::Wait;
+        }
+        let keeps_up = |id| id == me || self.keeps_up(cx.now, &cx.common.links, id);
+        let changed = |server, is_voter, is_member| {
+            let others = |servers: &[ServerId]| Vec::from_iter(servers.iter().copied().filter(|id| *id != server));
+            let (mut voters, mut learners) = (others(&members.voters), others(&members.learners));
+            if is_member {
+                if is_voter { &mut voters } else { &mut learners }.push(server);
+            }
+            Members { goal: goal.number, ..Members::new(members.version + 1, &voters, &learners) }
+        };
+        let (wanted, unwanted) = (goal.voters.iter().copied(), members.all().filter(|id| !goal.voters.contains(id)));
+        let (mut leaving, dropped): (Vec<_>, Vec<_>) = unwanted.partition(|id| members.is_voter(*id));
+        let added = wanted.clone().filter(|id| !members.has(*id) && members.all().count() < MEMBERS_MAX);
+        let promoted = wanted.clone().filter(|id| members.learners.contains(id) && keeps_up(*id));
+        let is_reached = leaving.is_empty() && wanted.clone().all(|id| members.is_voter(id));
+        // The servers of a cluster do not take each other's place.
+        leaving.retain(|_| members.voters.len() > goal.voters.len() || self.id().is_meta());
+        leaving.sort_by_key(|id| keeps_up(*id));
+        let mut changes = (dropped.iter().map(|id| changed(*id, false, false)))
+            .chain(added.map(|id| changed(id, false, true)))
+            .chain(promoted.map(|id| changed(id, true, true)))
+            .chain(leaving.iter().filter(|id| **id != me).map(|id| changed(*id, false, false)));
+        match changes.find(|next| next.is_majority(keeps_up)) {
+            Some(next) => Move::Propose(next),
+            None if leaving.contains(&me) => {
+                wanted.into_iter().find(|id| members.is_voter(*id) && keeps_up(*id)).map_or(Move::Wait, Move::HandOver)
+            }
+            None if !is_reached || !dropped.is_empty() => Move::Wait,
+            None if members.goal == goal.number => Move::Report,
+            None => Move::Propose(changed(me, true, true)),
+        }
+    }
+}
