@@ -1,7 +1,7 @@
 //! What a replica asks after a loss, and when it believes the answers: `src/storage/replication/group/doubt.rs`.
 
 use crate::Broken;
-use crate::log::{End, SERVERS_MAX, Set};
+use crate::log::{End, Members, SERVERS_MAX, Set};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Report {
@@ -11,16 +11,12 @@ pub struct Report {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Members {
-    pub voters: Set,
-    /// With the learners.
-    pub all: Set,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Doubt {
-    /// All that somebody has named, this replica included.
-    named: Members,
+    /// The latest versions in which each server, this one included, was named as a member and as a voter.
+    member_in: [u8; SERVERS_MAX],
+    voter_in: [u8; SERVERS_MAX],
+    /// The latest version that is known to be committed.
+    certain: u8,
     /// Those whose present boot it knows.
     met: Set,
     has_met_start: bool,
@@ -33,8 +29,22 @@ pub struct Doubt {
 }
 
 impl Doubt {
-    pub fn new(named: Members) -> Self {
-        Self { named, ..Self::default() }
+    /// The first of them are certain.
+    pub fn learn_members(&mut self, all: [Members; 2]) {
+        self.certain = self.certain.max(all[0].version);
+        for Members { version, voters, all } in all {
+            all.iter().for_each(|server| self.member_in[server] = self.member_in[server].max(version));
+            voters.iter().for_each(|server| self.voter_in[server] = self.voter_in[server].max(version));
+        }
+    }
+
+    /// The servers whose versions may be in effect somewhere.
+    fn standing(&self, versions: [u8; SERVERS_MAX]) -> Set {
+        (0..SERVERS_MAX).filter(|server| versions[*server] >= self.certain.max(1)).fold(Set::default(), Set::with)
+    }
+
+    fn voters(&self) -> Set {
+        self.standing(self.voter_in)
     }
 
     pub fn meet(&mut self, server: usize) {
@@ -47,12 +57,11 @@ impl Doubt {
         self.met = self.met.without(server);
     }
 
-    pub fn take_report(&mut self, me: usize, from: usize, (term, members): (u8, Members), report: Report) {
-        self.named =
-            Members { voters: self.named.voters.union(members.voters), all: self.named.all.union(members.all) };
+    pub fn take_report(&mut self, me: usize, from: usize, (term, members): (u8, [Members; 2]), report: Report) {
+        self.learn_members(members);
         self.term = self.term.max(term);
         self.meet(from);
-        let awaits_leader = !self.named.voters.has(me) && self.goal.is_none() && !self.has_leaders_report();
+        let awaits_leader = !self.voters().has(me) && self.goal.is_none() && !self.has_leaders_report();
         if self.reports[from].is_none() || report.leads.is_some() && awaits_leader {
             self.reports[from] = Some(report);
         }
@@ -63,13 +72,13 @@ impl Doubt {
     }
 
     fn has_enough_reports(&self, me: usize, broken: Option<Broken>) -> bool {
-        let (others, has_reported) = (self.named.voters.without(me), |server: usize| self.reports[server].is_some());
+        let (others, has_reported) = (self.voters().without(me), |server: usize| self.reports[server].is_some());
         let have_all = others.iter().all(has_reported);
-        if self.named.voters.has(me) {
+        if self.voters().has(me) {
             match broken {
                 Some(Broken::LearnersNotAsked) => have_all,
                 Some(Broken::MajorityOfReports) => others.iter().any(has_reported),
-                _ => self.named.all.without(me).iter().all(has_reported),
+                _ => self.standing(self.member_in).without(me).iter().all(has_reported),
             }
         } else {
             let has_leader = self.has_leaders_report() || broken == Some(Broken::NoLeadersReport);
@@ -85,7 +94,7 @@ impl Doubt {
         if std::mem::take(&mut self.has_met_start) {
             self.reports = Default::default();
         } else {
-            let ends = self.named.voters.iter().filter_map(|voter| self.reports[voter]).map(|report| report.end);
+            let ends = self.voters().iter().filter_map(|voter| self.reports[voter]).map(|report| report.end);
             self.goal = Some(ends.max().unwrap_or_default());
         }
     }

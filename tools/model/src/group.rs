@@ -5,8 +5,8 @@
 
 use stateright::{Model, Property};
 
-use crate::doubt::{Doubt, Members, Report};
-use crate::log::{Entry, Log, SERVERS_MAX, Set};
+use crate::doubt::{Doubt, Report};
+use crate::log::{Entry, Log, Members, SERVERS_MAX, Set};
 use crate::{Bounds, Broken};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -28,6 +28,8 @@ struct Replica {
     /// A candidate asks each server once, so it does not matter for whom.
     has_voted: bool,
     log: Log,
+    /// Members that it knows to be committed, whether or not its log has them.
+    learned: Members,
     role: Role,
     doubt: Option<Doubt>,
 }
@@ -40,6 +42,7 @@ pub struct State {
     /// A leader has committed something else in its place.
     is_contradicted: bool,
     campaigns: u8,
+    changes: u8,
     elections: u8,
     losses: u8,
 }
@@ -54,13 +57,15 @@ pub enum Step {
     Win(usize),
     Propose {
         leader: usize,
-        promotes: bool,
+        members: Option<Members>,
     },
     Append {
         leader: usize,
         follower: usize,
     },
     Commit(usize),
+    /// A server hears which members are committed: from its leader, or from the meta group.
+    Learn(usize),
     Inquire {
         asker: usize,
         other: usize,
@@ -79,6 +84,28 @@ impl Replica {
 
     fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader { .. })
+    }
+
+    /// Those that are certain, and those in effect. Members take effect when their entry is appended.
+    fn members(&self) -> [Members; 2] {
+        let mut proposed = self.log.members().filter(|members| members.version > self.learned.version);
+        let in_effect = proposed.next().unwrap_or(self.learned);
+        [proposed.next().unwrap_or(self.learned), in_effect]
+    }
+
+    fn voters(&self) -> Set {
+        self.members()[1].voters
+    }
+
+    fn learn(&mut self, committed: Members) {
+        if committed.version > self.learned.version {
+            if !self.is_leader() || self.members()[1] != committed {
+                self.role = Role::Follower;
+            }
+            self.learned = committed;
+            let members = self.members();
+            self.doubt.iter_mut().for_each(|doubt| doubt.learn_members(members));
+        }
     }
 
     fn raise_term(&mut self, term: u8) {
@@ -104,20 +131,18 @@ impl Bounds {
         self.voters + usize::from(self.learner)
     }
 
-    /// Members take effect when their entry is appended.
-    fn voters_by(&self, log: &Log) -> Set {
-        match log.iter().any(|entry| entry.promotes) {
-            true => Set::first(self.servers()),
-            // A replica of the meta group learns even the founders from others.
-            false if log.is_empty() && self.learner => Set::default(),
-            false => Set::first(self.voters),
-        }
+    fn first_members(&self) -> Members {
+        Members { version: 1, voters: Set::first(self.voters), all: Set::first(self.servers()) }
     }
 
-    /// The first entry adds the learner.
-    fn members_by(&self, log: &Log) -> Members {
-        let voters = self.voters_by(log);
-        Members { voters, all: if log.is_empty() { voters } else { Set::first(self.servers()) } }
+    /// What becomes of members if one server advances, or goes. Two voters stay: a single one can lose nothing.
+    fn changes_of(&self, Members { version, voters, all }: Members, leader: usize) -> impl Iterator<Item = Members> {
+        let changes = Set::first(self.servers()).without(leader).iter().flat_map(move |server| {
+            let advanced = if all.has(server) { (voters.with(server), all) } else { (voters, all.with(server)) };
+            [advanced, (voters.without(server), all.without(server))]
+        });
+        let changes = changes.filter(move |next| *next != (voters, all) && next.0.iter().count() > 1);
+        changes.map(move |(voters, all)| Members { version: version + 1, voters, all })
     }
 
     fn steps_of(&self, state: &State, me: usize, steps: &mut Vec<Step>) {
@@ -125,34 +150,39 @@ impl Bounds {
         let has_room = replica.log.len() < self.entries;
         match replica.role {
             Role::Follower => {}
-            Role::Candidate { votes } if self.voters_by(&replica.log).is_majority(|voter| votes.has(voter)) => {
+            Role::Candidate { votes } if replica.voters().is_majority(|voter| votes.has(voter)) => {
                 steps.extend(has_room.then_some(Step::Win(me)));
             }
             Role::Candidate { votes } => {
-                let voters = self.voters_by(&replica.log).iter().filter(|voter| !votes.has(*voter));
+                let voters = replica.voters().iter().filter(|voter| !votes.has(*voter));
                 steps.extend(voters.map(|voter| Step::Vote { candidate: me, voter }));
             }
             Role::Leader { .. } => {
-                steps.extend(others.iter().map(|follower| Step::Append { leader: me, follower }));
+                let members = replica.members()[1];
+                steps.extend(members.all.without(me).iter().map(|follower| Step::Append { leader: me, follower }));
                 steps.push(Step::Commit(me));
-                steps.extend(has_room.then_some(Step::Propose { leader: me, promotes: false }));
-                let has_learner = self.learner && !self.voters_by(&replica.log).has(self.voters);
-                let has_committed = state.committed.0.iter().any(|entry| entry.term == replica.term);
-                let is_settled = state.committed.0.starts_with(&replica.log)
-                    || self.broken == Some(Broken::PromotionBehindOpenEntries);
-                let may_promote = has_room && has_learner && has_committed && is_settled;
-                steps.extend(may_promote.then_some(Step::Propose { leader: me, promotes: true }));
+                steps.extend(has_room.then_some(Step::Propose { leader: me, members: None }));
+                let committed = &state.committed.0;
+                let has_committed = committed.iter().any(|entry| entry.term == replica.term)
+                    && committed.members().any(|known| known == members);
+                let is_settled =
+                    committed.starts_with(&replica.log) || self.broken == Some(Broken::ChangeBehindOpenEntries);
+                if has_room && state.changes < self.changes && has_committed && is_settled {
+                    steps
+                        .extend(self.changes_of(members, me).map(|it| Step::Propose { leader: me, members: Some(it) }));
+                }
             }
         }
+        steps.push(Step::Learn(me));
         if replica.doubt.is_some() {
             steps.extend(others.iter().map(|other| Step::Inquire { asker: me, other }));
-        } else if !replica.is_leader() && state.campaigns < self.campaigns && self.voters_by(&replica.log).has(me) {
+        } else if !replica.is_leader() && state.campaigns < self.campaigns && replica.voters().has(me) {
             steps.push(Step::Campaign(me));
         }
         // The promise covers any single loss, and further ones while another voter has all that is committed.
         let (committed, _) = &state.committed;
         let has_all =
-            |server: usize| self.voters_by(committed).has(server) && state.replicas[server].log.starts_with(committed);
+            |server: usize| state.members().voters.has(server) && state.replicas[server].log.starts_with(committed);
         let is_covered = state.losses == 0 || others.iter().any(has_all);
         if state.losses < self.losses && is_covered && (!self.only_learner_loses || me == self.voters) {
             steps.extend((0..=replica.log.len()).map(|kept| Step::Lose { server: me, kept }));
@@ -161,7 +191,8 @@ impl Bounds {
 
     /// `None` if nothing comes of the step.
     fn take(&self, state: &mut State, step: Step) -> Option<()> {
-        let State { replicas, committed, is_contradicted, campaigns, elections, losses } = state;
+        let committed_members = state.members();
+        let State { replicas, committed, is_contradicted, campaigns, changes, elections, losses } = state;
         match step {
             Step::Campaign(me) => {
                 *campaigns += 1;
@@ -185,13 +216,17 @@ impl Bounds {
             Step::Win(me) => {
                 *elections += 1;
                 replicas[me].role = Role::Leader { election: *elections, matched: [0; SERVERS_MAX] };
-                return self.take(state, Step::Propose { leader: me, promotes: false });
+                return self.take(state, Step::Propose { leader: me, members: None });
             }
-            Step::Propose { leader, promotes } => {
+            Step::Propose { leader, members } => {
                 let Replica { term, log, role: Role::Leader { election, matched }, .. } = &mut replicas[leader] else {
                     return None;
                 };
-                log.push(Entry { term: *term, election: *election, promotes });
+                log.push(Entry { term: *term, election: *election, members });
+                if let Some(members) = members {
+                    *changes += 1;
+                    (0..SERVERS_MAX).filter(|server| !members.all.has(*server)).for_each(|server| matched[server] = 0);
+                }
                 matched[leader] = log.len() as u8;
             }
             Step::Append { leader, follower: at } => {
@@ -212,12 +247,17 @@ impl Bounds {
             }
             Step::Commit(me) => {
                 let Replica { term, log, role: Role::Leader { matched, .. }, .. } = replicas[me] else { return None };
-                let is_held = |len: usize| self.voters_by(&log).is_majority(|voter| usize::from(matched[voter]) >= len);
+                let is_held =
+                    |len: usize| replicas[me].voters().is_majority(|voter| usize::from(matched[voter]) >= len);
                 let len = (1..=log.len()).rfind(|len| log[len - 1].term == term && is_held(*len))?;
                 *is_contradicted |= log[..len].iter().zip(committed.0.iter()).any(|(own, other)| own != other);
                 if len > committed.0.len() {
                     *committed = (log.prefix(len), term);
                 }
+            }
+            Step::Learn(me) => {
+                replicas[me].learn(committed_members);
+                replicas[me].review_doubt(me, self.broken);
             }
             Step::Inquire { asker: me, other: at } => {
                 let [asker, other] = replicas.get_disjoint_mut([me, at]).ok()?;
@@ -225,7 +265,12 @@ impl Bounds {
                     matched[me] = 0;
                 }
                 let report = Report { end: other.log.end(), leads: other.is_leader().then_some(other.term) };
-                asker.doubt.as_mut()?.take_report(me, at, (other.term, self.members_by(&other.log)), report);
+                let mut members = other.members();
+                if self.broken == Some(Broken::ProposedMembersTrusted) {
+                    members[0] = members[1];
+                }
+                asker.doubt.as_mut()?.take_report(me, at, (other.term, members), report);
+                asker.learn(members[0]);
                 asker.review_doubt(me, self.broken);
                 other.doubt.iter_mut().for_each(|doubt| doubt.meet(me));
                 other.review_doubt(at, self.broken);
@@ -234,8 +279,13 @@ impl Bounds {
                 *losses += 1;
                 replicas.iter_mut().flat_map(|replica| &mut replica.doubt).for_each(|doubt| doubt.forget(server));
                 let log = replicas[server].log.prefix(kept);
-                let doubt = Some(Doubt::new(self.members_by(&log)));
-                replicas[server] = Replica { term: log.end().0, log, doubt, ..Replica::default() };
+                // A replica of the meta group learns even the founders from others.
+                let learned = if kept == 0 && self.learner { Members::default() } else { self.first_members() };
+                let (mut replica, mut doubt) =
+                    (Replica { term: log.end().0, log, learned, ..Replica::default() }, Doubt::default());
+                doubt.learn_members(replica.members());
+                replica.doubt = Some(doubt);
+                replicas[server] = replica;
             }
         }
         Some(())
@@ -249,8 +299,9 @@ impl Model for Bounds {
     /// The first server leads the first term, and all have its first entry.
     fn init_states(&self) -> Vec<State> {
         let (mut state, mut log) = (State::default(), Log::default());
-        log.push(Entry { term: 1, ..Entry::default() });
-        state.replicas[..self.servers()].fill(Replica { term: 1, has_voted: true, log, ..Replica::default() });
+        let learned = self.first_members();
+        log.push(Entry { term: 1, members: Some(learned), ..Entry::default() });
+        state.replicas[..self.servers()].fill(Replica { term: 1, has_voted: true, log, learned, ..Replica::default() });
         state.replicas[0].role = Role::Leader { election: 0, matched: [1; SERVERS_MAX] };
         state.committed = (log, 1);
         vec![state]
@@ -272,6 +323,11 @@ impl Model for Bounds {
 }
 
 impl State {
+    /// The latest that are committed.
+    fn members(&self) -> Members {
+        self.committed.0.members().next().unwrap_or_default()
+    }
+
     /// The promise that this state breaks.
     pub fn flaw(&self) -> Option<&'static str> {
         let (leaders, (committed, term)) =

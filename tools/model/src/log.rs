@@ -24,10 +24,6 @@ impl Set {
         Self(self.0 & !(1 << server))
     }
 
-    pub fn union(self, other: Self) -> Self {
-        Self(self.0 | other.0)
-    }
-
     pub fn iter(self) -> impl Iterator<Item = usize> {
         (0..SERVERS_MAX).filter(move |server| self.has(*server))
     }
@@ -38,12 +34,20 @@ impl Set {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Members {
+    /// 0 where a replica knows none.
+    pub version: u8,
+    pub voters: Set,
+    /// With the learners.
+    pub all: Set,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub term: u8,
     /// Which of the run's leaders has made it. Servers do not look at this: it shows when a term was led twice.
     pub election: u8,
-    /// It makes the learner a voter.
-    pub promotes: bool,
+    pub members: Option<Members>,
 }
 
 /// Term and index of the last entry of a log. The greater is the better log.
@@ -68,6 +72,11 @@ impl Log {
 
     pub fn end(&self) -> End {
         (self.last().map_or(0, |entry| entry.term), self.len)
+    }
+
+    /// Those of its entries, the latest first.
+    pub fn members(&self) -> impl Iterator<Item = Members> {
+        self.iter().rev().filter_map(|entry| entry.members)
     }
 
     /// How many entries Raft takes for the same in both logs.

@@ -1,8 +1,8 @@
 //! Tries every order of the steps of a small Raft group whose replicas lose entries and votes.
 //!
-//! The model restates the rules of `src/storage/replication/group/doubt.rs`, so a change there needs one here. It leaves
-//! out what only keeps a group from going on (known commits), and transfers, which are appends to it. It says nothing of
-//! whether a group makes progress; the simulator does.
+//! The model restates the rules of `doubt.rs` and `members.rs` in `src/storage/replication/group`, so a change there needs
+//! one here. Its leaders make any change that a goal could ask for. It leaves out what only keeps a group from going on (known
+//! commits), and transfers, which are appends to it. It says nothing of whether a group makes progress; the simulator does.
 
 mod doubt;
 mod group;
@@ -21,7 +21,7 @@ use crate::log::{ENTRIES_MAX, SERVERS_MAX};
 struct Bounds {
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(2..SERVERS_MAX as u64))]
     voters: usize,
-    /// A further server is a learner, and may be promoted
+    /// A further server is a learner
     #[arg(long)]
     learner: bool,
     /// No other server loses anything
@@ -29,6 +29,9 @@ struct Bounds {
     only_learner_loses: bool,
     #[arg(long, default_value_t = 1)]
     campaigns: u8,
+    /// How often a server is added, promoted or removed
+    #[arg(long, default_value_t = 0)]
+    changes: u8,
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..=ENTRIES_MAX as u64))]
     entries: usize,
     /// Restarts with a cut or wiped log
@@ -41,10 +44,11 @@ struct Bounds {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Broken {
+    ChangeBehindOpenEntries,
     LearnersNotAsked,
     MajorityOfReports,
     NoLeadersReport,
-    PromotionBehindOpenEntries,
+    ProposedMembersTrusted,
     VoteNotSpent,
 }
 
@@ -79,7 +83,12 @@ mod tests {
 
     #[test]
     fn small_groups_are_safe() {
-        for flags in ["--voters 3", "--voters 3 --campaigns 2 --losses 1", "--voters 2 --learner --losses 1"] {
+        for flags in [
+            "--voters 3",
+            "--voters 3 --campaigns 2 --losses 1",
+            "--voters 2 --learner --changes 1 --losses 1",
+            "--voters 3 --changes 1 --losses 1",
+        ] {
             assert!(check_with(flags).expect(flags) > 10_000, "{flags}");
         }
     }
@@ -88,9 +97,10 @@ mod tests {
     fn broken_rules_are_noticed() {
         for (flags, flaw) in [
             ("--broken majority-of-reports", "a leader lacks"),
+            ("--broken proposed-members-trusted --changes 1", "a leader lacks"),
             ("--broken vote-not-spent --campaigns 2", "two leaders"),
-            ("--broken learners-not-asked --voters 2 --learner", "a leader lacks"),
-            ("--broken promotion-behind-open-entries --voters 2 --learner", "a leader lacks"),
+            ("--broken learners-not-asked --voters 2 --learner --changes 1", "a leader lacks"),
+            ("--broken change-behind-open-entries --voters 2 --learner --changes 1", "a leader lacks"),
         ] {
             let found = check_with(&format!("{flags} --losses 1")).expect_err(flags);
             assert!(found.contains(flaw), "{flags}: {found}");
