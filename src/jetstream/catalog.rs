@@ -128,6 +128,13 @@ pub(super) enum Command {
         name: String,
         number: u64,
     },
+    /// In a cluster: the stream with this number goes on without this server, as of that version of its members.
+    Release {
+        account: String,
+        name: String,
+        number: u64,
+        members_version: u64,
+    },
     /// In a cluster: another server is to lead the stream with this number.
     HandOver {
         account: String,
@@ -147,7 +154,7 @@ impl Command {
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
             Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
-            Self::Assign { .. } | Self::Withdraw { .. } | Self::HandOver { .. } => return None,
+            Self::Assign { .. } | Self::Withdraw { .. } | Self::Release { .. } | Self::HandOver { .. } => return None,
         })
     }
 
@@ -155,7 +162,9 @@ impl Command {
     pub(super) fn place_key(&self, server: &Server) -> Vec<u8> {
         let (account, name) = match self {
             Self::Assign { assignment, .. } => (&*assignment.account, &*assignment.config.name),
-            Self::Withdraw { account, name, .. } | Self::HandOver { account, name, .. } => (&**account, &**name),
+            Self::Withdraw { account, name, .. }
+            | Self::Release { account, name, .. }
+            | Self::HandOver { account, name, .. } => (&**account, &**name),
             _ => {
                 let (account, name) = self.stream().expect("all others have the number of an account");
                 (server.accounts.get(account).map(|account| &*account.name).unwrap_or_default(), name)
@@ -446,7 +455,7 @@ impl Catalog {
         }
     }
 
-    fn add(&mut self, account: &str, config: StreamConfig) {
+    pub(super) fn add(&mut self, account: &str, config: StreamConfig) {
         self.accounts.entry(account.to_owned()).or_default().insert(config);
     }
 
@@ -498,8 +507,7 @@ impl Catalog {
             Call::DeleteStream(name) => self.delete(office, &account, &asker, name, body),
             Call::StreamNames => self.names(office, &account, &asker, body),
             Call::StreamList => self.list(office, &account, &asker, body),
-            Call::OfCluster(_) if is_clustered(office) => Err(errors::FIXED_PEERS),
-            Call::OfCluster(_) => Err(errors::CLUSTER_REQUIRED),
+            Call::Peers { .. } => Err(errors::CLUSTER_REQUIRED),
             _ => Ok(()),
         };
         if let Err(error) = outcome {
@@ -569,7 +577,8 @@ impl Catalog {
         let known = self.accounts.get(&*account.name).map_or_else(Reserved::default, |streams| {
             if account.tiers.is_empty() { streams.reserved(weight) } else { streams.tiers[config.replicas() - 1] }
         });
-        if old.is_none() && limits.max_streams > 0 && known.streams as i64 >= limits.max_streams {
+        let counted = old.filter(|old| account.tiers.is_empty() || old.replicas() == config.replicas());
+        if counted.is_none() && limits.max_streams > 0 && known.streams as i64 >= limits.max_streams {
             return Err(errors::MAX_STREAMS);
         }
         if limits.max_consumers > 0 && config.max_consumers > limits.max_consumers {
@@ -594,8 +603,9 @@ impl Catalog {
         // Where everything is reserved there is no room for a stream without a size either.
         let bytes = if old.is_none() { bytes.max(1) } else { bytes };
         let more = i128::from(bytes) - i128::from(replaced);
-        let exceeds_account =
-            of_account >= 0 && all + more * weight(config.replicas()) as i128 > i128::from(of_account);
+        let share = |bytes, config: &StreamConfig| i128::from(bytes) * weight(config.replicas()) as i128;
+        let more_of_account = share(bytes, config) - counted.map_or(0, |old| share(replaced, old));
+        let exceeds_account = of_account >= 0 && all + more_of_account > i128::from(of_account);
         // In a cluster, placement looks at the servers.
         let exceeds_server = !is_clustered(office)
             && match of_server {

@@ -599,7 +599,7 @@ impl JetStream {
             | Call::UpdateStream(_)
             | Call::DeleteStream(_)
             | Call::RestoreStream(_)
-            | Call::OfCluster(_) => {
+            | Call::Peers { .. } => {
                 let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
                     catalog.request(office, call, asker, payload);

@@ -141,6 +141,31 @@ pub(crate) struct ClusterInfo<'a> {
     pub(crate) leader_since: WireTime,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) replicas: Vec<PeerInfo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) desired: Option<Box<Desired<'a>>>,
+}
+
+/// The servers that a stream is moving to.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Desired<'a> {
+    pub(crate) created: WireTime,
+    pub(crate) name: &'a str,
+    pub(crate) replicas: Vec<DesiredPeer<'a>>,
+    pub(crate) origin: DesiredOrigin,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct DesiredPeer<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) peer: String,
+}
+
+/// What the configuration of a stream had before its move.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct DesiredOrigin {
+    pub(crate) replicas: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) placement: Option<super::config::stream::Placement>,
 }
 
 /// A member of a group, as another one sees it.

@@ -67,6 +67,11 @@ impl ApiError {
         Self::with(10005, 400, why)
     }
 
+    /// A cluster is not forced to go on.
+    pub(crate) fn recovery(why: String) -> Self {
+        Self::with(10224, 400, why)
+    }
+
     /// A stream cannot be sent.
     pub(crate) fn snapshot(what: &str) -> Self {
         Self::with(10064, 500, format!("snapshot failed: {what}"))
@@ -170,7 +175,14 @@ errors! {
     NO_MESSAGE = 10037, 404, "no message found";
     NOT_EMPTY = 10038, 400, "expected an empty request payload";
     NOT_ENABLED_FOR_ACCOUNT = 10039, 503, "JetStream not enabled for account";
-    FIXED_PEERS = 10041, 500, "peers can not be removed or moved in this version";
+    PEER_NOT_MEMBER = 10040, 400, "peer not a member";
+    PEERS_OF_CONSUMER = 10041, 500, "a consumer has the peers of its stream";
+    MAJORITY_NEEDED = 10041, 500, "the remaining servers that are online would be no majority";
+    SERVER_NOT_MEMBER = 10044, 400, "server is not a member of the cluster";
+    PEER_REMAP = 10075, 503, "peer remap failed";
+    MOVE_AND_SCALE = 10123, 400, "can not move and scale a stream in a single update";
+    NO_RELOCATION = 10129, 400, "stream reconfiguration not in progress";
+    MEMBER_CHANGE = 10202, 400, "cluster member change is in progress";
     NO_STORAGE = 10047, 500, "insufficient storage resources available";
     MESSAGE_TOO_LARGE = 10054, 400, "message size exceeds maximum allowed";
     STREAM_MISMATCH = 10056, 400, "stream name in subject does not match request";

@@ -34,6 +34,38 @@ pub(crate) struct StepDownRequest {
 
 pub(crate) const STEP_DOWN: Members = any(&[("placement", Inner::Object(&PLACEMENT))]);
 
+/// Names a server.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct PeerRequest {
+    /// Its name; in a request about a stream also its id.
+    pub(crate) peer: String,
+    pub(crate) peer_id: String,
+}
+
+pub(crate) const PEER: Members = any(&[("peer", Inner::Any), ("peer_id", Inner::Any)]);
+
+/// Which replica of a stream is to move, and further tags for its new server.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct MoveRequest {
+    pub(crate) server: String,
+    pub(crate) tags: Vec<String>,
+}
+
+pub(crate) const MOVE: Members =
+    any(&[("server", Inner::Any), ("cluster", Inner::Any), ("domain", Inner::Any), ("tags", Inner::Any)]);
+
+/// The servers that a cluster is to go on without. Only with `force` does it.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RecoverRequest {
+    pub(crate) lost: Vec<String>,
+    pub(crate) force: bool,
+}
+
+pub(crate) const RECOVER: Members = any(&[("lost", Inner::Any), ("force", Inner::Any)]);
+
 /// What is to be told of a stream.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

@@ -84,8 +84,21 @@ pub(crate) enum Call<'a> {
         stream: &'a str,
         consumer: Option<&'a str>,
     },
-    /// What only a cluster can do; the type of its answer.
-    OfCluster(&'static str),
+    /// The servers of a stream in a cluster are to change.
+    Peers {
+        action: PeerAction,
+        stream: &'a str,
+    },
+}
+
+/// What is to happen to the servers of a stream, or of one of its consumers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerAction {
+    Remove,
+    Evacuate,
+    CancelMove,
+    RemoveOfConsumer,
+    EvacuateOfConsumer,
 }
 
 impl<'a> Call<'a> {
@@ -97,6 +110,7 @@ impl<'a> Call<'a> {
             let length = tokens.iter().map(|token| token.len() + 1).sum::<usize>();
             call.get(length..).unwrap_or_default()
         };
+        let peers = |action, stream| Some(Self::Peers { action, stream: text(stream)? });
         let tokens = tokens(call).collect::<SmallVec<[&[u8]; 8]>>();
         Some(match tokens[..] {
             [b"INFO"] => Self::AccountInfo,
@@ -112,9 +126,9 @@ impl<'a> Call<'a> {
             [b"STREAM", b"MSG", b"GET", name] => Self::GetMessage(text(name)?),
             [b"STREAM", b"MSG", b"DELETE", name] => Self::DeleteMessage(text(name)?),
             [b"STREAM", b"LEADER", b"STEPDOWN", name] => Self::StepDown { stream: text(name)?, consumer: None },
-            [b"STREAM", b"PEER", b"REMOVE", _] => Self::OfCluster("stream_remove_peer_response"),
-            [b"STREAM", b"PEER", b"EVACUATE", _] => Self::OfCluster("stream_evacuate_peer_response"),
-            [b"STREAM", b"CANCEL_MOVE", _] => Self::OfCluster("stream_cancel_move_response"),
+            [b"STREAM", b"PEER", b"REMOVE", stream] => peers(PeerAction::Remove, stream)?,
+            [b"STREAM", b"PEER", b"EVACUATE", stream] => peers(PeerAction::Evacuate, stream)?,
+            [b"STREAM", b"CANCEL_MOVE", stream] => peers(PeerAction::CancelMove, stream)?,
             [b"DIRECT", b"GET", name, ..] => Self::DirectGet { stream: text(name)?, subject: behind(&tokens[..3]) },
             [b"CONSUMER", b"MSG", b"NEXT", stream, ..] => {
                 // No consumer has a name with dots, or none: whoever asks for such a one hears that nobody is there.
@@ -127,8 +141,8 @@ impl<'a> Call<'a> {
             [b"CONSUMER", b"LEADER", b"STEPDOWN", stream, name] => {
                 Self::StepDown { stream: text(stream)?, consumer: Some(text(name)?) }
             }
-            [b"CONSUMER", b"PEER", b"REMOVE", _, _] => Self::OfCluster("consumer_remove_peer_response"),
-            [b"CONSUMER", b"PEER", b"EVACUATE", _, _] => Self::OfCluster("consumer_evacuate_peer_response"),
+            [b"CONSUMER", b"PEER", b"REMOVE", stream, _] => peers(PeerAction::RemoveOfConsumer, stream)?,
+            [b"CONSUMER", b"PEER", b"EVACUATE", stream, _] => peers(PeerAction::EvacuateOfConsumer, stream)?,
             [b"CONSUMER", b"CREATE", stream] => Self::CreateConsumer { stream: text(stream)?, name: None, filter: b"" },
             [b"CONSUMER", b"CREATE", stream, name, ..] => {
                 Self::CreateConsumer { stream: text(stream)?, name: Some(text(name)?), filter: behind(&tokens[..4]) }
@@ -154,7 +168,7 @@ impl<'a> Call<'a> {
             | Self::UpdateStream(_)
             | Self::DeleteStream(_)
             | Self::RestoreStream(_)
-            | Self::OfCluster(_) => None,
+            | Self::Peers { .. } => None,
             Self::StreamInfo(stream)
             | Self::PurgeStream(stream)
             | Self::GetMessage(stream)
@@ -188,8 +202,7 @@ impl<'a> Call<'a> {
             | Self::ConsumerNames(_)
             | Self::ConsumerList(_)
             | Self::ConsumerInfo { .. }
-            | Self::Next { .. }
-            | Self::OfCluster(_) => false,
+            | Self::Next { .. } => false,
             Self::CreateStream(_)
             | Self::UpdateStream(_)
             | Self::DeleteStream(_)
@@ -202,6 +215,7 @@ impl<'a> Call<'a> {
             | Self::ResetConsumer { .. }
             | Self::PauseConsumer { .. }
             | Self::UnpinConsumer { .. }
+            | Self::Peers { .. }
             | Self::StepDown { .. } => true,
         }
     }
@@ -240,7 +254,11 @@ impl<'a> Call<'a> {
             Self::UnpinConsumer { .. } => "consumer_unpin_response",
             Self::StepDown { consumer: None, .. } => "stream_leader_stepdown_response",
             Self::StepDown { .. } => "consumer_leader_stepdown_response",
-            Self::OfCluster(answer_type) => answer_type,
+            Self::Peers { action: PeerAction::Remove, .. } => "stream_remove_peer_response",
+            Self::Peers { action: PeerAction::Evacuate, .. } => "stream_evacuate_peer_response",
+            Self::Peers { action: PeerAction::CancelMove, .. } => "stream_cancel_move_response",
+            Self::Peers { action: PeerAction::RemoveOfConsumer, .. } => "consumer_remove_peer_response",
+            Self::Peers { action: PeerAction::EvacuateOfConsumer, .. } => "consumer_evacuate_peer_response",
             Self::SnapshotStream(_) => "stream_snapshot_response",
             Self::RestoreStream(_) => "stream_restore_response",
         }

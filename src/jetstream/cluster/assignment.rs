@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
-use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::config::stream::{Placement, StreamConfig};
 
 /// A stream of the cluster, and the servers that hold it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -17,15 +17,58 @@ pub(in crate::jetstream) struct Assignment {
     pub(in crate::jetstream) number: u64,
     /// Begins at 0, and rises with each update.
     pub(in crate::jetstream) revision: u64,
-    /// One for each replica. The first is the first to lead.
+    /// All that are to hold a replica. The first is the first to lead, and leads again when leaders are spread.
     pub(in crate::jetstream) servers: Vec<ServerId>,
     pub(in crate::jetstream) origin: Origin,
+    /// That of the members of its group when the last relocation ended.
+    #[serde(default)]
+    pub(in crate::jetstream) members_version: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::jetstream) relocation: Option<Box<Relocation>>,
+}
+
+/// A change of the servers of a stream that is under way. Its group's goal has the number of the assignment's revision.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Relocation {
+    pub(in crate::jetstream) from: Vec<ServerId>,
+    /// May be replaced before it is reached. Each server that it has named holds a replica until the end, as it may vote.
+    pub(in crate::jetstream) to: Vec<ServerId>,
+    pub(in crate::jetstream) began: Time,
+    /// What the configuration had before.
+    pub(in crate::jetstream) num_replicas: i64,
+    pub(in crate::jetstream) placement: Option<Placement>,
 }
 
 impl Assignment {
+    /// Without a number yet.
+    pub(super) fn new(
+        account: String,
+        config: StreamConfig,
+        created: Time,
+        servers: Vec<ServerId>,
+        origin: Origin,
+    ) -> Self {
+        Self { account, config, created, number: 0, revision: 0, servers, origin, members_version: 0, relocation: None }
+    }
+
     /// Tells the later of two assignments of one stream.
-    pub(in crate::jetstream) fn version(&self) -> (u64, bool) {
-        (self.revision, self.origin == Origin::Restored)
+    pub(in crate::jetstream) fn version(&self) -> (u64, bool, u64) {
+        (self.revision, self.origin == Origin::Restored, self.members_version)
+    }
+
+    /// A stream that has had a group keeps it, also with one replica.
+    pub(in crate::jetstream) fn has_group(&self) -> bool {
+        self.servers.len() > 1 || self.members_version > 0 || self.relocation.is_some()
+    }
+
+    /// The voters of [`Assignment::members_version`].
+    pub(in crate::jetstream) fn voters(&self) -> &[ServerId] {
+        self.relocation.as_ref().map_or(&self.servers, |relocation| &relocation.from)
+    }
+
+    /// The servers that it has in the end.
+    pub(super) fn destination(&self) -> &[ServerId] {
+        self.relocation.as_ref().map_or(&self.servers, |relocation| &relocation.to)
     }
 }
 

@@ -57,6 +57,9 @@ pub(super) struct ServerRecord {
     /// On disk, and in memory.
     pub(super) limits: [Limit; 2],
     pub(super) max_ha_assets: Option<i64>,
+    /// It was removed from the cluster, and stays out while it has this boot id; 0 if it was offline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) removed_boot: Option<u64>,
 }
 
 /// The bytes that streams may reserve on a server.
@@ -211,6 +214,15 @@ impl Directory {
     /// The accounts that have streams with several replicas.
     pub(super) fn replicating(&self) -> impl Iterator<Item = &str> {
         self.replicating.keys().map(String::as_str)
+    }
+
+    /// The servers that were not removed.
+    pub(super) fn members(&self) -> impl Iterator<Item = (&ServerId, &ServerRecord)> {
+        self.servers.iter().filter(|(_, record)| record.removed_boot.is_none())
+    }
+
+    pub(super) fn is_removed(&self, server: ServerId) -> bool {
+        self.servers.get(&server).is_some_and(|record| record.removed_boot.is_some())
     }
 
     pub(super) fn load(&self, server: ServerId) -> Load {

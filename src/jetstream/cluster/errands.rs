@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Desk;
 use super::directory::StreamRecord;
 use super::messages::{Message, Question};
 use super::peers::Peers;
+use super::{Assignment, Desk};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done, StreamInfo, StreamState};
@@ -43,6 +43,9 @@ pub(super) enum Purpose {
     /// Also of a stream that exists.
     Create(Asker),
     Update(Asker),
+    /// An update for an asker that may be of another account.
+    Move(Asker),
+    CancelMove(Asker),
     Restore(Asker),
     Delete(Asker),
     /// A part of one of the catalog's lists.
@@ -55,7 +58,12 @@ pub(super) enum Purpose {
 impl Purpose {
     pub(super) fn into_asker(self) -> Option<Asker> {
         match self {
-            Self::Create(asker) | Self::Update(asker) | Self::Restore(asker) | Self::Delete(asker) => Some(asker),
+            Self::Create(asker)
+            | Self::Update(asker)
+            | Self::Move(asker)
+            | Self::CancelMove(asker)
+            | Self::Restore(asker)
+            | Self::Delete(asker) => Some(asker),
             Self::Describe { .. } => None,
         }
     }
@@ -66,6 +74,8 @@ impl Purpose {
             Self::Create(asker) => Some(Question::Create(reply(asker))),
             Self::Update(asker) => Some(Question::Update(reply(asker))),
             Self::Restore(asker) => Some(Question::Restore(reply(asker))),
+            Self::Move(_) => Some(Question::Update(Vec::new())),
+            Self::CancelMove(_) => Some(Question::CancelMove),
             Self::Describe { .. } => Some(Question::Describe),
             Self::Delete(_) => None,
         }
@@ -101,11 +111,14 @@ pub(super) struct Errands {
     pub(super) parts: Vec<Part>,
 }
 
-/// Why a stream on these servers cannot have a leader.
-pub(super) fn unreachable(peers: &Peers, servers: &[ServerId]) -> Option<ApiError> {
-    match peers.online(servers) {
+/// Why a stream cannot have a leader.
+pub(super) fn unreachable(peers: &Peers, assignment: &Assignment) -> Option<ApiError> {
+    // The destination counts once it has the stream, which only its group knows.
+    let has_arrived = assignment.relocation.is_some() && peers.leaders(assignment).next().is_some();
+    match peers.online(assignment.voters()) {
+        _ if has_arrived => None,
         0 => Some(errors::STREAM_OFFLINE),
-        online => (online <= servers.len() / 2).then_some(errors::UNAVAILABLE),
+        online => (online <= assignment.voters().len() / 2).then_some(errors::UNAVAILABLE),
     }
 }
 
@@ -136,7 +149,7 @@ impl Errands {
         match record.assignment() {
             None if is_awaiting => {}
             None => self.give_up(desk, ticket, &errors::UNAVAILABLE),
-            Some(assignment) => match unreachable(peers, &assignment.servers) {
+            Some(assignment) => match unreachable(peers, assignment) {
                 Some(error) => self.give_up(desk, ticket, &error),
                 None => peers.leaders(assignment).for_each(|leader| self.ask(desk, peers, leader, ticket)),
             },
@@ -198,7 +211,7 @@ impl Errands {
     pub(super) fn server_lost(&mut self, desk: &mut Desk<'_>, peers: &Peers, server: ServerId) {
         for ticket in self.running.keys().copied().collect::<Vec<_>>() {
             let assignment = self.running.get(&ticket).and_then(|running| running.errand.record.assignment());
-            match assignment.and_then(|assignment| unreachable(peers, &assignment.servers)) {
+            match assignment.and_then(|assignment| unreachable(peers, assignment)) {
                 Some(error) => self.give_up(desk, ticket, &error),
                 None => self.cease_to_await(desk, ticket, server),
             }
@@ -224,7 +237,7 @@ impl Errands {
                 post(desk.out, asker.account, &asker.reply, 0, &answer);
             }
             Purpose::Describe { gather, index } => self.parts.push(Part { gather, index, info: Err(record.name().1) }),
-            Purpose::Create(asker) | Purpose::Update(asker) | Purpose::Restore(asker) => desk.refuse(&asker, error),
+            other => other.into_asker().iter().for_each(|asker| desk.refuse(asker, error)),
         }
     }
 

@@ -3,11 +3,11 @@
 //! The catalog and the leader's directory are ahead of what is committed. So whatever follows from them waits for the
 //! commit of all that was recorded before, or for a read barrier, which shows that this server still leads.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::directory::{Directory, Key, ServerRecord, StreamRecord};
-use super::errands::{Errand, Purpose};
+use super::errands::{Errand, Purpose, unreachable};
 use super::messages::Offer;
 use super::peers::Peers;
 use super::placement::{self, Candidate};
@@ -23,7 +23,6 @@ use crate::jetstream::home::{Asker, post};
 use crate::shard::service::Outbox;
 use crate::storage::log::{Incarnation, Pending, Urgency};
 use crate::storage::replication::GroupId;
-use crate::storage::shared::SharedLog;
 use crate::storage::store::Store;
 
 /// Bytes that may wait for commits. Further requests are refused.
@@ -45,7 +44,7 @@ pub(super) struct Leader {
 /// The directory as it will be when all is committed, and what waits for that.
 #[derive(Debug)]
 pub(super) struct Draft {
-    of: Incarnation,
+    pub(super) of: Incarnation,
     pub(super) directory: Directory,
     /// Of the last change.
     last: Pending,
@@ -126,16 +125,7 @@ impl Leader {
         }
         let Offer { account, config, created } = offer;
         catalog.adopt(&account, config.clone())?;
-        let assignment = Assignment {
-            account,
-            config,
-            created,
-            number: 0,
-            revision: 0,
-            servers: vec![from],
-            origin: Origin::Adopted,
-        };
-        session.assign(assignment);
+        session.assign(Assignment::new(account, config, created, vec![from], Origin::Adopted));
         Ok(())
     }
 
@@ -154,7 +144,9 @@ impl Leader {
 
 impl Offer {
     pub(super) fn is_adopted_as(&self, assignment: &Assignment, server: ServerId) -> bool {
-        assignment.origin == Origin::Adopted && assignment.servers == [server] && assignment.created == self.created
+        assignment.origin == Origin::Adopted
+            && assignment.servers.contains(&server)
+            && assignment.created == self.created
     }
 }
 
@@ -192,13 +184,13 @@ impl Draft {
 
 /// The meta leader at work.
 pub(super) struct Session<'a, 'b> {
-    draft: &'a mut Draft,
-    desk: &'a mut Desk<'b>,
-    peers: &'a Peers,
+    pub(super) draft: &'a mut Draft,
+    pub(super) desk: &'a mut Desk<'b>,
+    pub(super) peers: &'a Peers,
 }
 
 impl Session<'_, '_> {
-    fn put(&mut self, key: Key, value: Option<&impl serde::Serialize>) {
+    pub(super) fn put(&mut self, key: Key, value: Option<&impl serde::Serialize>) {
         let (now, store, of) = (self.desk.now, &mut self.desk.log.store, self.draft.of);
         let pending = match value {
             Some(value) => {
@@ -210,7 +202,7 @@ impl Session<'_, '_> {
         self.draft.last = pending.expect("a replica that leads has its values");
     }
 
-    fn record(&mut self, number: u64, record: Option<StreamRecord>) {
+    pub(super) fn record(&mut self, number: u64, record: Option<StreamRecord>) {
         self.put(Key::Stream(number), record.as_ref());
         self.draft.directory.set_stream(number, record.map(Arc::new));
     }
@@ -224,6 +216,11 @@ impl Session<'_, '_> {
     fn errand(&self, number: u64, purpose: Purpose) -> Errand {
         let record = self.draft.directory.record(number).expect("the caller has found or made the record");
         Errand { number, record: record.clone(), purpose }
+    }
+
+    /// Has the servers of a stream asked, when what was recorded so far is committed.
+    pub(super) fn ask(&mut self, number: u64, purpose: Purpose) {
+        self.wait(Waiting::Errand(self.errand(number, purpose)));
     }
 
     /// Records a new stream, and returns the number that it gets.
@@ -283,22 +280,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Makes the servers that are online members of the meta group, and records what they say of themselves.
-    pub(super) fn enrol(&mut self) {
-        let peers = self.peers;
-        for (id, hello) in peers.hellos().filter(|(id, _)| peers.is_online(*id)) {
-            if self.draft.directory.servers.get(&id) != Some(&hello.record) {
-                self.put(Key::Server(id), Some(&hello.record));
-                self.draft.directory.servers.insert(id, hello.record.clone());
-            }
-        }
-        let (SharedLog { groups, store, .. }, of) = (&mut *self.desk.log, self.draft.of);
-        let members = groups.status(self.desk.now, store, of).into_iter().flat_map(|status| status.members);
-        let servers = members.map(|member| member.id).chain(self.draft.directory.servers.keys().copied());
-        groups.set_goal(of, 0, &Vec::from_iter(BTreeSet::from_iter(servers)));
-    }
-
-    fn candidates(&self) -> Vec<Candidate<'_>> {
+    pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
         let candidate = |(id, record): (&ServerId, _)| {
             let (id, peer) = (*id, self.peers.member(*id));
             let record: &ServerRecord = record;
@@ -308,7 +290,7 @@ impl Session<'_, '_> {
             let held = peer.map(|peer| peer.held).unwrap_or_default();
             Candidate { id, record, load: self.draft.directory.load(id), held, is_online, is_full }
         };
-        self.draft.directory.servers.iter().map(candidate).collect()
+        self.draft.directory.members().map(candidate).collect()
     }
 
     /// Whether a server has told that its logs cannot grow by so many bytes.
@@ -332,48 +314,49 @@ impl Session<'_, '_> {
         self.draft.directory.find(account, name).expect("the directory has the streams of the catalog").number
     }
 
-    fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
+    /// Chooses the servers of a stream among those that are `eligible`. New ones need `room` in their logs.
+    pub(super) fn place(
+        &self,
+        config: &StreamConfig,
+        kept: &[ServerId],
+        room: u64,
+        eligible: impl Fn(&Candidate<'_>) -> bool,
+    ) -> Result<Vec<ServerId>, ApiError> {
         let Server { membership, options, .. } = self.desk.server;
         let cluster = config.placement.as_ref().map(|placement| &*placement.cluster).unwrap_or_default();
         let mut candidates = self.candidates();
         candidates.iter_mut().for_each(|it| it.is_full |= self.lacks_room(it.id, room));
-        candidates.retain(|_| cluster.is_empty() || cluster == membership.cluster_name);
+        candidates.retain(|it| (cluster.is_empty() || cluster == membership.cluster_name) && eligible(it));
         fastrand::shuffle(&mut candidates);
-        let servers = placement::place(&config, candidates, options.unique_tag.as_deref())?;
+        placement::place(config, candidates, kept, options.unique_tag.as_deref())
+    }
+
+    fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
+        let servers = self.place(&config, &[], room, |_| true)?;
         let (account, created) = (self.account_name(&asker), self.desk.now.time());
-        let number = self.assign(Assignment { account, config, created, number: 0, revision: 0, servers, origin });
+        let number = self.assign(Assignment::new(account, config, created, servers, origin));
         self.draft.unborn.insert(number);
         let purpose = if origin == Origin::Restoring { Purpose::Restore(asker) } else { Purpose::Create(asker) };
-        self.wait(Waiting::Errand(self.errand(number, purpose)));
+        self.ask(number, purpose);
         Ok(())
     }
 
     fn update(&mut self, asker: Asker, config: StreamConfig, room: u64) -> Result<(), ApiError> {
         let number = self.number_of(&self.account_name(&asker), &config.name);
-        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("it has a number"));
-        let StreamRecord::Assigned { assignment, .. } = &mut record else { unreachable!("tombstones have no name") };
-        if config.replicas() != assignment.config.replicas() {
-            return Err(ApiError::stream_config("stream configuration update can not change replicas in this version"));
-        }
-        if config.placement != assignment.config.placement {
-            return Err(ApiError::stream_config(
-                "stream configuration update can not change placement in this version",
-            ));
-        }
-        if let Some(error) = super::errands::unreachable(self.peers, &assignment.servers) {
+        let assignment = self.draft.directory.assignment(number).expect("it has a number");
+        if let Some(error) = unreachable(self.peers, assignment) {
             return Err(error);
         }
+        let servers = self.servers_after_update(assignment, &config, room)?;
         let (wanted, replaced) = (config.reservation(), assignment.config.reservation().0);
-        if self.candidates().iter().any(|it| assignment.servers.contains(&it.id) && !it.has_room(wanted, replaced)) {
+        if self.candidates().iter().any(|it| servers.contains(&it.id) && !it.has_room(wanted, replaced)) {
             return Err(errors::no_room(wanted.1));
         }
-        if self.lack_majority(&assignment.servers, room) {
+        if self.lack_majority(&servers, room) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        assignment.config = config;
-        assignment.revision += 1;
-        self.record(number, Some(record));
-        self.wait(Waiting::Errand(self.errand(number, Purpose::Update(asker))));
+        self.revise(number, Some(config), servers);
+        self.ask(number, Purpose::Update(asker));
         Ok(())
     }
 }
@@ -393,7 +376,7 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
 
     fn admit(&mut self, command: Command, room: u64) -> Result<(), ApiError> {
         // Every server records every configuration, and streams are deleted through a majority of them.
-        if self.lack_majority(&Vec::from_iter(self.draft.directory.servers.keys().copied()), room) {
+        if self.lack_majority(&Vec::from_iter(self.draft.directory.members().map(|(id, _)| *id)), room) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         match command {
@@ -409,11 +392,11 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
             Command::Delete { asker, name } => {
                 let number = self.number_of(&self.account_name(&asker), &name);
                 self.delete(number);
-                self.wait(Waiting::Errand(self.errand(number, Purpose::Delete(asker))));
+                self.ask(number, Purpose::Delete(asker));
             }
             Command::Show { asker, name } => {
                 let number = self.number_of(&self.account_name(&asker), &name);
-                self.wait(Waiting::Errand(self.errand(number, Purpose::Create(asker))));
+                self.ask(number, Purpose::Create(asker));
             }
             Command::Describe { account, gather, index, name } => {
                 let account = self.desk.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();

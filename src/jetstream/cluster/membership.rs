@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::assignment::Relocation;
 use crate::base::server_id::ServerId;
-use crate::jetstream::api::answers::{ClusterInfo, PeerInfo};
+use crate::jetstream::api::answers::{ClusterInfo, Desired, DesiredOrigin, DesiredPeer, PeerInfo};
 use crate::jetstream::api::time::WireTime;
 use crate::storage::replication::{MemberStatus, Role, Status};
 
@@ -44,7 +45,16 @@ impl Membership {
             leader: status.leader.and_then(|leader| self.name_of(leader)).unwrap_or_default(),
             leader_since: WireTime(status.since.filter(|_| status.role == Role::Leader)),
             replicas,
+            desired: None,
         }
+    }
+
+    pub(in crate::jetstream) fn desired(&self, relocation: &Relocation) -> Desired<'_> {
+        let peer = |id: &ServerId| DesiredPeer { name: self.name_of(*id).unwrap_or_default(), peer: id.to_string() };
+        let mut replicas: Vec<_> = relocation.to.iter().map(peer).collect();
+        replicas.sort_unstable_by_key(|peer| peer.name);
+        let origin = DesiredOrigin { replicas: relocation.num_replicas, placement: relocation.placement.clone() };
+        Desired { created: WireTime(Some(relocation.began)), name: &self.cluster_name, replicas, origin }
     }
 
     pub(crate) fn peer_info(&self, status: &Status, member: &MemberStatus) -> PeerInfo {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::ServerRecord;
 use super::founding::Standing;
+use super::recovery::Verdict;
 use super::{Assignment, Claim};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
@@ -37,6 +38,8 @@ pub(super) enum Message {
     Claim(Claim),
     /// To all: the sender has heard of these. They go no further, or forgotten ones would circle.
     Claims(Vec<Claim>),
+    /// To all: an operator has declared servers lost.
+    Recover(Verdict),
     /// To a stream's leader.
     Ask { ticket: u64, assignment: Box<Assignment>, question: Question },
     /// Back to who has asked: the description, or the answer for the client, and whether that has been sent to it.
@@ -45,6 +48,8 @@ pub(super) enum Message {
     Withdrawn(Vec<u64>),
     /// To the meta leader: the restore of this stream is committed, or has failed.
     RestoreEnded { number: u64, is_complete: bool },
+    /// To the meta leader: the group of this stream has the members that a revision of its assignment wants.
+    Relocated(Arrival),
     /// To the meta leader.
     Offer(Box<Offer>),
     /// Back to who has offered a stream.
@@ -65,19 +70,30 @@ pub(super) struct Hello {
     pub(super) room_to_grow: u64,
     /// It is in lame duck mode.
     pub(super) is_leaving: bool,
+    /// It has heard of its removal from the cluster, and has given up all streams and the lead.
+    pub(super) has_left: bool,
     /// It may have streams from before the cluster that the meta leader has neither taken nor declined.
     pub(super) has_offers: bool,
     /// Accounts that have replicated streams, and no JetStream in its configuration.
     pub(super) unserved: BTreeSet<String>,
 }
 
-/// What the meta leader wants of a stream's leader. All but the last name the reply subject of a client.
+/// What the meta leader wants of a stream's leader. Some name the reply subject of a client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Question {
     Create(Vec<u8>),
     Update(Vec<u8>),
     Restore(Vec<u8>),
+    CancelMove,
     Describe,
+}
+
+/// The end of a relocation.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Arrival {
+    pub(in crate::jetstream) number: u64,
+    pub(in crate::jetstream) revision: u64,
+    pub(in crate::jetstream) members_version: u64,
 }
 
 /// A stream that a server has from before it joined.

@@ -20,14 +20,17 @@
 //! | `membership.rs`, `alternates.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
+//! | `relocation.rs`, `servers.rs` | the meta leader changes the servers of a stream, and of the cluster |
+//! | `recovery.rs` | going on without a majority, when an operator says so |
 //! | `replicas.rs` | this server's share of the directory |
-//! | `unserved.rs` | the streams that this server must not go on leading |
+//! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 
 mod alternates;
 mod assignment;
+mod balance;
 mod claims;
 mod directory;
 mod errands;
@@ -39,8 +42,11 @@ mod messages;
 mod mirrors;
 mod peers;
 mod placement;
+mod recovery;
+mod relocation;
 mod replicas;
 mod requests;
+mod servers;
 mod snapshot;
 mod system;
 mod unserved;
@@ -53,19 +59,20 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
+use self::balance::Balance;
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
-use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
+use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::errands::{Errands, Part};
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
-pub(super) use self::messages::pass_on;
+pub(super) use self::messages::{Arrival, pass_on};
 use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
 use self::peers::Peers;
-use self::replicas::Replicas;
 pub(super) use self::replicas::is_question;
+use self::replicas::{Replicas, Trust};
 use self::requests::Delayed;
 pub(crate) use self::snapshot::ClusterSnapshot;
 use self::unserved::Unserved;
@@ -97,6 +104,7 @@ const META: &[u8] = b"jetstream meta group";
 pub(super) enum HomeReport {
     Leads { number: u64, is_leading: bool },
     RestoreEnded { number: u64, is_complete: bool },
+    Relocated(Arrival),
     Offer(Box<Offer>),
     AllOffered,
     UsageChanged,
@@ -116,6 +124,11 @@ pub(super) fn abandon(out: &mut Outbox, number: u64) {
 /// Has the meta leader record that the restore of a stream is committed.
 pub(super) fn restored(out: &mut Outbox, number: u64) {
     report(out, HomeReport::RestoreEnded { number, is_complete: true });
+}
+
+/// Has the meta leader record that a stream has the servers that it was to move to.
+pub(super) fn relocated(out: &mut Outbox, arrival: Arrival) {
+    report(out, HomeReport::Relocated(arrival));
 }
 
 /// Offers the cluster those of a shard's streams that are from before.
@@ -155,6 +168,12 @@ impl Desk<'_> {
         command.send(self.server, self.places, change, self.out);
     }
 
+    /// Asks the home of a stream that is led here to give it to another server.
+    fn hand_over(&mut self, assignment: &Assignment, successor: ServerId) {
+        let (account, name) = (assignment.account.clone(), assignment.config.name.clone());
+        self.command(None, Command::HandOver { account, name, number: assignment.number, successor });
+    }
+
     fn count(&self, asker: &Asker) {
         self.server.accounts.count_request(asker.account);
     }
@@ -191,15 +210,16 @@ pub(super) struct Cluster {
     /// What is committed, and the index up to which that is; `None` until it is read.
     directory: Directory,
     applied: Option<u64>,
-    /// The streams with a number that the store had at the start, until they were compared with the directory.
-    found: Vec<(u64, StreamName)>,
     listens_to_system: bool,
     leader: Option<Leader>,
+    /// Servers that were declared lost, until there is a meta leader to give them up.
+    lost: Vec<ServerId>,
     /// Raised when this server was last elected in the meta group.
     fence: Fence,
     errands: Errands,
     replicas: Replicas,
     unserved: Unserved,
+    balance: Balance,
     mirrors: Mirrors,
     delayed: Delayed,
     /// Of all servers.
@@ -219,8 +239,10 @@ impl Cluster {
         let offers: Vec<_> = streams.clone().filter_map(offer_of).collect();
         let founding = Founding::open(&log.store, cluster, !has_routes || !offers.is_empty());
         let name = |stream: &KnownStream| (stream.account.clone(), stream.config.name.clone());
+        let found = streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect();
+        let trust = if log.store.was_damaged() { Trust::None } else { Trust::Found };
         Self {
-            boot: fastrand::u64(..),
+            boot: fastrand::u64(1..),
             is_active: has_routes || replica.is_some(),
             tags: Vec::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
@@ -233,14 +255,15 @@ impl Cluster {
             replica,
             directory: Directory::default(),
             applied: None,
-            found: streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect(),
             listens_to_system: false,
             leader: None,
+            lost: Vec::new(),
             fence: Fence::default(),
             errands: Errands::new(),
             // A server that is outside offers what it has when it enters.
-            replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }),
+            replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
             unserved: Unserved::default(),
+            balance: Balance::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
             claims: Claims::default(),
@@ -334,7 +357,7 @@ impl Cluster {
                 self.owed.push(from);
                 self.is_stirred = true;
             }
-            Message::Hello(hello) => self.greeted(from, hello),
+            Message::Hello(hello) => self.greeted(desk.now, from, hello),
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
                 lost.retain(|number| leads.remove(number));
@@ -381,6 +404,10 @@ impl Cluster {
             Message::RestoreEnded { number, is_complete: false } => {
                 self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, from, number))
             }
+            Message::Recover(verdict) => self.recover(desk, verdict),
+            Message::Relocated(arrival) => {
+                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.arrived(arrival));
+            }
             Message::Offer(offer) => {
                 let (account, name) = (offer.account.clone(), offer.config.name.clone());
                 if let Some(Err(error)) = self.leader.as_mut().map(|it| it.adopt(desk, &self.peers, from, *offer)) {
@@ -400,7 +427,7 @@ impl Cluster {
         }
     }
 
-    fn greeted(&mut self, from: ServerId, hello: Hello) {
+    fn greeted(&mut self, now: &Clock, from: ServerId, hello: Hello) {
         self.is_stirred = true;
         if !hello.is_meta_leader {
             self.briefed.retain(|leader| *leader != from);
@@ -419,6 +446,9 @@ impl Cluster {
         if self.peers.is_online(from) && !was_online {
             let leads = self.peers.entry(from).leads.clone();
             self.leaders_changed(leads);
+            if self.directory.load(from).replicated > 0 {
+                self.balance.plan(now);
+            }
         }
     }
 
@@ -437,6 +467,7 @@ impl Cluster {
             HomeReport::RestoreEnded { number, is_complete } => {
                 self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, desk.out);
             }
+            HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
@@ -476,6 +507,9 @@ impl Cluster {
             return None;
         }
         self.follow_directory(desk);
+        if self.replicas.trust != Trust::Full && self.is_current(desk.now, desk.log) {
+            self.replicas.trust_fully(desk, (self.peers.me, self.boot), &self.directory);
+        }
         let questions = self.replicas.pass_questions(desk, &self.directory, interest);
         let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
@@ -506,7 +540,8 @@ impl Cluster {
         self.report_unknown_streams(desk);
         let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
         let handover = self.unserved.turn(desk, &self.directory, &self.peers, &self.replicas);
-        deadlines.into_iter().chain([questions, handover, self.founding.deadline()]).flatten().min()
+        let balance = self.balance.turn(desk, &self.directory, &self.peers, &self.replicas);
+        deadlines.into_iter().chain([questions, handover, balance, self.founding.deadline()]).flatten().min()
     }
 
     /// Whether there is something to do at once, after what log 0 has done in this turn.
@@ -546,7 +581,15 @@ impl Cluster {
         match key {
             Key::LastNumber => self.directory.last_number = serde_json::from_slice(value)?,
             Key::Server(id) => {
-                self.directory.servers.insert(id, serde_json::from_slice(value)?);
+                let (was_removed, record) =
+                    (self.directory.is_removed(id), serde_json::from_slice::<ServerRecord>(value)?);
+                if let Some(account) = desk.server.accounts.system().filter(|_| self.leader.is_some())
+                    && record.removed_boot.is_some()
+                    && !was_removed
+                {
+                    system::announce_removal(desk, account, id, &record.name);
+                }
+                self.directory.servers.insert(id, record);
                 self.is_stirred = true;
             }
             Key::Stream(number) => {
@@ -555,7 +598,13 @@ impl Cluster {
                 self.replicas.follow(desk, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
                 let is_unserved =
                     |record: &Arc<StreamRecord>| desk.server.accounts.with_streams(&record.name().0).is_none();
-                self.is_stirred |= old.iter().chain(&new).any(is_unserved);
+                self.is_stirred |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
+                let is_moving = |record: &Option<Arc<StreamRecord>>| {
+                    record.as_ref().and_then(|record| record.assignment()).map(|it| it.relocation.is_some())
+                };
+                if (is_moving(&old), is_moving(&new)) == (Some(true), Some(false)) {
+                    self.balance.plan(desk.now);
+                }
                 alternates::follow(old.as_deref(), new.as_deref(), desk.out);
                 [old, new].iter().flatten().for_each(|record| self.mirrors.touch(&self.directory, record));
             }
@@ -563,14 +612,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// Whether this server was removed from the cluster since its start.
+    fn is_removed(&self) -> bool {
+        self.directory.servers.get(&self.peers.me).is_some_and(|record| record.removed_boot == Some(self.boot))
+    }
+
     /// Only a tombstone deletes a stream. One that the cluster has never heard of stays in the store.
     fn report_unknown_streams(&mut self, desk: &Desk<'_>) {
-        if self.found.is_empty() {
+        if self.replicas.found.is_empty() {
             return;
         }
-        self.found.retain(|(number, _)| self.directory.record(*number).is_none());
+        self.replicas.found.retain(|number, _| self.directory.record(*number).is_none());
         if self.membership.mode == Mode::Standalone || self.is_current(desk.now, desk.log) {
-            for (_, (account, stream)) in std::mem::take(&mut self.found) {
+            for (_, (account, stream)) in std::mem::take(&mut self.replicas.found) {
                 tracing::warn!(
                     "JetStream stream '{account} > {stream}' is kept: it is of a cluster that does not list it"
                 );
@@ -607,7 +661,17 @@ impl Cluster {
             system::subscribe(desk, account);
         }
         if let Some(leader) = &mut self.leader {
-            leader.split(desk, &self.peers).1.enrol();
+            let (_, mut session) = leader.split(desk, &self.peers);
+            if !self.lost.is_empty() {
+                session.give_up(&std::mem::take(&mut self.lost));
+            }
+            session.enrol();
+        } else if self.replica.is_some_and(|of| desk.log.groups.is_current(of)) {
+            self.lost.clear();
+        }
+        if let Some(of) = self.replica.filter(|_| self.leader.is_some() && self.is_removed()) {
+            // Without a successor, the next news of a server brings another try.
+            _ = desk.log.groups.step_down(desk.now, of, None);
         }
         self.unserved.review(desk.now, &desk.server.accounts, &self.directory);
         let standing = self.founding.standing(&desk.log.store).cloned();
@@ -642,8 +706,12 @@ impl Cluster {
             Limit { total: options.max_memory, single: options.default_max_memory },
         ];
         let (name, tags) = (desk.server.name.clone(), self.tags.clone());
-        let record = ServerRecord { name, tags, limits, max_ha_assets: options.max_ha_assets };
+        let record = ServerRecord { name, tags, limits, max_ha_assets: options.max_ha_assets, removed_boot: None };
         let is_meta_leader = self.leader.is_some();
+        let has_left = self.is_removed() && !is_meta_leader && self.directory.load(self.peers.me).streams == 0;
+        if has_left && self.hello.as_ref().is_none_or(|told| !told.has_left) {
+            tracing::warn!("JetStream being DISABLED, our server was removed from the cluster");
+        }
         let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
         let (has_offers, unserved) = (self.replicas.has_offers(), self.unserved.accounts.clone());
         let hello = Hello {
@@ -654,6 +722,7 @@ impl Cluster {
             is_full,
             room_to_grow: room_to_grow(desk),
             is_leaving,
+            has_left,
             has_offers,
             unserved,
         };

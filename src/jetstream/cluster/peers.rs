@@ -71,6 +71,12 @@ impl Peers {
         self.member(id).is_some()
     }
 
+    /// Whether a server can be reached, and is willing and able to serve a stream.
+    pub(super) fn may_lead(&self, id: ServerId, assignment: &Assignment) -> bool {
+        let hello = self.member(id).and_then(|peer| peer.hello.as_ref());
+        hello.is_some_and(|it| !it.is_full && !it.is_leaving && !it.unserved.contains(&assignment.account))
+    }
+
     /// How many of `servers` are online.
     pub(super) fn online(&self, servers: &[ServerId]) -> usize {
         servers.iter().filter(|id| self.is_online(**id)).count()

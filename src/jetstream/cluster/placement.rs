@@ -1,4 +1,4 @@
-//! Which servers get the replicas of a new stream.
+//! Which servers get the replicas of a stream.
 
 use std::collections::BTreeSet;
 
@@ -77,10 +77,11 @@ impl Reasons<'_> {
 }
 
 /// The servers for a stream, its first leader first. A minority of them may be offline. Among equal `candidates` the
-/// earlier ones are taken.
+/// earlier ones are taken. Those that hold a replica are `kept` if they fit, the earlier ones first.
 pub(super) fn place(
     config: &StreamConfig,
     mut candidates: Vec<Candidate<'_>>,
+    kept: &[ServerId],
     unique_tag: Option<&str>,
 ) -> Result<Vec<ServerId>, ApiError> {
     let replicas = config.replicas();
@@ -94,13 +95,15 @@ pub(super) fn place(
     let (bytes, is_memory) = config.reservation();
     candidates.sort_by_key(|it| {
         let replicated = if replicas > 1 { it.load.replicated } else { 0 };
-        (!it.is_online, replicated, it.load.streams, -it.room(is_memory))
+        let place = kept.iter().position(|id| *id == it.id);
+        (place.is_none(), !it.is_online, place, replicated, it.load.streams, -it.room(is_memory))
     });
     let (mut reasons, mut chosen, mut zones) = (Reasons::default(), Vec::new(), BTreeSet::new());
     for candidate in candidates {
         let ServerRecord { tags: own, max_ha_assets, .. } = candidate.record;
         let has = |tag: &str| own.contains(&tag.to_lowercase());
         let unfit = tags.iter().find(|tag| tag.strip_prefix('!').map_or_else(|| !has(tag), has));
+        let is_new = !kept.contains(&candidate.id);
         let zone = |prefix| own.iter().find(|tag| tag.starts_with(prefix));
         if has(EXCLUDED) {
             reasons.excluded = true;
@@ -109,9 +112,9 @@ pub(super) fn place(
                 Some(tag) => reasons.excluded_tags.insert(tag),
                 None => reasons.unmatched_tags.insert(tag),
             };
-        } else if candidate.is_full || !candidate.has_room((bytes.max(1), is_memory), 0) {
+        } else if is_new && (candidate.is_full || !candidate.has_room((bytes.max(1), is_memory), 0)) {
             reasons.no_room = true;
-        } else if replicas > 1 && max_ha_assets.is_some_and(|max| candidate.load.replicated >= max) {
+        } else if is_new && replicas > 1 && max_ha_assets.is_some_and(|max| candidate.load.replicated >= max) {
             reasons.too_many_assets = true;
         } else if unique_tag.is_some_and(|prefix| zone(prefix).is_none_or(|zone| !zones.insert(zone))) {
             reasons.not_unique = true;
@@ -143,7 +146,7 @@ mod tests {
             name: (*name).to_owned(),
             tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
             limits: [Limit { total: Some(100), single: None }, Limit { total: Some(0), single: None }],
-            max_ha_assets: None,
+            ..ServerRecord::default()
         };
         let records: Vec<_> = servers.iter().map(record).collect();
         let candidates = records.iter().zip(servers).map(|(record, (name, _, is_online))| Candidate {
@@ -155,7 +158,7 @@ mod tests {
             is_full: false,
         });
         let name = |id: &ServerId| servers.iter().find(|(name, ..)| ServerId::of(name) == *id).unwrap().0;
-        match place(&serde_json::from_str(config).unwrap(), candidates.collect(), unique_tag) {
+        match place(&serde_json::from_str(config).unwrap(), candidates.collect(), &[], unique_tag) {
             Ok(ids) => ids.iter().map(name).collect(),
             Err(error) => error.description.replace("no suitable peers for placement", "none"),
         }

@@ -1,14 +1,15 @@
 //! This server's share of the directory: what its homes are told, and what the other servers are told of them.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::sync::Arc;
 
 use super::directory::{Directory, StreamName, StreamRecord};
-use super::messages::{Message, Offer, Question};
+use super::messages::{Arrival, Message, Offer, Question};
 use super::peers::Peers;
 use super::{Assignment, Desk, Fence, Origin};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
-use crate::jetstream::api::subjects::Call;
+use crate::jetstream::api::subjects::{Call, PeerAction};
 use crate::jetstream::audit;
 use crate::jetstream::catalog::{CATALOG, Command};
 use crate::jetstream::home::Asker;
@@ -40,6 +41,18 @@ pub(in crate::jetstream) fn is_question(number: u64) -> bool {
     number & QUESTION != 0
 }
 
+/// How far the directory is believed since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Trust {
+    /// Its log was damaged, so it may be far behind the streams of the store.
+    None,
+    /// For the streams that the store has. A server that was wiped reads all that was ever assigned to it.
+    #[default]
+    Found,
+    /// It has been current.
+    Full,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     /// The streams that homes answer for, and those for which that has changed since it was told.
@@ -47,6 +60,13 @@ pub(super) struct Replicas {
     untold: BTreeSet<u64>,
     /// Assigned, and not yet flushed by their homes.
     pub(super) missing: BTreeSet<u64>,
+    /// The streams with a number that the store had at the start, until they were compared with the directory.
+    pub(super) found: BTreeMap<u64, StreamName>,
+    /// Streams that no home is told of before the directory is current: they may have moved away since.
+    deferred: BTreeSet<u64>,
+    pub(super) trust: Trust,
+    /// Relocations that have ended here, until that is recorded, or their streams are led elsewhere.
+    arrivals: BTreeMap<u64, Arrival>,
     /// Tombstones whose streams are gone here, and those of them that the meta leader has not been told of.
     withdrawn: BTreeSet<u64>,
     unconfirmed: Vec<u64>,
@@ -66,9 +86,9 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    pub(super) fn new(offers: Vec<Offer>) -> Self {
+    pub(super) fn new(offers: Vec<Offer>, found: BTreeMap<u64, StreamName>, trust: Trust) -> Self {
         let offers = offers.into_iter().map(|offer| ((offer.account.clone(), offer.config.name.clone()), offer));
-        Self { offers: offers.collect(), ..Self::default() }
+        Self { offers: offers.collect(), found, trust, ..Self::default() }
     }
 
     /// The committed record of a stream has changed.
@@ -80,8 +100,20 @@ impl Replicas {
         old: Option<&StreamRecord>,
         new: Option<&StreamRecord>,
     ) {
-        let [old, new] = [old, new].map(|record| record.filter(|record| record.servers().contains(&me)));
-        match (old, new) {
+        let is_named = |record: &&StreamRecord| record.servers().contains(&me);
+        let was_deferred = self.deferred.remove(&number);
+        let (old, is_found) = (old.filter(is_named), self.found.contains_key(&number));
+        if new.and_then(StreamRecord::assignment).is_none_or(|assignment| assignment.relocation.is_none()) {
+            self.arrivals.remove(&number);
+        }
+        if let Some(record) = new.filter(|new| !is_named(new) && (old.is_some() || is_found)) {
+            self.missing.remove(&number);
+            let (account, name) = record.name();
+            // A deletion counts whatever the members are.
+            let members_version = record.assignment().map_or(u64::MAX, |assignment| assignment.members_version);
+            return desk.command(None, Command::Release { account, name, number, members_version });
+        }
+        match (old, new.filter(is_named)) {
             (_, Some(record @ StreamRecord::Assigned { assignment, boots })) => {
                 let name = record.name();
                 if self.offers.get(&name).is_some_and(|offer| offer.is_adopted_as(assignment, me)) {
@@ -90,9 +122,15 @@ impl Replicas {
                 if assignment.origin == Origin::Restored {
                     self.ended_restores.remove(&number);
                 }
-                let change = (old.is_none() && self.missing.insert(number)).then_some(Change::Assignment(number));
-                let (assignment, is_fresh) = (assignment.clone(), boots.contains(&boot));
-                desk.command(change, Command::Assign { assignment, is_fresh, asker: None });
+                let (is_new, is_fresh) = (old.is_none() || was_deferred, boots.contains(&boot));
+                self.missing.extend(is_new.then_some(number));
+                let is_believed = self.trust == Trust::Full || self.trust == Trust::Found && is_found;
+                if is_new && !is_fresh && !is_believed {
+                    self.deferred.insert(number);
+                } else {
+                    let change = is_new.then_some(Change::Assignment(number));
+                    desk.command(change, Command::Assign { assignment: assignment.clone(), is_fresh, asker: None });
+                }
             }
             // A server that was wiped meets its old streams again in the log, and may skip their tombstones.
             (_, Some(record)) | (Some(record @ StreamRecord::Assigned { .. }), None) => {
@@ -105,6 +143,21 @@ impl Replicas {
         }
     }
 
+    /// The directory is current for the first time since the start.
+    pub(super) fn trust_fully(&mut self, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
+        self.trust = Trust::Full;
+        for number in self.deferred.clone() {
+            let record = directory.record(number).map(Arc::as_ref);
+            self.follow(desk, me, number, record, record);
+        }
+    }
+
+    /// A group that is led here has the members that its relocation wants.
+    pub(super) fn arrived(&mut self, peers: &Peers, arrival: Arrival, out: &mut Outbox) {
+        self.arrivals.insert(arrival.number, arrival);
+        peers.tell_meta_leader(&Message::Relocated(arrival), out);
+    }
+
     /// A home has flushed the deletion of a stream.
     pub(super) fn withdrawn(&mut self, directory: &Directory, number: u64) {
         if directory.record(number).is_some() && self.withdrawn.insert(number) {
@@ -115,6 +168,7 @@ impl Replicas {
     pub(super) fn set_leading(&mut self, number: u64, is_leading: bool) {
         if !is_leading {
             self.ended_restores.remove(&number);
+            self.arrivals.remove(&number);
         }
         let has_changed = if is_leading { self.led.insert(number) } else { self.led.remove(&number) };
         if has_changed {
@@ -153,6 +207,7 @@ impl Replicas {
         for (&number, &is_complete) in &self.ended_restores {
             peers.send(leader, &Message::RestoreEnded { number, is_complete }, out);
         }
+        self.arrivals.values().for_each(|arrival| peers.send(leader, &Message::Relocated(*arrival), out));
         self.offers.values().for_each(|offer| peers.send(leader, &Message::Offer(Box::new(offer.clone())), out));
     }
 
@@ -226,8 +281,8 @@ impl Replicas {
                 self.overdue = fence;
             }
             let asked = self.asked.pop_front()?;
-            let Assignment { account, config, number, servers, .. } = &*asked.assignment;
-            if directory.find(account, &config.name).is_some_and(|it| it.number == *number && it.servers == *servers) {
+            let Assignment { account, config, number, .. } = &*asked.assignment;
+            if directory.find(account, &config.name).is_some_and(|it| it.number == *number) {
                 self.pass_question(desk, interest, asked);
             }
         }
@@ -247,6 +302,7 @@ impl Replicas {
             Question::Create(reply) => (Call::CreateStream(name), reply),
             Question::Update(reply) => (Call::UpdateStream(name), reply),
             Question::Restore(reply) => (Call::RestoreStream(name), reply),
+            Question::CancelMove => (Call::Peers { action: PeerAction::CancelMove, stream: name }, Vec::new()),
             Question::Describe => {
                 self.questions.insert(number, (by, false));
                 return desk

@@ -121,7 +121,7 @@ impl Cluster {
             desk.count(&asker);
             return desk.refuse(&asker, &error);
         }
-        let error = stream.and_then(|stream| unreachable(&self.peers, &stream.servers));
+        let error = stream.and_then(|stream| unreachable(&self.peers, stream));
         // Who looks for a stream while another client creates it is to go on and create it too, and not to give up.
         // A change may yet be carried out by the stream's first leader.
         let number = stream.map(|stream| stream.number);
@@ -144,9 +144,16 @@ impl Cluster {
             return desk.refuse(&asker, &errors::TOO_MANY_REQUESTS);
         }
         let (catalog, mut session) = leader.split(desk, &self.peers);
-        match call.at_home_of() {
-            Some(_) => session.refuse(&asker, &errors::STREAM_NOT_FOUND),
-            None => catalog.request(&mut session, call, asker, passed.payload),
+        match call {
+            _ if call.at_home_of().is_some() => session.refuse(&asker, &errors::STREAM_NOT_FOUND),
+            Call::Peers { action, stream } => {
+                if let Err(error) =
+                    session.change_peers(catalog, action, (&account.name, stream), &asker, passed.payload)
+                {
+                    session.refuse(&asker, &error);
+                }
+            }
+            _ => catalog.request(&mut session, call, asker, passed.payload),
         }
     }
 

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{Cluster, Desk, TAG};
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
+use crate::base::subject;
 use crate::jetstream::account_purge;
 use crate::jetstream::advisories::new_id;
 use crate::jetstream::api::answers::{self, Done};
@@ -13,7 +14,7 @@ use crate::jetstream::api::config::stream::Placement;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::StepDownRequest;
-use crate::jetstream::api::subjects::API;
+use crate::jetstream::api::subjects::{API, PeerAction};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::Executive as _;
 use crate::jetstream::home::{Asker, post};
@@ -22,17 +23,28 @@ use crate::jetstream::relay::Passed;
 use crate::shard::service::{Letter, Source, Subscription};
 use crate::storage::replication::{MemberStatus, Status};
 
-const STEP_DOWN: &str = "META.LEADER.STEPDOWN";
-/// Subjects behind the prefix of the API, and the types of their answers.
-const REQUESTS: [(&str, &str); 5] = [
-    (STEP_DOWN, "meta_leader_stepdown_response"),
-    ("SERVER.REMOVE", "meta_server_remove_response"),
-    ("SERVER.EVACUATE", "meta_server_evacuate_response"),
-    ("ACCOUNT.STREAM.MOVE.*.*", "stream_update_response"),
-    ("ACCOUNT.STREAM.CANCEL_MOVE.*.*", "stream_cancel_move_response"),
+#[derive(Clone, Copy, Debug)]
+enum Request {
+    StepDown,
+    RemoveServer,
+    EvacuateServer,
+    MoveStream,
+    CancelMove,
+    Recover,
+}
+
+/// Subjects behind the prefix of the API, and the types of their answers. The wildcards are an account and a stream.
+const REQUESTS: [(Request, &str, &str); 6] = [
+    (Request::StepDown, "META.LEADER.STEPDOWN", "meta_leader_stepdown_response"),
+    (Request::RemoveServer, "SERVER.REMOVE", "meta_server_remove_response"),
+    (Request::EvacuateServer, "SERVER.EVACUATE", "meta_server_evacuate_response"),
+    (Request::MoveStream, "ACCOUNT.STREAM.MOVE.*.*", "stream_update_response"),
+    (Request::CancelMove, "ACCOUNT.STREAM.CANCEL_MOVE.*.*", "stream_cancel_move_response"),
+    (Request::Recover, "META.RECOVER", "meta_recover_response"),
 ];
 
 const ELECTED: &[u8] = b"$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED";
+const REMOVED: &[u8] = b"$JS.EVENT.ADVISORY.SERVER.REMOVED";
 
 #[derive(Serialize)]
 struct Elected<'a> {
@@ -48,7 +60,7 @@ struct Elected<'a> {
 
 /// Begins to listen, in the system account.
 pub(super) fn subscribe(desk: &mut Desk<'_>, account: AccountNo) {
-    for pattern in REQUESTS.iter().flat_map(|(call, _)| api_subjects(desk.server, call)) {
+    for pattern in REQUESTS.iter().flat_map(|(_, call, _)| api_subjects(desk.server, call)) {
         desk.out.subscribe(&Subscription { account, pattern, tag: TAG, of_own_shard: false });
     }
 }
@@ -71,8 +83,25 @@ pub(super) fn announce(desk: &mut Desk<'_>, account: AccountNo, me: ServerId, st
         cluster: &membership.cluster_name,
         domain: desk.server.options.domain.as_deref(),
     };
-    let payload = serde_json::to_vec(&elected).expect("plain strings and numbers always serialise");
-    let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, ELECTED) };
+    publish(desk, account, ELECTED, &elected);
+}
+
+/// Publishes that a server was removed from the cluster.
+pub(super) fn announce_removal(desk: &mut Desk<'_>, account: AccountNo, id: ServerId, name: &str) {
+    let removed = json!({
+        "type": "io.nats.jetstream.advisory.v1.server_removed",
+        "id": new_id(),
+        "timestamp": WireTime(Some(desk.now.time())),
+        "server": name,
+        "server_id": id.to_string(),
+        "cluster": desk.server.membership.cluster_name,
+    });
+    publish(desk, account, REMOVED, &removed);
+}
+
+fn publish(desk: &mut Desk<'_>, account: AccountNo, subject: &[u8], advisory: &impl Serialize) {
+    let payload = serde_json::to_vec(advisory).expect("plain strings and numbers always serialise");
+    let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject) };
     desk.out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
 }
 
@@ -80,26 +109,51 @@ impl Cluster {
     /// Takes a request of the system account. Its subject names no domain.
     pub(super) fn system_request(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
         let call = passed.subject.strip_prefix(API).unwrap_or_default();
-        let known = REQUESTS
-            .iter()
-            .find(|(subject, _)| call.starts_with(subject.trim_end_matches('*').trim_end_matches("*.").as_bytes()));
-        let Some((subject, answer_type)) = known.filter(|_| !account_purge::is_of_other_account(passed)) else {
+        let known = REQUESTS.iter().find(|(_, pattern, _)| subject::matches(pattern.as_bytes(), call));
+        let Some((request, _, answer_type)) = known.filter(|_| !account_purge::is_of_other_account(passed)) else {
             return;
         };
         let asker = Asker::of_type(passed.account, passed.reply, answer_type);
-        let outcome = match self.leader {
+        let outcome = match &self.leader {
+            _ if matches!(request, Request::Recover) => self.asked_to_recover(desk, &asker, passed.payload),
             None if !self.answers_for_all(desk) => return,
             None => Err(errors::UNAVAILABLE),
             Some(_) if self.is_late(desk, source) => Err(errors::UNAVAILABLE),
-            Some(_) if *subject == STEP_DOWN => self.step_down(desk, passed.payload),
-            Some(_) => Err(errors::FIXED_PEERS),
+            Some(leader) if !leader.draft.has_room() || !self.errands.has_room() => Err(errors::TOO_MANY_REQUESTS),
+            Some(_) => self.carry_out(desk, *request, &String::from_utf8_lossy(call), &asker, passed.payload),
         };
-        match outcome {
-            Ok(()) => {
-                post(desk.out, asker.account, &asker.reply, 0, &answers::success(answer_type, &Done { success: true }))
-            }
-            Err(error) => desk.refuse(&asker, &error),
+        if let Err(error) = outcome {
+            desk.refuse(&asker, &error);
         }
+    }
+
+    fn carry_out(
+        &mut self,
+        desk: &mut Desk<'_>,
+        request: Request,
+        call: &str,
+        asker: &Asker,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
+        let done = answers::success(&asker.answer_type, &Done { success: true });
+        if matches!(request, Request::StepDown) {
+            // At once: no confirmation of this leadership may come any more.
+            return self.step_down(desk, body).map(|()| post(desk.out, asker.account, &asker.reply, 0, &done));
+        }
+        let mut names = call.rsplit('.');
+        let (stream, account) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
+        let (catalog, mut session) = self.leader.as_mut().expect("the caller leads").split(desk, &self.peers);
+        match request {
+            Request::MoveStream => return session.move_replica((account, stream), asker, body),
+            Request::CancelMove => {
+                return session.change_peers(catalog, PeerAction::CancelMove, (account, stream), asker, body);
+            }
+            Request::EvacuateServer => session.evacuate_server(body)?,
+            Request::RemoveServer => session.remove_server(body)?,
+            Request::StepDown | Request::Recover => unreachable!("it is done"),
+        }
+        session.post(asker, &done);
+        Ok(())
     }
 
     fn step_down(&mut self, desk: &mut Desk<'_>, body: &[u8]) -> Result<(), ApiError> {

@@ -10,9 +10,7 @@ use super::directory::Directory;
 use super::peers::Peers;
 use super::replicas::Replicas;
 use crate::base::clock::{Clock, Tick};
-use crate::base::server_id::ServerId;
 use crate::jetstream::accounts::Accounts;
-use crate::jetstream::catalog::Command;
 
 /// The time between a change and a handover, and between two tries: a new leader has no successor at once.
 const DELAY_NS: i64 = 250_000_000;
@@ -53,13 +51,9 @@ impl Unserved {
         }
         let led = replicas.led().filter_map(|number| directory.assignment(number));
         for assignment in led.filter(|assignment| self.accounts.contains(&assignment.account)) {
-            let serves = |id: &ServerId| {
-                let hello = peers.member(*id).and_then(|peer| peer.hello.as_ref());
-                hello.is_some_and(|it| !it.is_full && !it.is_leaving && !it.unserved.contains(&assignment.account))
-            };
-            if let Some(successor) = assignment.servers.iter().copied().filter(|id| *id != peers.me).find(serves) {
-                let (account, name) = (assignment.account.clone(), assignment.config.name.clone());
-                desk.command(None, Command::HandOver { account, name, number: assignment.number, successor });
+            let mut others = assignment.destination().iter().copied().filter(|id| *id != peers.me);
+            if let Some(successor) = others.find(|id| peers.may_lead(*id, assignment)) {
+                desk.hand_over(assignment, successor);
                 self.due = Some(desk.now.tick() + DELAY_NS);
             }
         }

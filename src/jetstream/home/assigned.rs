@@ -2,22 +2,22 @@
 //!
 //! An assignment may come any number of times, and before or after an election. The home keeps the latest, and whoever
 //! leads brings the stream's record up to it. That record is replicated, so each revision is announced by one leader.
-//! A stream with one replica is a plain stream of the store, and is always led here.
+//! A stream that has never had more than one server is a plain stream of the store, and is always led here.
 
 use super::operations::Operation;
 use super::quota::Held;
+use super::relocation::group_of;
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
 use super::{Asker, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::errors;
-use crate::jetstream::catalog::place_key;
 use crate::jetstream::cluster::{self, Assignment, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::replication::{Birth, GroupId, Members};
-use crate::storage::shared::Places;
+use crate::storage::replication::Birth;
+use crate::storage::store::Set;
 
 /// How long a stream that is to be restored waits for whoever has asked for that.
 const UNCLAIMED_NS: i64 = 5_000_000_000;
@@ -29,11 +29,13 @@ pub(super) struct Assigned {
     /// The latest since the start.
     pub(super) assignment: Option<Box<Assignment>>,
     pub(super) held: Held,
+    /// While it is about to become a replica: its notes.
+    pub(super) conversion: Option<Set>,
 }
 
 impl Assigned {
     pub(super) fn new(number: u64) -> Self {
-        Self { number, assignment: None, held: Held::default() }
+        Self { number, assignment: None, held: Held::default(), conversion: None }
     }
 }
 
@@ -48,6 +50,7 @@ impl Home {
         asker: Option<Asker>,
     ) -> Pending {
         let number = assignment.number;
+        self.discard_if_outgrown(context, &assignment);
         let (of, pending) = match self.numbers.get(&number) {
             Some(of) => (*of, Pending::NONE),
             None => {
@@ -58,12 +61,12 @@ impl Home {
                 (of, pending)
             }
         };
-        context.store.learn_members(context.now, context.groups, of, Members::new(0, &assignment.servers, &[]));
         let known = &mut self.assigned.get_mut(&of).expect("a number stands for a stream").assignment;
         if known.as_ref().is_none_or(|known| known.version() <= assignment.version()) {
             context.store.set_compression(of, assignment.config.is_compressed());
             *known = Some(assignment);
         }
+        self.follow_relocation(context, of);
         if !self.streams.contains_key(&of) {
             return pending;
         }
@@ -96,13 +99,13 @@ impl Home {
     ) -> (Incarnation, Pending) {
         let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
         // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
-        let is_restoring = origin == Origin::Restoring || origin == Origin::Restored && servers.len() > 1;
+        let is_restoring = origin == Origin::Restoring || origin == Origin::Restored && assignment.has_group();
         let record = StreamRecord { number: Some(number), is_restoring, ..StreamRecord::new(account, created, config) };
         let (meta, engine) =
             (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });
-        if servers.len() > 1 {
-            let place = Places::hash(&place_key(&context.server.options, account, config.name.as_bytes()));
-            let group = (GroupId { place, number }, &servers[..], if is_fresh { Birth::Fresh } else { Birth::Late });
+        if assignment.has_group() {
+            let group =
+                (group_of(context, assignment), &servers[..], if is_fresh { Birth::Fresh } else { Birth::Late });
             let of = context.store.create_replica(context.now, context.groups, group, engine, meta);
             return (of, context.store.log().pending());
         }
@@ -149,6 +152,7 @@ impl Home {
         }
         self.review(context, of);
         self.reconcile(context, of);
+        self.pursue_relocation(context, of);
     }
 
     /// Tells the cluster that a restore is complete, when `pending` has committed that.
@@ -216,8 +220,11 @@ impl Home {
 
     /// Deletes the stream with this number, if it is here. Returns the place in the log that commits that.
     pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64) -> Pending {
-        let Some(of) = self.numbers.remove(&number) else { return Pending::NONE };
-        self.assigned.remove(&of).expect("a number stands for a stream").held.release(context.server);
+        let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
+        if !self.streams.contains_key(&of) {
+            return self.discard(context, of);
+        }
+        self.unassign(context, of);
         if !context.is_replica(of) {
             return self.remove_stream(context, of);
         }
@@ -232,14 +239,19 @@ impl Home {
         self.end_throttle(context, of);
         context.groups.remove(of);
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
-        if self.streams.contains_key(&of) {
-            for key in self.consumers_of(of) {
-                let entry = self.forget_consumer(context, key).expect("the stream has named it");
-                self.announce_deletion(context, key, &entry, entry.requests.keys().copied(), pending);
-            }
-            self.forget_stream(context, of, pending);
+        for key in self.consumers_of(of) {
+            let entry = self.forget_consumer(context, key).expect("the stream has named it");
+            self.announce_deletion(context, key, &entry, entry.requests.keys().copied(), pending);
         }
+        self.forget_stream(context, of, pending);
         pending
+    }
+
+    pub(super) fn unassign(&mut self, context: &Context<'_>, of: Incarnation) -> u64 {
+        let mut assigned = self.assigned.remove(&of).expect("a number stands for a stream");
+        self.numbers.remove(&assigned.number);
+        assigned.held.release(context.server);
+        assigned.number
     }
 }
 

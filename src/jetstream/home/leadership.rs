@@ -13,7 +13,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, StepDownRequest};
 use crate::jetstream::catalog;
-use crate::jetstream::cluster::{self, Mode};
+use crate::jetstream::cluster::{self, Arrival, Mode};
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::Event;
@@ -45,12 +45,15 @@ impl Home {
                 cluster::leads(context.out, number, false);
             }
             Event::QuorumLost(_) => announce_leadership(context, of, false),
-            Event::LeaderChanged(_) | Event::GoalReached { .. } => {}
+            Event::GoalReached { goal: revision, members_version, .. } => {
+                cluster::relocated(context.out, Arrival { number, revision, members_version });
+            }
+            Event::LeaderChanged(_) => {}
         }
     }
 
     /// Forgets a stream that is led no longer. Nothing here may change it, or look at its draft.
-    fn close(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn close(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let (restored_for, entry) = (self.end_restore(context, of), &self.streams[&of]);
         let (served_in, config) = (entry.account, entry.config.clone());
         if let Some(account) = served_in.or(restored_for) {
@@ -99,7 +102,9 @@ impl Home {
 
     /// Has another server lead a stream, if that is possible now. The cluster repeats its wish.
     pub(super) fn hand_over(&self, context: &mut Context<'_>, number: u64, successor: ServerId) {
-        if let Some(of) = self.numbers.get(&number) {
+        let Some(of) = self.numbers.get(&number) else { return };
+        let mut members = context.groups.status(context.now, &context.store, *of).into_iter().flat_map(|it| it.members);
+        if members.any(|member| member.id == successor && member.is_current && member.is_voter) {
             _ = context.groups.step_down(context.now, *of, Some(successor));
         }
     }
@@ -203,7 +208,7 @@ impl<'a> Context<'a> {
             return None;
         }
         let name = Some(&*membership.cluster_name);
-        let Some(status) = self.groups.status(self.now, &self.store, of) else {
+        let Some(status) = self.groups.status(self.now, &self.store, of).filter(|it| it.members.len() > 1) else {
             return Some(ClusterInfo { name, leader: &server.name, ..ClusterInfo::default() });
         };
         let group =

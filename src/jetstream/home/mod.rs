@@ -48,6 +48,7 @@ mod positions;
 mod publish;
 mod quota;
 mod recover;
+mod relocation;
 mod report;
 mod restore;
 pub(super) mod sourcing;
@@ -261,6 +262,8 @@ enum Task {
     Restore(Incarnation),
     /// The end of a restore waits for this commit. It outlasts a reload that takes the account away.
     ReportRestore(Incarnation, Pending),
+    /// A stream becomes a replica when it is at rest.
+    Convert(Incarnation),
 }
 
 /// When something is due.
@@ -314,7 +317,7 @@ impl Task {
             Self::CreateConsumer(creation) => creation.of,
             Self::ConsumerInfo(_, key, ..) | Self::LetDeliver(key, _) => key.stream,
             Self::Reset(reset) => reset.key.stream,
-            Self::SendBatch(_) | Self::Pull(_) | Self::ReportRestore(..) => return None,
+            Self::SendBatch(_) | Self::Pull(_) | Self::ReportRestore(..) | Self::Convert(_) => return None,
         })
     }
 }
@@ -571,6 +574,7 @@ impl Home {
             Task::Snapshot(asker, of, wish) => self.begin_backup(context, asker, of, wish),
             Task::Restore(of) => self.go_on_restoring(context, of),
             Task::ReportRestore(of, pending) => self.report_restore(context, of, pending),
+            Task::Convert(of) => self.go_on_converting(context, of),
         }
     }
 

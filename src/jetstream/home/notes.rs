@@ -32,9 +32,26 @@ impl Notes {
         if store.replica(of).is_none() {
             return Some((self.set?, of.get().to_be_bytes()));
         }
+        Some((of, self.kind()))
+    }
+
+    fn kind(&self) -> Prefix {
         let mut kind = Prefix::default();
         kind.iter_mut().zip(self.identity).for_each(|(byte, of_identity)| *byte = *of_identity);
-        Some((of, kind))
+        kind
+    }
+
+    /// A note as a value of a replica.
+    pub(super) fn for_replica(&self, name: &[u8], value: &[u8]) -> (Vec<u8>, Vec<u8>) {
+        (key_of(self.kind(), name), value.to_vec())
+    }
+
+    /// Removes the notes that a stream has or had without a group.
+    pub(super) fn drop_unreplicated(&self, context: &mut Context<'_>, of: Incarnation) {
+        let prefix = of.get().to_be_bytes();
+        if let Some(set) = self.set.filter(|set| context.store.values_under(*set, prefix).next().is_some()) {
+            context.store.force(context.now, Operation::DeleteNotes { set, prefix: &prefix });
+        }
     }
 
     /// One note of a stream.

@@ -211,6 +211,18 @@ impl<'a> StoreView<'a> {
         groups.create(now, self.0, id, members, birth, config, meta)
     }
 
+    /// See [`Groups::convert`].
+    pub(super) fn convert(
+        &mut self,
+        now: &Clock,
+        groups: &mut Groups,
+        stream: (Incarnation, GroupId),
+        servers: &[ServerId],
+        values: &crate::storage::store::Set,
+    ) -> bool {
+        groups.convert(now, self.0, stream, servers, values)
+    }
+
     /// See [`Groups::learn_members`].
     pub(super) fn learn_members(&mut self, now: &Clock, groups: &mut Groups, of: Incarnation, members: Members) {
         groups.learn_members(now, self.0, of, members);

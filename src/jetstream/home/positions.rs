@@ -76,6 +76,10 @@ impl Positions {
         Self(Notes::open(store, b"sources"))
     }
 
+    pub(super) fn notes(&self) -> &Notes {
+        &self.0
+    }
+
     pub(super) fn get(&self, store: &Store, of: Incarnation, key: u64) -> Option<Position> {
         Position::decode(self.0.get(store, of, &name(POSITION, key))?).ok()
     }

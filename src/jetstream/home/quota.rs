@@ -148,6 +148,14 @@ impl Home {
         Ok(())
     }
 
+    /// A stream that is served has another number of replicas, and so counts in another tier.
+    pub(super) fn rescale(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        entry.charge.set(context.server, 0);
+        entry.charge.replicas = entry.config.replicas();
+        self.rescale_consumers(context, of);
+    }
+
     /// A stream may have changed in size.
     pub(super) fn note_growth(&mut self, of: Incarnation) {
         let is_new = match self.streams.get_mut(&of) {

@@ -81,7 +81,10 @@ impl Home {
     pub(super) fn review(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let entry = &self.streams[&of];
         let mode = if entry.number.is_some() { Mode::Clustered } else { Mode::Standalone };
-        let may_serve = context.server.membership.mode == mode && !entry.is_restoring;
+        // Damage may have taken the record by which it has got a group.
+        let is_unconfirmed = self.assigned.get(&of).is_some_and(|assigned| assigned.assignment.is_none());
+        let is_in_doubt = is_unconfirmed && !entry.is_replica && context.store.was_damaged();
+        let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt;
         let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
         if entry.account == account {
             return;

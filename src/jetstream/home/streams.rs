@@ -129,6 +129,7 @@ impl Home {
             return match command {
                 Command::Assign { assignment, is_fresh, asker } => self.assign(context, assignment, is_fresh, asker),
                 Command::Withdraw { number, .. } => self.withdraw(context, number),
+                Command::Release { number, members_version, .. } => self.release(context, number, members_version),
                 Command::HandOver { number, successor, .. } => {
                     self.hand_over(context, number, successor);
                     Pending::NONE
@@ -154,7 +155,7 @@ impl Home {
                 None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { asker, config, creation } => self.begin_restore(context, asker, config, creation),
-            Command::Assign { .. } | Command::Withdraw { .. } | Command::HandOver { .. } => {
+            Command::Assign { .. } | Command::Withdraw { .. } | Command::Release { .. } | Command::HandOver { .. } => {
                 unreachable!("they name no number of an account")
             }
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
@@ -287,6 +288,9 @@ impl Home {
         self.resubscribe(context, account, of, Some(&old), Some(&entry.config));
         let pending = self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Updated);
         self.streams.insert(of, entry);
+        if self.streams[&of].config.replicas() != old.replicas() {
+            self.rescale(context, of);
+        }
         let has_lost_interest = gets_interest && self.streams[&of].consumers.is_empty();
         let config = &self.streams[&of].config;
         if config.sealed != old.sealed || config.mirror != old.mirror || config.sources != old.sources {
@@ -425,8 +429,8 @@ impl Home {
             created: WireTime(Some(entry.created)),
             state,
             domain: server.options.domain.as_deref().filter(|_| answer_type != "stream_create_response"),
-            cluster: context
-                .cluster_info(of)
+            cluster: self
+                .stream_cluster_info(context, of)
                 .or_else(|| is_info.then(|| ClusterInfo { leader: &server.name, ..Default::default() })),
             mirror,
             sources,
@@ -465,7 +469,7 @@ impl Home {
             created: WireTime(Some(entry.created)),
             state,
             domain: context.server.options.domain.as_deref(),
-            cluster: context.cluster_info(of),
+            cluster: self.stream_cluster_info(context, of),
             mirror,
             sources,
             ts: WireTime(Some(context.now.time())),

@@ -190,11 +190,14 @@ impl World {
             world.sound_stores().all(|(_, store)| !store.log().is_checkpointing())
         });
         let mut left = Vec::new();
-        for serial in
-            self.histories.iter().filter(|it| !it.is_deleted && !it.compresses).flat_map(|history| &history.erased)
-        {
-            let is_single = |index: &usize| self.shared.written.get(serial).is_some_and(|tags| tags[*index] == 2);
-            left.extend(self.sound_stores().map(|(index, _)| index).filter(is_single).map(|index| (index, *serial)));
+        for history in self.histories.iter().filter(|it| !it.is_deleted && !it.compresses) {
+            // A replica that is deleted overwrites nothing.
+            let holders =
+                self.sound_stores().map(|(index, _)| index).filter(|it| !history.roster.released.contains(it));
+            for index in holders {
+                let is_single = |serial: &&u64| self.shared.written.get(serial).is_some_and(|tags| tags[index] == 2);
+                left.extend(history.erased.iter().filter(is_single).map(|serial| (index, *serial)));
+            }
         }
         for _ in 0..6 {
             left.retain(|(index, serial)| self.servers[*index].disk.contains(&tag(*serial)));

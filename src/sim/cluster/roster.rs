@@ -1,5 +1,7 @@
 //! Which servers are to have a replica of a group: what the meta group decides in a real cluster.
 
+use std::collections::BTreeSet;
+
 use super::server_id;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::Members;
@@ -8,6 +10,8 @@ pub(super) struct Roster {
     /// The voters, and all that a goal has named since those were committed.
     pub(super) members: Vec<usize>,
     voters: Vec<usize>,
+    /// Those that have been members, and then were none.
+    pub(super) released: BTreeSet<usize>,
     pub(super) version: u64,
     /// Its number is that of the revision which has set it.
     pub(super) goal: Option<Vec<usize>>,
@@ -25,7 +29,16 @@ pub(super) fn ids(servers: &[usize]) -> Vec<ServerId> {
 impl Roster {
     pub(super) fn new(members: Vec<usize>) -> Self {
         let fewest = members.len();
-        Self { voters: members.clone(), members, version: 0, goal: None, revision: 0, fewest, fewest_ever: fewest }
+        Self {
+            voters: members.clone(),
+            members,
+            released: BTreeSet::new(),
+            version: 0,
+            goal: None,
+            revision: 0,
+            fewest,
+            fewest_ever: fewest,
+        }
     }
 
     pub(super) fn certain(&self) -> Members {
@@ -46,6 +59,7 @@ impl Roster {
 
     pub(super) fn reached(&mut self, number: u64, version: u64) {
         if let Some(goal) = self.goal.take_if(|_| number == self.revision) {
+            self.released.extend(self.members.iter().filter(|server| !goal.contains(server)));
             (self.fewest, self.members, self.voters) = (goal.len(), goal.clone(), goal);
             (self.version, self.revision) = (version, self.revision + 1);
         }

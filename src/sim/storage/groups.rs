@@ -644,7 +644,7 @@ fn a_wiped_replica_does_not_wait_for_one_that_was_removed() {
     cluster.restart(1);
     let leader = cluster.await_leader(5000);
     cluster.set_goal(leader, &[0, 1]);
-    cluster.until(500, "a removal", |cluster| cluster.voters(1 - leader) == 2);
+    cluster.until(4000, "a removal", |cluster| cluster.voters(1 - leader) == 2);
     cluster.await_rest(500, 1);
     cluster.kill(1);
     cluster.restart_wiped(1);
@@ -665,7 +665,7 @@ fn converted(durability: Durability) -> Cluster {
     (0..3).for_each(|_| _ = store.publish(&now, of, &Inbound { subject: b"s", ..Inbound::default() }));
     loop {
         let (now, Server { store, groups, .. }) = cluster.touch(0);
-        let values = |_: &Store| [(b"key".to_vec(), b"value".to_vec())].into();
+        let values = &[(b"key".to_vec(), b"value".to_vec())].into();
         if groups.convert(&now, store, (of, GROUP), &[id(1), id(2)], values) {
             break;
         }

@@ -179,7 +179,7 @@ impl Groups {
         store: &mut Store,
         (of, id): (Incarnation, GroupId),
         servers: &[ServerId],
-        values: impl FnOnce(&Store) -> Set,
+        values: &Set,
     ) -> bool {
         let me = self.me.expect("groups are created after the start");
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");

@@ -45,25 +45,6 @@ fn each_request_gets_one_answer_and_counts_once() {
 }
 
 #[test]
-fn streams_keep_their_servers() {
-    if skip_on_peer("it scales and moves streams") {
-        return;
-    }
-    let cluster = Cluster::start(&[1, 1, 1]);
-    let mut caller = cluster.caller(0);
-    create(&mut caller, "S", &json!({}));
-    for (more, what) in
-        [(json!({"num_replicas": 1}), "replicas"), (json!({"placement": {"cluster": "C"}}), "placement")]
-    {
-        let refusal = caller.request("STREAM.UPDATE.S", &config("S", &more))["error"].take();
-        assert!(refusal["description"].as_str().is_some_and(|text| text.contains(what)), "{refusal}");
-    }
-    assert_eq!(error_of(&caller.request("STREAM.PEER.REMOVE.S", &json!({"peer": "n1"}))), 10041);
-    assert_eq!(error_of(&cluster.system_caller(1).request("SERVER.REMOVE", &json!({"peer": "n1"}))), 10041);
-    assert_eq!(info(&mut caller, "S")["config"]["num_replicas"], 3);
-}
-
-#[test]
 fn a_purge_of_an_account_reaches_a_server_that_was_away() {
     let mut cluster = Cluster::start(&[1, 1, 2]);
     for name in ["S", "T"] {

@@ -15,6 +15,7 @@ mod placement;
 mod purposes;
 mod quorum;
 mod recovery;
+mod relocation;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

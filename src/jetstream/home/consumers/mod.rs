@@ -362,6 +362,28 @@ impl Home {
         Ok((key, pending))
     }
 
+    /// Moves the consumers of a stream that has another number of replicas now to its tier, and fits their own numbers.
+    pub(super) fn rescale_consumers(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let stream = self.streams[&of].config.clone();
+        for key in self.consumers_of(of) {
+            let entry = self.consumers.get_mut(&key).expect("the stream has named it");
+            if let Some(account) = context.server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
+                account.usage.add_consumers(entry.replicas, -1);
+                account.usage.add_consumers(stream.replicas(), 1);
+            }
+            entry.replicas = stream.replicas();
+            let is_bound = entry.config.num_replicas != 0 && stream.retention != RetentionPolicy::Limits;
+            if is_bound || entry.config.num_replicas > stream.num_replicas {
+                let config =
+                    ConsumerConfig { num_replicas: stream.num_replicas, ..ConsumerConfig::clone(&entry.config) };
+                let meta = &ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
+                let engine = context.store.consumer(key).expect("the store has each consumer").config().clone();
+                context.store.force(context.now, Operation::UpdateConsumer { key, config: engine, meta });
+                entry.config = Arc::new(config);
+            }
+        }
+    }
+
     /// Takes note of a consumer that the store has.
     pub(super) fn add_consumer(
         &mut self,

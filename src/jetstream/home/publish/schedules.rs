@@ -69,6 +69,11 @@ impl Schedules {
         schedules
     }
 
+    /// The reverse of [`Schedules::from_notes`].
+    pub(in crate::jetstream::home) fn notes(&self) -> impl Iterator<Item = (&[u8], [u8; 8])> {
+        self.by_time.iter().map(|(due, subject)| (&subject[..], due.to_le_bytes()))
+    }
+
     fn has(&self, subject: &[u8]) -> bool {
         self.by_subject.contains_key(subject)
     }

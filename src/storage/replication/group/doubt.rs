@@ -229,7 +229,8 @@ impl Group {
     /// A server has spoken, so it has a replica.
     pub(super) fn ask_too(&mut self, now: Tick, server: ServerId) {
         let Some(doubt) = &mut self.doubt else { return };
-        if doubt.server(server).is_some_and(|asked| asked.report.is_none()) {
+        let awaits_leader = doubt.awaits_leader();
+        if doubt.server(server).is_some_and(|asked| asked.report.is_none() || awaits_leader) {
             doubt.ask_at = doubt.ask_at.min(now + STAGGER_NS);
         }
     }

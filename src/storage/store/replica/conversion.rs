@@ -14,6 +14,12 @@ use crate::storage::stream::{Config, Draft, Durability};
 const FIRST: EntryId = EntryId { term: 1, index: 1 };
 
 impl Store {
+    /// Whether opening has found damage, which may have taken the record of a conversion.
+    #[must_use]
+    pub(crate) fn was_damaged(&self) -> bool {
+        self.was_damaged
+    }
+
     /// Makes a follower of a stream without a group, with its consumers and these `values`. Returns the flush that records
     /// it; or `None` while something is under way for the stream: leave it alone, and ask again after the next turn.
     pub(crate) fn convert_to_replica(
@@ -21,7 +27,7 @@ impl Store {
         now: &Clock,
         of: Incarnation,
         state: &[u8],
-        values: impl FnOnce(&Self) -> Set,
+        values: &Set,
     ) -> Option<Pending> {
         let slot = &self.streams[&of];
         assert!(slot.replica.is_none(), "{of:?} is converted once");
@@ -35,13 +41,12 @@ impl Store {
             self.wake_stream(of);
             return None;
         }
-        let values = values(self);
         let slot = self.streams.get_mut(&of).expect("it was there a moment ago");
         let mut replica = Replica::new(slot.stream.config(), &slot.meta, state);
         let committed = &mut replica.committed;
         (committed.consumers, committed.doubtful) =
             (std::mem::take(&mut slot.consumers), std::mem::take(&mut slot.doubtful));
-        (committed.next_consumer, committed.values) = (slot.next_consumer, values);
+        (committed.next_consumer, committed.values) = (slot.next_consumer, values.clone());
         committed.consumers.values_mut().for_each(|entry| entry.consumer.stop_for_replica());
         slot.replica = Some(replica);
         let ending = slot.end_of_transfer();

@@ -1,0 +1,148 @@
+//! Forced recovery: an operator declares servers lost, and groups that have no leader without them go on with the rest.
+//!
+//! No group commits that. Its remaining replicas are told that members without the lost servers are committed, in a version
+//! far above any that the group has reached. The server that takes the request does this for the meta group, and the meta leader
+//! then for each stream, in its assignment.
+
+use serde::{Deserialize, Serialize};
+
+use super::directory::StreamRecord;
+use super::leader::Session;
+use super::messages::Message;
+use super::{Assignment, Cluster, Desk};
+use crate::base::server_id::ServerId;
+use crate::jetstream::api::answers;
+use crate::jetstream::api::document;
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::requests::{self, RecoverRequest};
+use crate::jetstream::home::{Asker, post};
+use crate::storage::replication::Members;
+
+/// What is added to the version of members that are forced.
+const LEAP: u64 = 1 << 32;
+/// Most streams that an answer names.
+const STREAMS_MAX: usize = 1000;
+const WARNING: &str = "never start a lost server with its old store: it would contradict the others";
+
+/// What the remaining servers are told.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Verdict {
+    lost: Vec<ServerId>,
+    /// The new members of the meta group and their version, unless it has a leader.
+    meta: Option<(u64, Vec<ServerId>)>,
+}
+
+/// What may be lost.
+#[derive(Serialize)]
+struct Plan<'a> {
+    forced: bool,
+    warning: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster_may_lose: Option<&'static str>,
+    total: usize,
+    streams: Vec<StreamAtRisk<'a>>,
+}
+
+#[derive(Serialize)]
+struct StreamAtRisk<'a> {
+    account: &'a str,
+    stream: &'a str,
+    replicas_left: Vec<&'a str>,
+    may_lose: &'static str,
+}
+
+fn remaining(servers: &[ServerId], lost: &[ServerId]) -> Vec<ServerId> {
+    servers.iter().copied().filter(|server| !lost.contains(server)).collect()
+}
+
+fn is_stranded(assignment: &Assignment, peers: &super::Peers, lost: &[ServerId]) -> bool {
+    assignment.servers.iter().any(|server| lost.contains(server)) && peers.leaders(assignment).next().is_none()
+}
+
+impl Cluster {
+    /// Answers a request to recover, and carries it out if it says so. Without a meta leader each server does that has a
+    /// directory.
+    pub(super) fn asked_to_recover(&mut self, desk: &mut Desk<'_>, asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+        let has_leader = self.peers.meta_leaders().next().is_some();
+        let status = self.replica.and_then(|of| desk.log.groups.status(desk.now, &desk.log.store, of));
+        let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
+        let Some(status) = status.filter(|_| answers) else { return Ok(()) };
+        let request: RecoverRequest = document::read(body, &requests::RECOVER, true).map_err(ApiError::json)?;
+        let members = Vec::from_iter(status.members.iter().map(|member| member.id));
+        let lost = self.check_lost(&request.lost, &members)?;
+        let voters = remaining(&members, &lost);
+        let name_of = |id: &ServerId| self.membership.name_of(*id).unwrap_or_default();
+        if let Some(away) = voters.iter().find(|id| !has_leader && !self.peers.is_online(**id)) {
+            return Err(ApiError::recovery(format!("server {:?} is neither online nor named as lost", name_of(away))));
+        }
+        let assignments = self.directory.records().filter_map(|(_, record)| record.assignment());
+        let stranded = Vec::from_iter(assignments.filter(|assignment| is_stranded(assignment, &self.peers, &lost)));
+        let streams = stranded.iter().take(STREAMS_MAX).map(|Assignment { account, config, servers, .. }| {
+            let replicas_left = Vec::from_iter(remaining(servers, &lost).iter().map(name_of));
+            let may_lose = match replicas_left[..] {
+                [] => "everything: it stays offline until it is deleted",
+                _ => "the latest acknowledged messages, removals and changes of consumers",
+            };
+            StreamAtRisk { account, stream: &config.name, replicas_left, may_lose }
+        });
+        let plan = Plan {
+            forced: request.force,
+            warning: WARNING,
+            cluster_may_lose: (!has_leader).then_some("the latest creations, updates and deletions of streams"),
+            total: stranded.len(),
+            streams: streams.collect(),
+        };
+        post(desk.out, asker.account, &asker.reply, 0, &answers::success(&asker.answer_type, &plan));
+        if request.force {
+            let meta = (!has_leader).then_some((status.members_version + LEAP, voters));
+            self.peers.broadcast(&Message::Recover(Verdict { lost, meta }), desk.out);
+        }
+        Ok(())
+    }
+
+    /// The servers of these names, which must be of the cluster and offline.
+    fn check_lost(&self, names: &[String], members: &[ServerId]) -> Result<Vec<ServerId>, ApiError> {
+        let check = |name: &String| match ServerId::of(name) {
+            id if !members.contains(&id) && !self.directory.servers.contains_key(&id) => Err(errors::SERVER_NOT_MEMBER),
+            id if self.peers.is_online(id) => Err(ApiError::recovery(format!("server {name:?} is online"))),
+            id => Ok(id),
+        };
+        let mut lost = names.iter().map(check).collect::<Result<Vec<_>, _>>()?;
+        lost.sort_unstable();
+        lost.dedup();
+        if lost.is_empty() { Err(ApiError::recovery("no server is named as lost".to_owned())) } else { Ok(lost) }
+    }
+
+    /// Another server, or this one, has taken a request with force.
+    pub(super) fn recover(&mut self, desk: &mut Desk<'_>, Verdict { lost, meta }: Verdict) {
+        let names = Vec::from_iter(lost.iter().filter_map(|id| self.membership.name_of(*id)));
+        tracing::warn!("JetStream cluster is forced to go on without {names:?}");
+        if let Some((of, (version, voters))) = self.replica.zip(meta) {
+            desk.log.groups.learn_members(desk.now, &mut desk.log.store, of, Members::new(version, &voters, &[]));
+        }
+        (self.lost, self.is_stirred) = (lost, true);
+    }
+}
+
+impl Session<'_, '_> {
+    /// Removes servers that are lost, and forces the streams that have no leader without them.
+    pub(super) fn give_up(&mut self, lost: &[ServerId]) {
+        let lost = Vec::from_iter(lost.iter().copied().filter(|id| !self.peers.is_online(*id)));
+        lost.iter().for_each(|id| self.record_removal(*id));
+        let records = self.draft.directory.records();
+        let stranded = records.filter(|(_, it)| it.assignment().is_some_and(|it| is_stranded(it, self.peers, &lost)));
+        for (number, mut record) in Vec::from_iter(stranded.map(|(number, record)| (number, record.clone()))) {
+            let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
+            let (voters, destination) =
+                (remaining(&assignment.servers, &lost), remaining(assignment.destination(), &lost));
+            if voters.is_empty() {
+                continue;
+            }
+            (assignment.servers, assignment.relocation) = (voters.clone(), None);
+            assignment.members_version += LEAP;
+            boots.clear();
+            self.record(number, Some(record));
+            self.revise(number, None, if destination.is_empty() { voters } else { destination });
+        }
+    }
+}

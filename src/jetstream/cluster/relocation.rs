@@ -1,0 +1,166 @@
+//! The meta leader changes the servers of a stream.
+//!
+//! It records a [`Relocation`] in the assignment. The new servers create empty replicas, and the stream's leader changes the
+//! members of its group. When that reports the [`Arrival`], the assignment names the new servers alone, and the others
+//! delete their replicas. A later request may replace the destination at any time.
+
+use super::assignment::Relocation;
+use super::directory::StreamRecord;
+use super::errands::{Purpose, unreachable};
+use super::leader::Session;
+use super::{Arrival, Assignment, Origin};
+use crate::base::server_id::ServerId;
+use crate::jetstream::api::answers::{self, Done};
+use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::document;
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::requests::{self, MoveRequest, PeerRequest};
+use crate::jetstream::api::subjects::PeerAction;
+use crate::jetstream::catalog::{Catalog, Executive as _};
+use crate::jetstream::home::Asker;
+
+impl Session<'_, '_> {
+    /// Records the next revision of an assignment. It is relocated if it does not have these `servers` in the end.
+    pub(super) fn revise(&mut self, number: u64, config: Option<StreamConfig>, servers: Vec<ServerId>) {
+        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
+        let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
+        let destination = assignment.destination();
+        if servers.len() != destination.len() || servers.iter().any(|server| !destination.contains(server)) {
+            let Assignment { account, config, servers: holders, relocation, .. } = &mut **assignment;
+            let name_of = |id| self.draft.directory.servers.get(id).map(|record| &*record.name).unwrap_or_default();
+            let names = Vec::from_iter(servers.iter().map(name_of));
+            tracing::info!("JetStream stream '{account} > {}' is moving to {names:?}", config.name);
+            let relocation = relocation.get_or_insert_with(|| {
+                let (num_replicas, placement) = (config.num_replicas, config.placement.clone());
+                let began = self.desk.now.time();
+                Box::new(Relocation { from: holders.clone(), to: Vec::new(), began, num_replicas, placement })
+            });
+            holders.extend(Vec::from_iter(servers.iter().filter(|server| !holders.contains(server))));
+            relocation.to = servers;
+            // A server that comes back to a stream is no founder.
+            boots.clear();
+        }
+        config.into_iter().for_each(|config| assignment.config = config);
+        assignment.revision += 1;
+        self.record(number, Some(record));
+    }
+
+    /// Ends a relocation, unless its assignment has changed meanwhile.
+    pub(super) fn arrived(&mut self, Arrival { number, revision, members_version }: Arrival) {
+        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
+        if let Some(StreamRecord::Assigned { assignment, .. }) = &mut record
+            && let Some(relocation) = assignment.relocation.take().filter(|_| assignment.revision == revision)
+        {
+            (assignment.servers, assignment.members_version) = (relocation.to, members_version);
+            self.record(number, record);
+        }
+    }
+
+    /// The servers of a stream that gets this configuration. It keeps those that fit, and its leader before the others.
+    pub(super) fn servers_after_update(
+        &self,
+        assignment: &Assignment,
+        config: &StreamConfig,
+        room: u64,
+    ) -> Result<Vec<ServerId>, ApiError> {
+        match (config.replicas() != assignment.config.replicas(), config.placement != assignment.config.placement) {
+            (false, false) => Ok(assignment.destination().to_vec()),
+            (true, true) => Err(errors::MOVE_AND_SCALE),
+            _ if assignment.origin == Origin::Restoring => Err(errors::STREAM_NOT_FOUND),
+            _ => {
+                let holders = assignment.destination().iter().chain(&assignment.servers).copied();
+                self.place(config, &Vec::from_iter(self.peers.leaders(assignment).chain(holders)), room, |_| true)
+            }
+        }
+    }
+
+    /// The servers of a stream with one that is online in place of `leaving`.
+    pub(super) fn replacing(
+        &self,
+        assignment: &Assignment,
+        config: &StreamConfig,
+        leaving: Option<ServerId>,
+    ) -> Result<Vec<ServerId>, ApiError> {
+        let kept = assignment.destination();
+        self.place(config, kept, 0, |it| Some(it.id) != leaving && (it.is_online || kept.contains(&it.id)))
+    }
+
+    /// Why the servers of a stream cannot change now.
+    pub(super) fn obstacle(&self, assignment: &Assignment) -> Option<ApiError> {
+        let is_restoring = assignment.origin == Origin::Restoring;
+        is_restoring.then_some(errors::STREAM_NOT_FOUND).or_else(|| unreachable(self.peers, assignment))
+    }
+
+    fn movable(&self, (account, stream): (&str, &str)) -> Result<&Assignment, ApiError> {
+        let assignment = self.draft.directory.find(account, stream).ok_or(errors::STREAM_NOT_FOUND)?;
+        self.obstacle(assignment).map_or(Ok(assignment), Err)
+    }
+
+    pub(super) fn read_peer(&self, body: &[u8]) -> Result<PeerRequest, ApiError> {
+        if document::is_empty(body) {
+            return Err(errors::BAD_REQUEST);
+        }
+        document::read(body, &requests::PEER, !self.desk.server.options.is_lenient).map_err(ApiError::json)
+    }
+
+    /// A request about the servers of a stream, which is named with its account.
+    pub(super) fn change_peers(
+        &mut self,
+        catalog: &mut Catalog,
+        action: PeerAction,
+        stream: (&str, &str),
+        asker: &Asker,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
+        match action {
+            PeerAction::Remove | PeerAction::Evacuate => self.replace_peer(stream, asker, body),
+            PeerAction::CancelMove => self.cancel_move(catalog, stream, asker),
+            PeerAction::RemoveOfConsumer | PeerAction::EvacuateOfConsumer => Err(errors::PEERS_OF_CONSUMER),
+        }
+    }
+
+    fn replace_peer(&mut self, stream: (&str, &str), asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+        let peer = Some(self.read_peer(body)?.peer).filter(|peer| !peer.is_empty()).ok_or(errors::BAD_REQUEST)?;
+        let assignment = self.movable(stream)?;
+        let is_named = |id: &&ServerId| **id == ServerId::of(&peer) || id.to_string() == peer;
+        let leaving = *assignment.servers.iter().find(is_named).ok_or(errors::PEER_NOT_MEMBER)?;
+        if assignment.destination().contains(&leaving) {
+            let servers = self.replacing(assignment, &assignment.config, Some(leaving));
+            self.revise(assignment.number, None, servers.map_err(|_| errors::PEER_REMAP)?);
+        }
+        self.post(asker, &answers::success(&asker.answer_type, &Done { success: true }));
+        Ok(())
+    }
+
+    /// Sends a stream back to the servers that it had, with the number of replicas and the placement that it had.
+    fn cancel_move(&mut self, catalog: &mut Catalog, stream: (&str, &str), asker: &Asker) -> Result<(), ApiError> {
+        let assignment = self.movable(stream)?;
+        let Relocation { from, num_replicas, placement, .. } =
+            *assignment.relocation.clone().ok_or(errors::NO_RELOCATION)?;
+        let (number, config) =
+            (assignment.number, StreamConfig { num_replicas, placement, ..assignment.config.clone() });
+        catalog.add(stream.0, config.clone());
+        self.revise(number, Some(config), from);
+        self.ask(number, Purpose::CancelMove(asker.clone()));
+        Ok(())
+    }
+
+    /// The system account moves one replica of a stream. The tags of its request count for this move only.
+    pub(super) fn move_replica(&mut self, stream: (&str, &str), asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+        let is_strict = !self.desk.server.options.is_lenient;
+        let request: MoveRequest = document::read(body, &requests::MOVE, is_strict).map_err(ApiError::json)?;
+        let assignment = self.movable(stream)?;
+        let leaving = match ServerId::of(&request.server) {
+            _ if request.server.is_empty() => assignment.destination().first().copied(),
+            id if !self.draft.directory.servers.contains_key(&id) => return Err(errors::SERVER_NOT_MEMBER),
+            id if !assignment.destination().contains(&id) => return Err(errors::PEER_NOT_MEMBER),
+            id => Some(id),
+        };
+        let (number, mut config) = (assignment.number, assignment.config.clone());
+        config.placement.get_or_insert_default().tags.extend(request.tags);
+        let servers = self.replacing(assignment, &config, leaving)?;
+        self.revise(number, None, servers);
+        self.ask(number, Purpose::Move(asker.clone()));
+        Ok(())
+    }
+}

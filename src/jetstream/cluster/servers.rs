@@ -1,0 +1,122 @@
+//! The meta leader takes servers into the cluster, and out of it.
+//!
+//! A server that is removed first gives its streams to others. It stays a member of the meta group until then, unless it is
+//! offline. Streams for which no other server fits go on with fewer replicas, and get one when a server joins.
+
+use std::collections::BTreeSet;
+
+use super::Assignment;
+use super::directory::{Key, ServerRecord};
+use super::leader::Session;
+use crate::base::server_id::ServerId;
+use crate::jetstream::api::errors::{self, ApiError};
+
+impl Session<'_, '_> {
+    /// Records what the servers that are online say of themselves, and fits the meta group and the streams to the servers.
+    pub(super) fn enrol(&mut self) {
+        let peers = self.peers;
+        for (id, hello) in peers.hellos().filter(|(id, _)| peers.is_online(*id)) {
+            let known = self.draft.directory.servers.get(&id);
+            if known != Some(&hello.record) && known.and_then(|known| known.removed_boot) != Some(hello.boot) {
+                self.record_server(id, hello.record.clone());
+            }
+        }
+        let directory = &self.draft.directory;
+        let stays = |id: &ServerId| !directory.is_removed(*id) || peers.hello(*id).is_some_and(|hello| !hello.has_left);
+        let servers = self.meta_members().into_iter().chain(directory.members().map(|(id, _)| *id));
+        let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(stays)));
+        self.desk.log.groups.set_goal(self.draft.of, 0, &servers);
+        let is_short = |assignment: &&Assignment| {
+            assignment.destination().iter().filter(|id| !directory.is_removed(**id)).count()
+                < assignment.config.replicas()
+        };
+        let short = directory.records().filter_map(|(_, record)| record.assignment()).filter(is_short);
+        self.relocate_each(short.map(|it| it.number).collect(), |session, assignment| {
+            session.without(assignment, None)
+        });
+    }
+
+    /// Gives streams the servers that `choose` finds, one by one, so that each placement sees the load of the earlier ones.
+    fn relocate_each(&mut self, numbers: Vec<u64>, choose: impl Fn(&Self, &Assignment) -> Option<Vec<ServerId>>) {
+        for number in numbers {
+            let assignment = self.draft.directory.assignment(number).filter(|it| self.obstacle(it).is_none());
+            let servers = assignment.and_then(|it| choose(self, it).filter(|servers| servers != it.destination()));
+            servers.into_iter().for_each(|servers| self.revise(number, None, servers));
+        }
+    }
+
+    fn record_server(&mut self, id: ServerId, record: ServerRecord) {
+        self.put(Key::Server(id), Some(&record));
+        self.draft.directory.servers.insert(id, record);
+    }
+
+    fn meta_members(&self) -> Vec<ServerId> {
+        let status = self.desk.log.groups.status(self.desk.now, &self.desk.log.store, self.draft.of);
+        status.into_iter().flat_map(|status| status.members).map(|member| member.id).collect()
+    }
+
+    /// The streams that a server has in the end.
+    fn streams_of(&self, server: ServerId) -> impl Iterator<Item = &Assignment> {
+        let assignments = self.draft.directory.records().filter_map(|(_, record)| record.assignment());
+        assignments.filter(move |assignment| assignment.destination().contains(&server))
+    }
+
+    /// The servers of a stream but for `leaving` and those that were removed, with others in their place if they fit.
+    /// `None` if no majority of them would be online.
+    fn without(&self, assignment: &Assignment, leaving: Option<ServerId>) -> Option<Vec<ServerId>> {
+        let stays = |id: &ServerId| Some(*id) != leaving && !self.draft.directory.is_removed(*id);
+        let staying = Vec::from_iter(assignment.destination().iter().copied().filter(stays));
+        let mut config = assignment.config.clone();
+        let placed = (staying.len() + 1..=config.replicas()).rev().find_map(|count| {
+            config.num_replicas = count as i64;
+            self.replacing(assignment, &config, leaving).ok()
+        });
+        placed.or_else(|| (2 * self.peers.online(&staying) > staying.len()).then_some(staying))
+    }
+
+    /// The server that a request names, by name or by id.
+    fn named_server(&self, body: &[u8]) -> Result<ServerId, ApiError> {
+        let request = self.read_peer(body)?;
+        let is_named = |id: &ServerId| match &*request.peer_id {
+            "" => *id == ServerId::of(&request.peer),
+            peer_id => id.to_string() == peer_id,
+        };
+        let known = self.meta_members().into_iter().find(is_named);
+        known.filter(|id| !self.draft.directory.is_removed(*id)).ok_or(errors::SERVER_NOT_MEMBER)
+    }
+
+    /// Gives the replicas of a server to others, as far as those fit. It stays in the cluster.
+    pub(super) fn evacuate_server(&mut self, body: &[u8]) -> Result<(), ApiError> {
+        let server = self.named_server(body)?;
+        let numbers = self.streams_of(server).map(|assignment| assignment.number).collect();
+        self.relocate_each(numbers, |session, it| session.replacing(it, &it.config, Some(server)).ok());
+        Ok(())
+    }
+
+    pub(super) fn remove_server(&mut self, body: &[u8]) -> Result<(), ApiError> {
+        let (server, mut others) = (self.named_server(body)?, self.meta_members());
+        others.retain(|id| *id != server);
+        // One that is online and has yet to leave cannot be counted on.
+        if others.iter().any(|id| self.draft.directory.is_removed(*id) && self.peers.is_online(*id)) {
+            return Err(errors::MEMBER_CHANGE);
+        }
+        if 2 * self.peers.online(&others) <= others.len() {
+            return Err(errors::MAJORITY_NEEDED);
+        }
+        let is_stuck = |it: &&Assignment| self.obstacle(it).is_none() && self.without(it, Some(server)).is_none();
+        if let Some(assignment) = self.streams_of(server).find(is_stuck) {
+            let (account, name) = (&assignment.account, &assignment.config.name);
+            let description = format!("{}: no other servers fit '{account} > {name}'", errors::PEER_REMAP.description);
+            return Err(ApiError { description: description.into(), ..errors::PEER_REMAP });
+        }
+        self.record_removal(server);
+        self.enrol();
+        Ok(())
+    }
+
+    pub(super) fn record_removal(&mut self, server: ServerId) {
+        let mut record = self.draft.directory.servers.get(&server).cloned().unwrap_or_default();
+        record.removed_boot = Some(self.peers.hello(server).map_or(0, |hello| hello.boot));
+        self.record_server(server, record);
+    }
+}
