@@ -14,6 +14,7 @@ macro_rules! pages {
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
+                     [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n\
                      [replication]: crate::cli::manual::replication\n[verify]: crate::cli::manual::verify\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
@@ -50,6 +51,10 @@ pages! {
     cluster
     /// streams on several servers: the promise, setting up, failures
     replication
+    /// more or fewer replicas, moving streams, adding and removing servers
+    scaling
+    /// what to do when a disk, a server or a majority is lost
+    recovery
     /// from a cluster of nats-servers to Leat and back, without a stop
     rolling
     /// several clusters, connected to a super-cluster

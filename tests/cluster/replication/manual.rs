@@ -1,4 +1,4 @@
-//! The commands of `src/cli/manual/replication.md` run as they stand there, but for ports.
+//! The commands of the manual's pages on replication and recovery run as they stand there, but for ports.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -8,8 +8,6 @@ use std::process::{Child, Command, Stdio};
 use crate::python_scripts::python_env;
 use crate::support::cluster::ELECTION;
 use crate::support::{free_port, wait_for};
-
-const PAGE: &str = include_str!("../../../src/cli/manual/replication.md");
 
 /// A shell that leads a process group, which has the servers too and ends with this.
 struct Shell(Child);
@@ -22,16 +20,16 @@ impl Drop for Shell {
     }
 }
 
-fn blocks(language: &str) -> impl Iterator<Item = &'static str> {
-    PAGE.split("\n```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
+fn blocks(page: &'static str, language: &str) -> impl Iterator<Item = &'static str> {
+    page.split("\n```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
 }
 
-#[test]
-fn every_acknowledged_message_is_found_after_the_kill() {
+/// Runs the commands of a page, which must print the last line that it shows. Returns all that they print.
+fn run(page: &'static str) -> String {
     let ports = ["4221", "4222", "4223", "6221", "6222", "6223", "8221", "8222", "8223"];
     let free = ports.map(|_| free_port().to_string());
-    let page: String = blocks("sh").collect();
-    let commands = page.split_inclusive(|character: char| !character.is_ascii_digit()).map(|word| {
+    let commands: String = blocks(page, "sh").collect();
+    let commands = commands.split_inclusive(|character: char| !character.is_ascii_digit()).map(|word| {
         let port = ports.iter().position(|port| word.starts_with(port));
         port.map_or(word.to_owned(), |at| word.replace(ports[at], &free[at]))
     });
@@ -49,8 +47,20 @@ fn every_acknowledged_message_is_found_after_the_kill() {
     let code = wait_for("the commands have ended", 2 * ELECTION, || read("code").strip_suffix('\n').map(str::to_owned));
 
     let (output, promised) =
-        (read("output"), blocks("text").flat_map(str::lines).last().expect("the page shows output"));
+        (read("output"), blocks(page, "text").flat_map(str::lines).last().expect("the page shows output"));
     assert!(code == "0" && output.lines().any(|line| line == promised), "{output}");
+    output
+}
+
+#[test]
+fn every_acknowledged_message_is_found_after_the_kill() {
+    let output = run(include_str!("../../../src/cli/manual/replication.md"));
     let leaders = output.split_once("killed ").and_then(|(_, rest)| rest.split_once(", now "));
     assert!(leaders.is_some_and(|(killed, rest)| !rest.starts_with(killed)), "{output}");
+}
+
+#[test]
+fn a_message_outlasts_a_disk_a_server_and_a_majority() {
+    let output = run(include_str!("../../../src/cli/manual/recovery.md"));
+    assert!(output.contains(r#""replicas_left":["n1"],"may_lose":"the latest acknowledged messages"#), "{output}");
 }
