@@ -153,7 +153,7 @@ class Server:
             return dict(json.load(page))
         return None
 
-    def ask(self, call: str, body: Json | None, login: dict[str, str]) -> Json | None:
+    def ask(self, call: str, body: Json | None, login: dict[str, str], seconds: float) -> Json | None:
         """The answer of the JetStream API, unless it leaves the outcome open."""
         text = json.dumps(body) if body else ""
         with (
@@ -164,7 +164,7 @@ class Server:
             client = Client(connection.dup(), **login)
             try:
                 client.send(f"SUB {inbox} 1", f"PUB $JS.API.{call} {inbox} {len(text)}", text)
-                answer = dict(json.loads(client.messages.get(timeout=ANSWER_SECONDS)[1]))
+                answer = dict(json.loads(client.messages.get(timeout=seconds)[1]))
             finally:
                 connection.shutdown(socket.SHUT_RDWR)
             return None if answer.get("error", {}).get("err_code") == UNAVAILABLE else answer
@@ -215,10 +215,12 @@ class Cluster:
                 return {server.name, *(replica["name"] for replica in group.get("replicas", []))}
         return set()
 
-    def ask(self, call: str, body: Json | None = None, login: dict[str, str] | None = None) -> Json | None:
+    def ask(
+        self, call: str, body: Json | None = None, login: dict[str, str] | None = None, seconds: float = ANSWER_SECONDS
+    ) -> Json | None:
         """One attempt, through each running server in turn."""
         running = [server for server in self.servers if server.process]
-        return running[next(self.requests) % len(running)].ask(call, body, login or {}) if running else None
+        return running[next(self.requests) % len(running)].ask(call, body, login or {}, seconds) if running else None
 
     def insist(self, call: str, body: Json | None = None) -> Json:
         for _ in attempts(f"{call} succeeds", self.patience):

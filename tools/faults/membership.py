@@ -10,6 +10,9 @@ from .cluster import REPLICAS_MAX, SYSTEM_LOGIN, Json, Server
 from .machine import attempts
 from .stage import Stage
 
+# The answer to a change waits for commits of the meta group and of the stream, which is under load.
+CHANGE_SECONDS = 10
+
 
 @contextmanager
 def scale(stage: Stage) -> Iterator[None]:
@@ -81,7 +84,7 @@ def update(stage: Stage, stream: str, changes: Json) -> bool:
 def request(stage: Stage, call: str, body: Json, login: dict[str, str] | None = None) -> bool:
     """Whether the change may have been accepted."""
     for number, _ in enumerate(attempts(f"{call} is answered", stage.cluster.patience)):
-        if answer := stage.cluster.ask(call, body, login):
+        if answer := stage.cluster.ask(call, body, login, CHANGE_SECONDS):
             # An attempt without an answer may have removed the peer that a later one does not find.
             is_repeated_removal = number > 0 and "peer" in body and "not a member" in str(answer.get("error"))
             if "error" not in answer or is_repeated_removal:
