@@ -455,7 +455,7 @@ impl Catalog {
         }
     }
 
-    pub(super) fn add(&mut self, account: &str, config: StreamConfig) {
+    fn add(&mut self, account: &str, config: StreamConfig) {
         self.accounts.entry(account.to_owned()).or_default().insert(config);
     }
 
@@ -762,6 +762,20 @@ impl Catalog {
         self.growth.admit_update(office.now(), (&config, &known), |room| office.admit(command(), room))?;
         self.add(&account.name, config);
         self.accounts[&*account.name].unshare(office, asker.account, &known);
+        Ok(())
+    }
+
+    /// Gives a stream another number of replicas and placement, if its account has room for that.
+    pub(super) fn rescale(
+        &mut self,
+        office: &dyn Executive<'_>,
+        account: &str,
+        (config, old): (&StreamConfig, &StreamConfig),
+    ) -> Result<(), ApiError> {
+        let accounts = &office.server().accounts;
+        let known = accounts.with_streams(account).and_then(|number| accounts.get(number));
+        self.check_room(office, known.ok_or(errors::NOT_ENABLED_FOR_ACCOUNT)?, config, Some(old))?;
+        self.add(account, config.clone());
         Ok(())
     }
 

@@ -225,6 +225,10 @@ impl Directory {
         self.servers.get(&server).is_some_and(|record| record.removed_boot.is_some())
     }
 
+    pub(super) fn is_any_removed(&self, servers: &[ServerId]) -> bool {
+        servers.iter().any(|server| self.is_removed(*server))
+    }
+
     pub(super) fn load(&self, server: ServerId) -> Load {
         self.loads.get(&server).copied().unwrap_or_default()
     }

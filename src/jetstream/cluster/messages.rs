@@ -74,8 +74,8 @@ pub(super) struct Hello {
     pub(super) has_left: bool,
     /// It may have streams from before the cluster that the meta leader has neither taken nor declined.
     pub(super) has_offers: bool,
-    /// Accounts that have replicated streams, and no JetStream in its configuration.
-    pub(super) unserved: BTreeSet<String>,
+    /// Those that have JetStream in its configuration.
+    pub(super) accounts: BTreeSet<String>,
 }
 
 /// What the meta leader wants of a stream's leader. Some name the reply subject of a client.

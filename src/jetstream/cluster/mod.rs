@@ -599,6 +599,8 @@ impl Cluster {
                 let is_unserved =
                     |record: &Arc<StreamRecord>| desk.server.accounts.with_streams(&record.name().0).is_none();
                 self.is_stirred |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
+                let assignment = new.as_deref().and_then(StreamRecord::assignment);
+                self.is_stirred |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
                 let is_moving = |record: &Option<Arc<StreamRecord>>| {
                     record.as_ref().and_then(|record| record.assignment()).map(|it| it.relocation.is_some())
                 };
@@ -713,7 +715,8 @@ impl Cluster {
             tracing::warn!("JetStream being DISABLED, our server was removed from the cluster");
         }
         let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
-        let (has_offers, unserved) = (self.replicas.has_offers(), self.unserved.accounts.clone());
+        let served = desk.server.accounts.all().iter().filter(|account| account.limits.is_some());
+        let (has_offers, accounts) = (self.replicas.has_offers(), served.map(|it| it.name.to_string()).collect());
         let hello = Hello {
             boot: self.boot,
             standing,
@@ -724,7 +727,7 @@ impl Cluster {
             is_leaving,
             has_left,
             has_offers,
-            unserved,
+            accounts,
         };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
         let hello = Message::Hello(hello);

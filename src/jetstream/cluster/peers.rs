@@ -71,10 +71,14 @@ impl Peers {
         self.member(id).is_some()
     }
 
-    /// Whether a server can be reached, and is willing and able to serve a stream.
+    /// Whether a server can be reached, and has JetStream for the account of a stream.
+    pub(super) fn serves(&self, id: ServerId, assignment: &Assignment) -> bool {
+        self.is_online(id) && self.hello(id).is_some_and(|hello| hello.accounts.contains(&assignment.account))
+    }
+
+    /// Whether it is fit to lead the stream too.
     pub(super) fn may_lead(&self, id: ServerId, assignment: &Assignment) -> bool {
-        let hello = self.member(id).and_then(|peer| peer.hello.as_ref());
-        hello.is_some_and(|it| !it.is_full && !it.is_leaving && !it.unserved.contains(&assignment.account))
+        self.serves(id, assignment) && self.hello(id).is_some_and(|hello| !hello.is_full && !hello.is_leaving)
     }
 
     /// How many of `servers` are online.

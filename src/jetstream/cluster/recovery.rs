@@ -1,7 +1,7 @@
 //! Forced recovery: an operator declares servers lost, and groups that have no leader without them go on with the rest.
 //!
 //! No group commits that. Its remaining replicas are told that members without the lost servers are committed, in a version
-//! far above any that the group has reached. The server that takes the request does this for the meta group, and the meta leader
+//! far above any that the group has reached. That puts each in doubt, so the best one is elected. The server that takes the request does this for the meta group, and the meta leader
 //! then for each stream, in its assignment.
 
 use serde::{Deserialize, Serialize};
@@ -9,27 +9,28 @@ use serde::{Deserialize, Serialize};
 use super::directory::StreamRecord;
 use super::leader::Session;
 use super::messages::Message;
+use super::peers::Peers;
 use super::{Assignment, Cluster, Desk};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, RecoverRequest};
+use crate::jetstream::catalog::Executive as _;
 use crate::jetstream::home::{Asker, post};
 use crate::storage::replication::Members;
 
-/// What is added to the version of members that are forced.
-const LEAP: u64 = 1 << 32;
 /// Most streams that an answer names.
 const STREAMS_MAX: usize = 1000;
 const WARNING: &str = "never start a lost server with its old store: it would contradict the others";
 
-/// What the remaining servers are told.
+/// What the remaining servers are told if the meta group has no leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Verdict {
     lost: Vec<ServerId>,
-    /// The new members of the meta group and their version, unless it has a leader.
-    meta: Option<(u64, Vec<ServerId>)>,
+    /// The new members of the meta group.
+    voters: Vec<ServerId>,
+    members_version: u64,
 }
 
 /// What may be lost.
@@ -55,7 +56,11 @@ fn remaining(servers: &[ServerId], lost: &[ServerId]) -> Vec<ServerId> {
     servers.iter().copied().filter(|server| !lost.contains(server)).collect()
 }
 
-fn is_stranded(assignment: &Assignment, peers: &super::Peers, lost: &[ServerId]) -> bool {
+fn are_online(peers: &Peers, servers: &[ServerId]) -> bool {
+    peers.online(servers) == servers.len()
+}
+
+fn is_stranded(assignment: &Assignment, peers: &Peers, lost: &[ServerId]) -> bool {
     assignment.servers.iter().any(|server| lost.contains(server)) && peers.leaders(assignment).next().is_none()
 }
 
@@ -63,7 +68,7 @@ impl Cluster {
     /// Answers a request to recover, and carries it out if it says so. Without a meta leader each server does that has a
     /// directory.
     pub(super) fn asked_to_recover(&mut self, desk: &mut Desk<'_>, asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
-        let has_leader = self.peers.meta_leaders().next().is_some();
+        let has_leader = self.leader.is_some() || self.peers.meta_leaders().next().is_some();
         let status = self.replica.and_then(|of| desk.log.groups.status(desk.now, &desk.log.store, of));
         let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
         let Some(status) = status.filter(|_| answers) else { return Ok(()) };
@@ -81,6 +86,9 @@ impl Cluster {
             let replicas_left = Vec::from_iter(remaining(servers, &lost).iter().map(name_of));
             let may_lose = match replicas_left[..] {
                 [] => "everything: it stays offline until it is deleted",
+                _ if !are_online(&self.peers, &remaining(servers, &lost)) => {
+                    "nothing yet: a replica that is left is offline"
+                }
                 _ => "the latest acknowledged messages, removals and changes of consumers",
             };
             StreamAtRisk { account, stream: &config.name, replicas_left, may_lose }
@@ -92,10 +100,20 @@ impl Cluster {
             total: stranded.len(),
             streams: streams.collect(),
         };
-        post(desk.out, asker.account, &asker.reply, 0, &answers::success(&asker.answer_type, &plan));
-        if request.force {
-            let meta = (!has_leader).then_some((status.members_version + LEAP, voters));
-            self.peers.broadcast(&Message::Recover(Verdict { lost, meta }), desk.out);
+        let answer = answers::success(&asker.answer_type, &plan);
+        if let Some(leader) = &mut self.leader {
+            // It may have lost its majority a moment ago, so the answer waits for a commit.
+            let (_, mut session) = leader.split(desk, &self.peers);
+            if request.force {
+                session.give_up(&lost);
+            }
+            session.post(asker, &answer);
+        } else {
+            post(desk.out, asker.account, &asker.reply, 0, &answer);
+            if request.force {
+                let verdict = Verdict { lost, voters, members_version: status.members_version + Members::LEAP };
+                self.peers.broadcast(&Message::Recover(verdict), desk.out);
+            }
         }
         Ok(())
     }
@@ -114,11 +132,15 @@ impl Cluster {
     }
 
     /// Another server, or this one, has taken a request with force.
-    pub(super) fn recover(&mut self, desk: &mut Desk<'_>, Verdict { lost, meta }: Verdict) {
-        let names = Vec::from_iter(lost.iter().filter_map(|id| self.membership.name_of(*id)));
-        tracing::warn!("JetStream cluster is forced to go on without {names:?}");
-        if let Some((of, (version, voters))) = self.replica.zip(meta) {
-            desk.log.groups.learn_members(desk.now, &mut desk.log.store, of, Members::new(version, &voters, &[]));
+    pub(super) fn recover(&mut self, desk: &mut Desk<'_>, Verdict { lost, voters, members_version }: Verdict) {
+        tracing::warn!("JetStream cluster metadata is forced to go on with {} of its servers", voters.len());
+        if let Some(of) = self.replica {
+            desk.log.groups.learn_members(
+                desk.now,
+                &mut desk.log.store,
+                of,
+                Members::new(members_version, &voters, &[]),
+            );
         }
         (self.lost, self.is_stirred) = (lost, true);
     }
@@ -135,11 +157,16 @@ impl Session<'_, '_> {
             let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
             let (voters, destination) =
                 (remaining(&assignment.servers, &lost), remaining(assignment.destination(), &lost));
-            if voters.is_empty() {
+            if voters.is_empty() || !are_online(self.peers, &voters) {
                 continue;
             }
+            let (account, name) = (&assignment.account, &assignment.config.name);
+            tracing::warn!(
+                "JetStream stream '{account} > {name}' is forced to go on with {} of its replicas",
+                voters.len()
+            );
             (assignment.servers, assignment.relocation) = (voters.clone(), None);
-            assignment.members_version += LEAP;
+            assignment.members_version += Members::LEAP;
             boots.clear();
             self.record(number, Some(record));
             self.revise(number, None, if destination.is_empty() { voters } else { destination });

@@ -69,12 +69,15 @@ impl Session<'_, '_> {
             _ if assignment.origin == Origin::Restoring => Err(errors::STREAM_NOT_FOUND),
             _ => {
                 let holders = assignment.destination().iter().chain(&assignment.servers).copied();
-                self.place(config, &Vec::from_iter(self.peers.leaders(assignment).chain(holders)), room, |_| true)
+                let kept = Vec::from_iter(self.peers.leaders(assignment).chain(holders));
+                self.place(config, &kept, room, |it| {
+                    kept.contains(&it.id) || !it.is_online || self.peers.serves(it.id, assignment)
+                })
             }
         }
     }
 
-    /// The servers of a stream with one that is online in place of `leaving`.
+    /// The servers of a stream with one that can serve it in place of `leaving`.
     pub(super) fn replacing(
         &self,
         assignment: &Assignment,
@@ -82,7 +85,9 @@ impl Session<'_, '_> {
         leaving: Option<ServerId>,
     ) -> Result<Vec<ServerId>, ApiError> {
         let kept = assignment.destination();
-        self.place(config, kept, 0, |it| Some(it.id) != leaving && (it.is_online || kept.contains(&it.id)))
+        self.place(config, kept, 0, |it| {
+            Some(it.id) != leaving && (kept.contains(&it.id) || it.is_online && self.peers.serves(it.id, assignment))
+        })
     }
 
     /// Why the servers of a stream cannot change now.
@@ -139,7 +144,7 @@ impl Session<'_, '_> {
             *assignment.relocation.clone().ok_or(errors::NO_RELOCATION)?;
         let (number, config) =
             (assignment.number, StreamConfig { num_replicas, placement, ..assignment.config.clone() });
-        catalog.add(stream.0, config.clone());
+        catalog.rescale(self, stream.0, (&config, &assignment.config))?;
         self.revise(number, Some(config), from);
         self.ask(number, Purpose::CancelMove(asker.clone()));
         Ok(())

@@ -282,7 +282,9 @@ impl Replicas {
             }
             let asked = self.asked.pop_front()?;
             let Assignment { account, config, number, .. } = &*asked.assignment;
-            if directory.find(account, &config.name).is_some_and(|it| it.number == *number) {
+            let is_held =
+                |it: &Assignment| it.number == *number && it.servers.contains(&ServerId::of(&desk.server.name));
+            if directory.find(account, &config.name).is_some_and(is_held) {
                 self.pass_question(desk, interest, asked);
             }
         }

@@ -23,12 +23,13 @@ impl Session<'_, '_> {
         }
         let directory = &self.draft.directory;
         let stays = |id: &ServerId| !directory.is_removed(*id) || peers.hello(*id).is_some_and(|hello| !hello.has_left);
-        let servers = self.meta_members().into_iter().chain(directory.members().map(|(id, _)| *id));
+        let servers = self.meta_members().into_iter().chain(directory.servers.keys().copied());
         let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(stays)));
         self.desk.log.groups.set_goal(self.draft.of, 0, &servers);
+        let count = directory.members().count();
         let is_short = |assignment: &&Assignment| {
-            assignment.destination().iter().filter(|id| !directory.is_removed(**id)).count()
-                < assignment.config.replicas()
+            let servers = assignment.destination();
+            servers.len() < assignment.config.replicas().min(count) || directory.is_any_removed(servers)
         };
         let short = directory.records().filter_map(|(_, record)| record.assignment()).filter(is_short);
         self.relocate_each(short.map(|it| it.number).collect(), |session, assignment| {
@@ -96,17 +97,22 @@ impl Session<'_, '_> {
     pub(super) fn remove_server(&mut self, body: &[u8]) -> Result<(), ApiError> {
         let (server, mut others) = (self.named_server(body)?, self.meta_members());
         others.retain(|id| *id != server);
-        // One that is online and has yet to leave cannot be counted on.
-        if others.iter().any(|id| self.draft.directory.is_removed(*id) && self.peers.is_online(*id)) {
+        // One that is online and has yet to leave cannot be counted on. It may be waiting for a dead one to go.
+        let is_online = self.peers.is_online(server);
+        if is_online && others.iter().any(|id| self.draft.directory.is_removed(*id) && self.peers.is_online(*id)) {
             return Err(errors::MEMBER_CHANGE);
         }
         if 2 * self.peers.online(&others) <= others.len() {
             return Err(errors::MAJORITY_NEEDED);
         }
-        let is_stuck = |it: &&Assignment| self.obstacle(it).is_none() && self.without(it, Some(server)).is_none();
+        let is_stuck = |it: &&Assignment| match self.obstacle(it) {
+            Some(_) => is_online,
+            None => self.without(it, Some(server)).is_none(),
+        };
         if let Some(assignment) = self.streams_of(server).find(is_stuck) {
             let (account, name) = (&assignment.account, &assignment.config.name);
-            let description = format!("{}: no other servers fit '{account} > {name}'", errors::PEER_REMAP.description);
+            let description =
+                format!("{}: '{account} > {name}' cannot do without the server", errors::PEER_REMAP.description);
             return Err(ApiError { description: description.into(), ..errors::PEER_REMAP });
         }
         self.record_removal(server);

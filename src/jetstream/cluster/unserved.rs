@@ -17,7 +17,7 @@ const DELAY_NS: i64 = 250_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Unserved {
-    pub(super) accounts: BTreeSet<String>,
+    accounts: BTreeSet<String>,
     /// When the streams that this server leads are looked through.
     due: Option<Tick>,
 }

@@ -24,7 +24,9 @@ impl Home {
     /// Deletes a plain stream whose group has other voters: damage has taken the record by which it became a replica.
     pub(super) fn discard_if_outgrown(&mut self, context: &mut Context<'_>, assignment: &Assignment) {
         let plain = self.numbers.get(&assignment.number).copied().filter(|of| !context.is_replica(*of));
-        if let Some(of) = plain.filter(|_| assignment.voters() != [ServerId::of(&context.server.name)]) {
+        // Forced members may be learners of a group that was never made.
+        let is_certain = assignment.members_version < Members::LEAP || context.store.was_damaged();
+        if let Some(of) = plain.filter(|_| is_certain && assignment.voters() != [ServerId::of(&context.server.name)]) {
             self.discard(context, of);
         }
     }
@@ -75,11 +77,12 @@ impl Home {
     /// so the replica stays if it knows later ones.
     pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, members_version: u64) -> Pending {
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
-        let status = context.groups.status(context.now, &context.store, of);
-        if status.is_some_and(|status| status.members_version > members_version) {
-            return Pending::NONE;
-        }
-        self.discard(context, of)
+        let is_left_out = match context.groups.status(context.now, &context.store, of) {
+            Some(status) => status.members_version <= members_version,
+            // The store is of a server with another name, which the assignment may well have.
+            None => !context.is_replica(of) && members_version > 0,
+        };
+        if is_left_out { self.discard(context, of) } else { Pending::NONE }
     }
 
     /// Deletes what this server has of a stream, and tells nobody that the stream has ended.

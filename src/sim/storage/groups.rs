@@ -655,6 +655,31 @@ fn a_wiped_replica_does_not_wait_for_one_that_was_removed() {
     cluster.await_rest(3000, 1);
 }
 
+#[test]
+fn forced_members_elect_the_best_replica() {
+    let mut cluster = Cluster::new(5, Limits::default());
+    let servers = Vec::from_iter((0..5).map(id));
+    for server in 0..5 {
+        let (now, Server { store, groups, .. }) = cluster.touch(server);
+        groups.create(&now, store, GROUP, &servers, Birth::Fresh, stream::Config::default(), b"meta");
+    }
+    cluster.await_leader(50);
+    (3..5).for_each(|server| cluster.set_links(server, false));
+    cluster.store(1, 100);
+    (0..2).for_each(|server| cluster.kill(server));
+    cluster.servers[2].is_frozen = true;
+    for server in (2..5).rev() {
+        let of = cluster.of(server);
+        let (now, Server { store, groups, .. }) = cluster.touch(server);
+        groups.learn_members(&now, store, of, Members::new(Members::LEAP, &servers[2..], &[]));
+    }
+    (3..5).for_each(|server| cluster.set_links(server, true));
+    cluster.run(4000);
+    assert_eq!(cluster.leader_of(GROUP), None, "neither has the message");
+    cluster.servers[2].is_frozen = false;
+    cluster.await_rest(5000, 1);
+}
+
 /// The first server has a stream with three messages, a consumer and a value, and makes a replica of it.
 fn converted(durability: Durability) -> Cluster {
     let mut cluster = Cluster::new(3, Limits::default());

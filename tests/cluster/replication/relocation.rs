@@ -3,12 +3,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
-use crate::support::cluster::Settings;
+use crate::support::cluster::{Settings, preferring};
 use crate::support::{skip_on_peer, wait_until};
 
 /// Gives each server its name as a tag.
 fn tagged(number: usize, settings: &mut Settings) {
     settings.top += &format!("\nserver_tags: [n{number}]");
+}
+
+fn limited(_: usize, settings: &mut Settings) {
+    settings.top = settings.top.replace("jetstream: enabled", "jetstream: {max_file: 5000}");
 }
 
 fn on(number: usize) -> Value {
@@ -25,6 +29,13 @@ fn await_servers(caller: &mut Caller, stream: &str, count: usize) -> Vec<usize> 
         let info = caller.request(&format!("STREAM.INFO.{stream}"), &Value::Null);
         Some(servers_of(&info)).filter(|servers| servers.len() == count && info["cluster"]["desired"].is_null())
     })
+}
+
+/// Until the others have heard of a server that has started, they call its streams offline.
+fn await_served(caller: &mut Caller, stream: &str) {
+    wait_until(&format!("{stream} is served"), ELECTION, || {
+        caller.request(&format!("STREAM.INFO.{stream}"), &Value::Null)["error"].is_null()
+    });
 }
 
 fn await_streams(cluster: &Cluster, server: usize, count: u64) {
@@ -122,6 +133,8 @@ fn a_single_replica_moves_by_tags_with_all_that_it_has() {
     await_streams(&cluster, 0, 0);
     cluster.kill(0);
     cluster.restart(1);
+    cluster.await_healthy();
+    await_served(&mut caller, "S");
     fill(&mut caller, "ORIGIN", 3..=3);
     wait_until("the third is copied", ELECTION, || !contents(&mut caller, "S").is_empty());
     assert_eq!(contents(&mut caller, "S"), ["3"]);
@@ -223,7 +236,10 @@ fn a_cluster_shrinks_to_one_server_and_grows_again() {
     assert_eq!(error_of(&refusal), 10041);
     cluster.restart(last);
     let mut caller = cluster.caller(last);
-    singles.iter().for_each(|name| assert_eq!(contents(&mut caller, name), texts(1..=2)));
+    for name in singles {
+        await_served(&mut caller, name);
+        assert_eq!(contents(&mut caller, name), texts(1..=2));
+    }
     cluster.wipe(first);
     [first, second].into_iter().for_each(|server| cluster.restart(server));
     await_servers(&mut caller, "S", 3);
@@ -250,9 +266,6 @@ fn a_server_is_not_removed_at_the_cost_of_a_majority_or_a_stream() {
 
 #[test]
 fn replicas_count_against_the_limit_of_an_account() {
-    let limited = |_, settings: &mut Settings| {
-        settings.top = settings.top.replace("jetstream: enabled", "jetstream: {max_file: 5000}");
-    };
     let cluster = Cluster::start_with(&[1, 1, 1], limited);
     let (mut caller, with) = (cluster.caller(0), |replicas| json!({"num_replicas": replicas, "max_bytes": 2000}));
     create(&mut caller, "S", &with(2));
@@ -263,6 +276,41 @@ fn replicas_count_against_the_limit_of_an_account() {
     await_servers(&mut caller, "S", 1);
     assert_eq!(caller.expect("CONSUMER.INFO.S.C", &Value::Null)["config"]["num_replicas"], 1);
     create(&mut caller, "T", &with(1));
+}
+
+#[test]
+fn cancelling_a_move_does_not_get_round_the_limit_of_an_account() {
+    if skip_on_peer("it does not check a cancellation") {
+        return;
+    }
+    let cluster = Cluster::start_with(&[1, 1, 1], limited);
+    let mut caller = cluster.caller(cluster.await_meta_leader());
+    create(&mut caller, "S", &json!({"max_bytes": 1000}));
+    let smaller = config("S", &json!({"num_replicas": 1, "max_bytes": 5000}));
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], &smaller.to_string());
+    assert_ne!(error_of(&caller.request("STREAM.CANCEL_MOVE.S", &Value::Null)), 0);
+    let config = info(&mut caller, "S")["config"].take();
+    assert_ne!((&config["num_replicas"], &config["max_bytes"]), (&json!(3), &json!(5000)));
+}
+
+#[test]
+fn a_stream_does_not_move_to_a_server_that_lacks_its_account() {
+    if skip_on_peer("it takes any server") {
+        return;
+    }
+    let cluster = Cluster::start_with(&[1, 1, 1], |number, settings| {
+        tagged(number, settings);
+        if number == 2 {
+            settings.top = settings.top.replace("jetstream: enabled", "jetstream: disabled");
+        }
+    });
+    let mut caller = cluster.caller(0);
+    wait_until("a server with the account leads", ELECTION, || {
+        cluster.system_caller(0).request("META.LEADER.STEPDOWN", &preferring(0));
+        cluster.await_meta_leader() != 2
+    });
+    create(&mut caller, "S", &on(0));
+    assert_eq!(error_of(&caller.request("STREAM.UPDATE.S", &config("S", &on(2)))), 10005);
 }
 
 #[test]
@@ -284,6 +332,15 @@ fn recover(cluster: &Cluster, through: usize, lost: &[usize], force: bool) -> Va
     cluster.system_caller(through).request("META.RECOVER", &json!({"lost": lost, "force": force}))
 }
 
+/// Repeats a request with force until the stream `S` answers.
+fn force(cluster: &Cluster, through: usize, lost: &[usize]) {
+    let mut caller = cluster.caller(through);
+    wait_until("the stream goes on", ELECTION, || {
+        recover(cluster, through, lost, true);
+        caller.attempt("$JS.API.STREAM.INFO.S", &[], "", 5 * MOMENT).is_some_and(|info| info["error"].is_null())
+    });
+}
+
 #[test]
 fn a_stream_is_forced_to_go_on_while_the_cluster_has_its_majority() {
     if skip_on_peer("it has no such request") {
@@ -298,10 +355,7 @@ fn a_stream_is_forced_to_go_on_while_the_cluster_has_its_majority() {
     lost.iter().for_each(|server| cluster.kill(*server));
     wait_until("the stream is at risk", ELECTION, || recover(&cluster, servers[0], lost, false)["total"] == 1);
     assert_eq!(caller.attempt("S", &[], "refused", MOMENT), None);
-    wait_until("the stream goes on", ELECTION, || {
-        recover(&cluster, servers[0], lost, true);
-        caller.attempt("$JS.API.STREAM.INFO.S", &[], "", 3 * MOMENT).is_some_and(|info| info["error"].is_null())
-    });
+    force(&cluster, servers[0], lost);
     wait_until("it has three replicas again", ELECTION, || await_servers(&mut caller, "S", 3) == cluster.up());
     assert_each_replica_has(&cluster, "S", &texts(1..=3));
 }
@@ -319,7 +373,28 @@ fn a_wiped_server_is_refilled_once_a_dead_one_is_given_up() {
     cluster.wipe(1);
     cluster.restart(1);
     wait_until("the stream is at risk", ELECTION, || recover(&cluster, 1, &[2], false)["total"] == 1);
-    wait_until("the cluster is forced", ELECTION, || recover(&cluster, 1, &[2], true)["forced"] == true);
+    force(&cluster, 1, &[2]);
     assert_eq!(await_servers(&mut cluster.caller(1), "S", 2), [0, 1]);
     assert_each_replica_has(&cluster, "S", &texts(1..=3));
+}
+
+#[test]
+fn a_server_that_starts_under_another_name_deletes_nothing() {
+    if skip_on_peer("it deletes streams that are not assigned to it") {
+        return;
+    }
+    let mut cluster = Cluster::start_with(&[1, 1, 1], tagged);
+    create(&mut cluster.caller(0), "S", &on(0));
+    fill(&mut cluster.caller(0), "S", 1..=2);
+    let top = cluster.settings(0).top.clone();
+    for name in ["other", "n0"] {
+        cluster.stop(0, libc::SIGINT);
+        cluster.settings(0).top = format!("{top}\nserver_name: {name}");
+        cluster.restart(0);
+        assert_eq!(cluster[0].get_json("/varz")["server_name"], name);
+        let mut caller = cluster.caller(0);
+        wait_until(&format!("{name} serves the stream"), ELECTION, || {
+            caller.request("STREAM.INFO.S", &Value::Null)["state"]["messages"] == 2
+        });
+    }
 }

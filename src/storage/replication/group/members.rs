@@ -32,6 +32,11 @@ enum Move {
     Report,
 }
 
+impl Members {
+    /// What is added to the version of members that no leader has committed, and an operator forces on a group.
+    pub(crate) const LEAP: u64 = 1 << 32;
+}
+
 impl Group {
     /// Returns whether it is taken.
     pub(in crate::storage::replication) fn set_goal(&mut self, number: u64, voters: &[ServerId]) -> bool {
@@ -46,12 +51,18 @@ impl Group {
         if !self.node.lacks_members(&members) || is_in_effect && self.leading.is_some() {
             return false;
         }
+        let is_forced = members.version / Members::LEAP > self.node.committed_members().version / Members::LEAP;
         // What it has counted so far was of other voters.
         if self.leading.is_some() || self.node.campaign_under_way().is_some() {
             self.lose_leader(cx, ELECTION_NS);
         }
         self.node.learn_members(members);
         self.is_state_changed = true;
+        if is_forced {
+            // A majority of these voters may lack what one of them has applied.
+            self.record_doubt();
+            self.begin_doubt(cx, &[]);
+        }
         self.ask_members();
         true
     }
