@@ -103,7 +103,8 @@ fn damaged_disks() {
 fn changing_members() {
     let faults =
         [&[Fault::ChangedMembers; 12], OF_NETWORK, OF_PROCESSES, &[Fault::StalledDisk, Fault::Wipe, Fault::Wipe]];
-    withstands(&faults, &[]);
+    // A wiped leader, and a server that it was removing.
+    withstands(&faults, &[2_584]);
 }
 
 #[test]

@@ -452,11 +452,16 @@ impl Node {
         let learners = members.learners.iter().map(|learner| (learner.get(), ConfChangeType::AddLearnerNode));
         let known = self.raft.prs().iter().map(|(id, _)| *id);
         let gone = known.filter(|id| !members.voters.is_empty() && members.all().all(|member| member.get() != *id));
-        let changes = voters.chain(learners).chain(gone.map(|id| (id, ConfChangeType::RemoveNode)));
-        for (node_id, change_type) in changes.collect::<Vec<_>>() {
+        let mut changes = Vec::from_iter(voters.chain(learners).chain(gone.map(|id| (id, ConfChangeType::RemoveNode))));
+        if self.is_leader() {
+            // Each change makes it send entries. A server that alone had the one of its own removal would neither campaign
+            // nor vote for the others. The leader itself stays.
+            changes.sort_by_key(|(_, change)| *change != ConfChangeType::RemoveNode);
+        }
+        for (node_id, change_type) in changes {
             let changes = vec![ConfChangeSingle { node_id, change_type, ..Default::default() }].into();
             let applied = self.raft.apply_conf_change(&ConfChangeV2 { changes, ..Default::default() });
-            applied.expect("one voter changes at a time, and voters are added first");
+            applied.expect("one voter changes at a time, and one is always left");
         }
     }
 }
