@@ -507,6 +507,28 @@ fn a_report_does_not_outlast_the_restart_of_another_server() {
 }
 
 #[test]
+fn a_read_that_was_confirmed_too_late_does_not_count_in_a_later_term() {
+    let mut cluster = Cluster::plain();
+    let of = cluster.of(0);
+    let read = |cluster: &mut Cluster| {
+        let (now, leader) = cluster.touch(0);
+        leader.store.confirmation(&now, of, Pending::NONE)
+    };
+    cluster.store(1, 100);
+    read(&mut cluster);
+    cluster.step();
+    cluster.servers[0].is_frozen = true;
+    let successor = cluster.await_leader(3000);
+    cluster.servers[0].is_frozen = false;
+    cluster.await_rest(2000, 1);
+    let (its, (now, server)) = (cluster.of(successor), cluster.touch(successor));
+    server.groups.step_down(&now, its, Some(id(0))).expect("it leads");
+    cluster.until(100, "the first leader again", |cluster| cluster.leader_of(GROUP) == Some(0));
+    let pending = read(&mut cluster);
+    cluster.until(10, "a read", |cluster| cluster.is_committed(0, pending));
+}
+
+#[test]
 fn members_join_one_at_a_time() {
     let mut cluster = Cluster::new(5, Limits::default());
     (0..3).for_each(|server| cluster.create(server, GROUP, Birth::Fresh, Durability::Flushed));

@@ -145,6 +145,8 @@ impl Group {
     pub(super) fn end_lost_lead(&mut self, cx: &mut Context<'_>) {
         let term = self.node.is_leader().then(|| self.node.term());
         let Some(leading) = self.leading.take_if(|leading| Some(leading.term) != term) else { return };
+        // Reads are numbered anew in each term, so one that was confirmed late must not reach the next.
+        _ = self.node.take_confirmed_read();
         if leading.serves {
             cx.store.follow(self.of);
             cx.common.events.push_back(Event::Follows(self.of));
