@@ -81,6 +81,7 @@ use accounts::Accounts;
 pub(crate) use home::Outlet;
 #[cfg(test)]
 pub(crate) use home::sourcing::copier;
+pub(crate) use home::sourcing::feed;
 pub(crate) use listening::TAGS;
 pub(crate) use records::KnownStream;
 pub(crate) use service::JetStream;

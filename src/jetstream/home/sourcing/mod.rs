@@ -14,9 +14,11 @@
 //! | `copier/` | the state machine for one origin |
 //! | `search.rs` | where a source without a position was |
 //! | `copy.rs` | what is stored for a delivery |
+//! | `feed.rs` | a stream that `leat migrate` fills instead |
 
 pub(crate) mod copier;
 mod copy;
+pub(crate) mod feed;
 mod search;
 mod sourcer;
 mod sourcers;
@@ -40,7 +42,17 @@ const SEARCHED: usize = 2000;
 
 impl Home {
     /// Copies what the configuration of a stream names, and nothing else.
-    pub(super) fn configure_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, occasion: Occasion) {
+    pub(super) fn configure_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, mut occasion: Occasion) {
+        if self.open_feed(context, of) {
+            return;
+        }
+        if self.close_feed(context, of) {
+            // The stream goes on where it was under the server that it has come from.
+            let (Occasion::Found(after) | Occasion::Configured(after)) = occasion;
+            occasion = Occasion::Found(after);
+            let entry = self.streams.get_mut(&of).expect("it has had a feed");
+            entry.schedules.await_next(context.now, &mut self.leader.timers, of);
+        }
         let entry = &self.streams[&of];
         let (config, account) = (entry.config.clone(), entry.account_name.clone());
         let (server, created, salt) = (context.server, entry.created, entry.salt.unwrap_or(0));
@@ -63,6 +75,7 @@ impl Home {
 
     /// Ceases to copy into a stream that is served no longer.
     pub(super) fn suspend_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.close_feed(context, of);
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.suspend_all(context, &mut home);
         }
@@ -70,6 +83,7 @@ impl Home {
 
     /// Ceases to copy into a stream that is led no longer.
     pub(super) fn abandon_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.close_feed(context, of);
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.abandon_all(context, &mut home);
         }
@@ -77,6 +91,7 @@ impl Home {
 
     /// Ceases to copy into a stream whose deletion `after` commits. Consumers that would keep messages for it go then.
     pub(super) fn end_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, after: Pending) {
+        self.close_feed(context, of);
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.end_all(context, &mut home, after);
         }
@@ -94,6 +109,9 @@ impl Home {
     /// Takes a message, a status or an answer from an origin of a stream.
     pub(super) fn hear_origin(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
         let Some(entry) = self.streams.get(&of) else { return };
+        if entry.intake.sourcers.feed.is_some() && mail.subject.starts_with(feed::PREFIX.as_bytes()) {
+            return self.take_chunk(context, of, mail);
+        }
         let shown = mail.shown.map_or(mail.subject, |shown| shown.0);
         // Heartbeats and answers wait too: a copier concludes from their order what is lost.
         if !entry.intake.backlog.is_empty() || self.take_mail(context, of, mail, shown).is_err() {

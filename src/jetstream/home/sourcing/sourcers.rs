@@ -15,6 +15,7 @@ use indexmap::IndexSet;
 
 use super::copier::{Action, Copier, Owner, Requests, Saved};
 use super::copy::SourceHeader;
+use super::feed::Feed;
 use super::sourcer::{Routes, Sourcer, Surroundings};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
@@ -46,6 +47,8 @@ pub(in crate::jetstream::home) struct Sourcers {
     unreached: HashMap<String, HashSet<u64>>,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
+    /// Takes the place of all sourcers during a migration.
+    pub(super) feed: Option<Box<Feed>>,
 }
 
 /// The sourcers that copy the same stream, or have copied it.
