@@ -45,7 +45,7 @@
 //! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes | |
 //! | [`monitor`] | the HTTP endpoints and the system account, made of the values that shards report | |
 //! | [`server`] | shards on their threads, the service inside them; start, signals, drain, reload | [`server::persistence`], [`server::control`] |
-//! | [`cli`] | from arguments to exit code; `leat store`; the manual | [`cli::manual`], [`cli::store_tool`], [`cli::launch`] |
+//! | [`cli`] | from arguments to exit code; `leat store`; `leat migrate`; the manual | [`cli::manual`], [`cli::store_tool`], [`cli::launch`] |
 //! | [`verify`] | histories of what clients saw, and the checks that `leat-bench verify` and the simulator apply to them | |
 //! | `sim` | simulated clocks, sockets, networks and disks, under which tests run shards and stores | |
 //!

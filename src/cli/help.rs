@@ -22,6 +22,7 @@ pub(super) fn version() -> String {
 /// Text of `--help`.
 pub(super) fn help() -> String {
     let mut text = "\nUsage: leat [options]\n       leat store <command> (see leat store --help)\n\
+                    \x20      leat migrate <step> (see leat migrate --help)\n\
                     \x20      leat manual [page]\n"
         .to_owned();
     let (without_effect, flags): (Vec<_>, Vec<_>) =

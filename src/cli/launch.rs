@@ -27,6 +27,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             Err(error) => refuse(&error),
         },
         Ok(Command::Store(command)) => ExitCode::from(store_tool::run(&command, std::io::stdout().lock()) as u8),
+        Ok(Command::Migrate(arguments)) => cli::migrate::run(&arguments),
         Ok(Command::Help(text) | Command::Version(text)) => {
             // The reader may be `head`, and gone.
             let _ = writeln!(std::io::stdout(), "{}", text.trim_end());

@@ -1,7 +1,7 @@
 //! The executable: its command line, and the commands beside serving.
 //!
-//! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, and [`manual`] has the pages for
-//! operators.
+//! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, [`migrate`] is `leat migrate`, and
+//! [`manual`] has the pages for operators.
 //!
 //! [`parse()`] makes a [`Command`] of the arguments. It owns the table of flags, most of which come from the tables of
 //! keys of the configuration file, and by it reads arguments in Go's style and writes the help text. It never acts: it
@@ -13,6 +13,7 @@ mod flags;
 mod help;
 pub mod launch;
 pub mod manual;
+pub(crate) mod migrate;
 mod parse;
 pub(crate) mod signal;
 pub(crate) mod store;
@@ -52,6 +53,8 @@ pub(crate) enum Command {
     Signal(SignalCommand),
     /// Look at a stopped store.
     Store(StoreCommand),
+    /// Move the streams of a running server into a running Leat.
+    Migrate(Box<migrate::Arguments>),
     /// Print this and exit with success.
     Help(String),
     /// Print this and exit with success.

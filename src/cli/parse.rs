@@ -6,7 +6,7 @@ use std::path::Path;
 use super::arguments::{Arguments, FlagValue};
 use super::flags::{self, Action, Effect};
 use super::signal::SignalCommand;
-use super::{CliError, Command, help, store};
+use super::{CliError, Command, help, migrate, store};
 use crate::cli::manual;
 use crate::config::grammar::System;
 use crate::config::{self, Loaded, Options, SecretOrigin, values};
@@ -16,6 +16,9 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     let mut args = args.into_iter().peekable();
     if args.next_if(|first| first == store::WORD).is_some() {
         return store::parse(args);
+    }
+    if args.next_if(|first| first == migrate::WORD).is_some() {
+        return migrate::parse(args);
     }
     if args.next_if(|first| first == "manual").is_some() {
         return manual_page(args);

@@ -81,16 +81,21 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     let args = args.into_iter().map(|arg| if arg == "-sd" { "--store_dir".into() } else { arg });
     match Arguments::try_parse_from(args) {
         Ok(Arguments { command }) => Ok(Command::Store(command)),
-        Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Command::Help(error.render().to_string())),
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             Err(CliError::with_exit_code("what is to be done with a store? (see leat store --help)", USAGE_EXIT_CODE))
         }
-        Err(error) => {
-            let text = error.render().to_string();
-            let text = text.trim_end();
-            Err(CliError::with_exit_code(text.strip_prefix("error: ").unwrap_or(text), USAGE_EXIT_CODE))
-        }
+        Err(error) => help_or_refusal(&error),
     }
+}
+
+/// What becomes of arguments of a subcommand that ask for no work.
+pub(super) fn help_or_refusal(error: &clap::Error) -> Result<Command, CliError> {
+    let text = error.render().to_string();
+    if error.kind() == ErrorKind::DisplayHelp {
+        return Ok(Command::Help(text));
+    }
+    let text = text.trim_end();
+    Err(CliError::with_exit_code(text.strip_prefix("error: ").unwrap_or(text), USAGE_EXIT_CODE))
 }
 
 #[cfg(test)]

@@ -13,19 +13,19 @@ use crate::io::disk::regular_file;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A user's private key, and the JWT about it if there is one.
-pub(super) struct Signer {
-    pub(super) jwt: Option<String>,
+pub(crate) struct Signer {
+    pub(crate) jwt: Option<String>,
     pair: KeyPair,
 }
 
 impl Signer {
-    pub(super) fn from_seed(seed: &str) -> Result<Self, String> {
+    pub(crate) fn from_seed(seed: &str) -> Result<Self, String> {
         let pair = KeyPair::from_seed(seed).map_err(|_| "malformed seed of an nkey")?;
         Ok(Self { jwt: None, pair })
     }
 
     /// Reads a `.creds` file, or one that holds only a seed.
-    pub(super) fn from_file(path: &Path) -> Result<Self, String> {
+    pub(crate) fn from_file(path: &Path) -> Result<Self, String> {
         let mut bytes = Vec::new();
         let file = regular_file::open_to_read(path);
         let read = file.and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
@@ -41,12 +41,12 @@ impl Signer {
         Ok(Self { jwt: line("ey").map(str::to_owned), ..Self::from_seed(seed)? })
     }
 
-    pub(super) fn public_key(&self) -> String {
+    pub(crate) fn public_key(&self) -> String {
         self.pair.public_key()
     }
 
     /// The signature of a nonce, as CONNECT has it.
-    pub(super) fn sign(&self, nonce: &str) -> Result<String, String> {
+    pub(crate) fn sign(&self, nonce: &str) -> Result<String, String> {
         let signature = self.pair.sign(nonce.as_bytes()).map_err(|error| format!("signing the nonce: {error}"))?;
         Ok(BASE64URL_NOPAD.encode(&signature))
     }

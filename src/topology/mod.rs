@@ -34,6 +34,7 @@ use std::thread::{self, JoinHandle};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
+pub(crate) use credentials::Signer;
 pub(crate) use listen::Listeners;
 pub(crate) use node::Shards;
 pub(crate) use outer::Outer;

@@ -11,6 +11,7 @@ mod leafnodes;
 mod load;
 mod logins;
 mod long_lines;
+mod migrate;
 mod moving;
 mod network;
 #[path = "../support/node_scripts.rs"]

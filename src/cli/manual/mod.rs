@@ -12,6 +12,7 @@ macro_rules! pages {
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
+                     [migrate]: crate::cli::manual::migrate\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
                      [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n\
@@ -47,6 +48,8 @@ pages! {
     streaming
     /// coming from nats-server or nats-streaming-server, and going back
     moving
+    /// moving the streams of a running nats-server or cluster into a running Leat
+    migrate
     /// several servers that serve the same clients
     cluster
     /// streams on several servers: the promise, setting up, failures

@@ -123,13 +123,18 @@ fn paths_exist() {
 
 #[test]
 fn flags_exist() {
+    let Ok(Command::Help(migrate)) = cli::parse(["migrate", "--help"].map(OsString::from)) else { panic!("no help") };
     let mut count = 0;
     for Document { path, text } in for_operators() {
+        let has_flag = |name: &str| match path.ends_with("migrate.md") {
+            true => migrate.split_whitespace().any(|word| word.strip_prefix("--") == Some(name)),
+            false => cli::has_flag(name),
+        };
         for flag in code(&text).into_iter().filter(|code| code.starts_with('-')) {
             let name = flag.trim_start_matches('-').split([' ', '=']).next().unwrap();
             // The pattern of spellings itself.
             if name != "flag" {
-                assert!(cli::has_flag(name), "{}: {flag}", path.display());
+                assert!(has_flag(name), "{}: {flag}", path.display());
                 count += 1;
             }
         }
@@ -153,6 +158,7 @@ fn commands_are_understood() {
                     "the manual has no page \"PAGE\"",
                     "must specify [-c, --config]",
                     "what is to be done with a store?",
+                    "were not provided:\n  <STEP>",
                 ];
                 assert!(names.iter().any(|name| error.reason().contains(name)), "{}: {line}: {error}", path.display());
             }

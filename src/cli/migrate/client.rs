@@ -1,0 +1,308 @@
+//! A NATS client that reconnects, and passes subjects and headers on byte for byte.
+//!
+//! Client libraries parse headers into a map, which loses their order, and drop the connection at bytes that are no UTF-8.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::error::{Cause, Error, Result};
+use super::login::{Connection, Endpoint, ServerInfo, read_line};
+use crate::jetstream::api::subjects::number;
+
+/// Commands that wait to be written. Whoever has a further one waits.
+const OUTPUT_MAX: usize = 512;
+/// Bytes of messages that wait in subscriptions. Further ones are dropped.
+const INPUT_BYTES_MAX: usize = 256 << 20;
+/// What a message takes beside its bytes.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
+/// The largest message of nats-server in Base64.
+const MESSAGE_BYTES_MAX: u64 = 128 << 20;
+const BUFFER_BYTES: usize = 256 << 10;
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PONG_TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// The subscription for the answers to requests.
+const ANSWERS_SID: u64 = 0;
+
+#[derive(Clone)]
+pub(super) struct Client(Rc<Shared>);
+
+#[derive(Debug, Default)]
+pub(super) struct Message {
+    pub(super) subject: Vec<u8>,
+    pub(super) reply: Vec<u8>,
+    pub(super) headers: Vec<u8>,
+    pub(super) payload: Vec<u8>,
+}
+
+/// The messages on some subjects, in the order of their arrival.
+pub(super) struct Subscription {
+    sids: Vec<u64>,
+    messages: mpsc::UnboundedReceiver<(Message, OwnedSemaphorePermit)>,
+}
+
+/// Subjects by their numbers, each with where its messages go.
+type Waiting<Sender> = RefCell<HashMap<u64, (String, Sender)>>;
+
+struct Shared {
+    endpoint: Endpoint,
+    /// Of the first connection.
+    info: ServerInfo,
+    inbox: String,
+    output: mpsc::Sender<Vec<u8>>,
+    input_room: Arc<Semaphore>,
+    last_id: Cell<u64>,
+    /// By the last token of their reply subjects.
+    requests: Waiting<oneshot::Sender<Result<Message>>>,
+    subscriptions: Waiting<mpsc::UnboundedSender<(Message, OwnedSemaphorePermit)>>,
+    pings: RefCell<VecDeque<oneshot::Sender<()>>>,
+    /// The last error of the server that was not about a request.
+    complaint: RefCell<Option<String>>,
+    /// Why there is no connection.
+    outage: RefCell<Option<Error>>,
+}
+
+impl Client {
+    pub(super) async fn connect(endpoint: Endpoint, inbox_prefix: &str) -> Result<Self> {
+        let (connection, info) = endpoint.connect().await?;
+        let (output, commands) = mpsc::channel(OUTPUT_MAX);
+        let client = Self(Rc::new(Shared {
+            endpoint,
+            info,
+            inbox: format!("{inbox_prefix}.{:016x}", fastrand::u64(..)),
+            output,
+            input_room: Arc::new(Semaphore::new(INPUT_BYTES_MAX)),
+            last_id: Cell::new(ANSWERS_SID),
+            requests: RefCell::default(),
+            subscriptions: RefCell::default(),
+            pings: RefCell::default(),
+            complaint: RefCell::default(),
+            outage: RefCell::default(),
+        }));
+        spawn_local(client.clone().stay_connected(connection, commands));
+        client.flush().await?;
+        Ok(client)
+    }
+
+    pub(super) fn side(&self) -> &'static str {
+        self.0.endpoint.side
+    }
+
+    pub(super) fn info(&self) -> &ServerInfo {
+        &self.0.info
+    }
+
+    /// A subject that nobody else uses, also with more tokens after it.
+    pub(super) fn new_inbox(&self) -> String {
+        format!("{}.{}.S", self.0.inbox, self.new_id())
+    }
+
+    pub(super) async fn publish(&self, message: &Message) {
+        let Message { subject, reply, headers, payload } = message;
+        let (verb, sizes): (&[u8], _) = match headers.len() {
+            0 => (b"PUB ", format!(" {}\r\n", payload.len())),
+            bytes => (b"HPUB ", format!(" {bytes} {}\r\n", bytes + payload.len())),
+        };
+        let space: &[u8] = if reply.is_empty() { b"" } else { b" " };
+        self.send([verb, subject, space, reply, sizes.as_bytes(), headers, payload, b"\r\n"].concat()).await;
+    }
+
+    /// Sends a request once.
+    pub(super) async fn request(&self, subject: &str, headers: &str, body: &[u8], limit: Duration) -> Result<Message> {
+        let (id, (sender, answer)) = (self.new_id(), oneshot::channel());
+        self.0.requests.borrow_mut().insert(id, (subject.to_owned(), sender));
+        let reply = format!("{}.{id}", self.0.inbox).into_bytes();
+        let request = Message { subject: subject.into(), reply, headers: headers.into(), payload: body.into() };
+        let answer = timeout(limit, async {
+            self.publish(&request).await;
+            answer.await
+        });
+        let answer = answer.await;
+        self.0.requests.borrow_mut().remove(&id);
+        match answer {
+            Ok(Ok(Ok(answer))) if answer.headers.starts_with(b"NATS/1.0 503") => {
+                Err(Error { cause: Cause::NoResponders, text: format!("{}: nobody listens on {subject}", self.side()) })
+            }
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) | Err(_) => Err(self.silence(subject)),
+        }
+    }
+
+    /// Subscribes without waiting for the server.
+    pub(super) async fn subscribe(&self, subjects: &[String]) -> Subscription {
+        let (sender, messages) = mpsc::unbounded_channel();
+        let mut sids = Vec::new();
+        for subject in subjects {
+            let sid = self.new_id();
+            self.0.subscriptions.borrow_mut().insert(sid, (subject.clone(), sender.clone()));
+            self.send(format!("SUB {subject} {sid}\r\n").into_bytes()).await;
+            sids.push(sid);
+        }
+        Subscription { sids, messages }
+    }
+
+    /// Ends a subscription. The messages that the server has sent until then can still be taken from it.
+    pub(super) async fn unsubscribe(&self, subscription: &Subscription) -> Result<()> {
+        for sid in &subscription.sids {
+            self.send(format!("UNSUB {sid}\r\n").into_bytes()).await;
+        }
+        let flushed = self.flush().await;
+        let mut subscriptions = self.0.subscriptions.borrow_mut();
+        subscription.sids.iter().for_each(|sid| _ = subscriptions.remove(sid));
+        flushed
+    }
+
+    /// Waits until the server has carried out all that was sent, and fails if it has refused any of that.
+    pub(super) async fn flush(&self) -> Result<()> {
+        self.ping().await?;
+        self.0.complaint.take().map_or(Ok(()), |why| Err(Error::from(why).about(self.side())))
+    }
+
+    async fn ping(&self) -> Result<()> {
+        let pong = timeout(PONG_TIMEOUT, async {
+            let (room, (sender, pong)) = (self.0.output.reserve().await.ok()?, oneshot::channel());
+            self.0.pings.borrow_mut().push_back(sender);
+            room.send(b"PING\r\n".to_vec());
+            pong.await.ok()
+        });
+        pong.await.ok().flatten().ok_or_else(|| self.silence("PING"))
+    }
+
+    async fn send(&self, command: Vec<u8>) {
+        self.0.output.send(command).await.expect("the task of the connection does not end");
+    }
+
+    fn new_id(&self) -> u64 {
+        self.0.last_id.set(self.0.last_id.get() + 1);
+        self.0.last_id.get()
+    }
+
+    fn silence(&self, asked: &str) -> Error {
+        let outage = self.0.outage.borrow().as_ref().map(Error::to_string);
+        Error::unavailable(outage.unwrap_or_else(|| format!("{}: no answer to {asked}", self.side())))
+    }
+
+    async fn stay_connected(self, mut connection: Connection, mut commands: mpsc::Receiver<Vec<u8>>) {
+        loop {
+            let (from, to) = tokio::io::split(connection);
+            let (Err(error) | Ok(error)) = tokio::select! {
+                ended = self.read(BufReader::with_capacity(BUFFER_BYTES, from)) => ended,
+                ended = self.write(BufWriter::with_capacity(BUFFER_BYTES, to), &mut commands) => ended,
+                error = self.keep_alive() => Ok(error),
+            };
+            eprintln!("leat: the connection to {} is lost: {error}", self.side());
+            self.0.outage.replace(Some(error.about(self.side())));
+            connection = loop {
+                let connected = self.0.endpoint.connect().await;
+                // Whoever has asked meanwhile may have given up, and must not be obeyed late.
+                while commands.try_recv().is_ok() {}
+                self.0.requests.borrow_mut().clear();
+                self.0.pings.borrow_mut().clear();
+                match connected {
+                    Ok((connection, _)) => break connection,
+                    Err(error) => self.0.outage.replace(Some(error)),
+                };
+                sleep(RECONNECT_DELAY).await;
+            };
+            self.0.outage.take();
+        }
+    }
+
+    async fn keep_alive(&self) -> Error {
+        loop {
+            sleep(PING_INTERVAL).await;
+            if let Err(error) = self.ping().await {
+                return error;
+            }
+        }
+    }
+
+    /// Ends only with an error.
+    async fn write(&self, mut to: impl AsyncWrite + Unpin, commands: &mut mpsc::Receiver<Vec<u8>>) -> Result<Error> {
+        let mut subscriptions = format!("SUB {}.* {ANSWERS_SID}\r\n", self.0.inbox);
+        for (sid, (subject, _)) in &*self.0.subscriptions.borrow() {
+            subscriptions += &format!("SUB {subject} {sid}\r\n");
+        }
+        to.write_all(subscriptions.as_bytes()).await?;
+        loop {
+            if commands.is_empty() {
+                to.flush().await?;
+            }
+            to.write_all(&commands.recv().await.expect("this client holds a sender")).await?;
+        }
+    }
+
+    /// Ends only with an error.
+    async fn read(&self, mut from: impl AsyncBufRead + Unpin) -> Result<Error> {
+        loop {
+            let line = read_line(&mut from).await?;
+            let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).collect();
+            let (subject, sid, reply, header_bytes, bytes) = match words[..] {
+                [b"MSG", subject, sid, ref reply @ .., bytes] => (subject, sid, reply, Some(0), bytes),
+                [b"HMSG", subject, sid, ref reply @ .., headers, bytes] => {
+                    (subject, sid, reply, number(headers), bytes)
+                }
+                _ => {
+                    self.take_line(&line);
+                    continue;
+                }
+            };
+            let sizes = header_bytes.zip(number(bytes)).filter(|(part, all)| part <= all && *all <= MESSAGE_BYTES_MAX);
+            let ((header_bytes, bytes), sid) = sizes.zip(number(sid)).ok_or("the server has broken the protocol")?;
+            let (mut headers, mut payload) = (vec![0; header_bytes as usize], vec![0; (bytes - header_bytes) as usize]);
+            for part in [&mut headers[..], &mut payload, &mut [0; 2]] {
+                from.read_exact(part).await?;
+            }
+            self.deliver(sid, Message { subject: subject.into(), reply: reply.concat(), headers, payload });
+        }
+    }
+
+    fn take_line(&self, line: &[u8]) {
+        if line == b"PING" {
+            // With the output full, the server sees that this client is alive.
+            let _ = self.0.output.try_send(b"PONG\r\n".to_vec());
+        } else if line == b"PONG" {
+            let _ = self.0.pings.borrow_mut().pop_front().map(|ping| ping.send(()));
+        } else if let Some(why) = line.strip_prefix(b"-ERR ") {
+            let why = String::from_utf8_lossy(why).trim_matches('\'').to_owned();
+            let mut requests = self.0.requests.borrow_mut();
+            let denied =
+                requests.extract_if(|_, (subject, _)| why.contains(&format!("Publish to \"{subject}\""))).next();
+            match denied {
+                Some((_, (_, asker))) => _ = asker.send(Err(Error::from(why).about(self.side()))),
+                None => _ = self.0.complaint.replace(Some(why)),
+            }
+        }
+    }
+
+    /// Whoever has waited for the message may be gone.
+    fn deliver(&self, sid: u64, message: Message) {
+        if sid == ANSWERS_SID {
+            let id = message.subject.rsplit(|byte| *byte == b'.').next().and_then(number);
+            if let Some((_, asker)) = id.and_then(|id| self.0.requests.borrow_mut().remove(&id)) {
+                let _ = asker.send(Ok(message));
+            }
+        } else if let Some((_, subscriber)) = self.0.subscriptions.borrow().get(&sid) {
+            let bytes = MESSAGE_OVERHEAD_BYTES + message.subject.len() + message.headers.len() + message.payload.len();
+            match Arc::clone(&self.0.input_room).try_acquire_many_owned(bytes as u32) {
+                Ok(room) => _ = subscriber.send((message, room)),
+                Err(_) => _ = self.0.complaint.replace(Some("messages came too fast, and were dropped".to_owned())),
+            }
+        }
+    }
+}
+
+impl Subscription {
+    /// `None` when it has ended.
+    pub(super) async fn next(&mut self) -> Option<Message> {
+        self.messages.recv().await.map(|(message, _)| message)
+    }
+}

@@ -1,0 +1,92 @@
+//! Why a step of a migration has failed.
+
+use std::fmt;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// How long a server may be unavailable. An election of nats-server takes up to 20 seconds.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the first attempt waits for an answer. Each further one waits twice as long, for a slow link.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT_MAX: Duration = Duration::from_secs(20);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub(super) struct Error {
+    pub(super) cause: Cause,
+    pub(super) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// Nobody subscribes to the subject of a request.
+    NoResponders,
+    /// The request may or may not have been carried out, and may succeed later.
+    Unavailable,
+    /// JetStream has refused with this error code.
+    Refused(u16),
+    Other,
+}
+
+impl Error {
+    pub(super) fn unavailable(text: impl Into<String>) -> Self {
+        Self { cause: Cause::Unavailable, text: text.into() }
+    }
+
+    /// The same with what it is about in front.
+    pub(super) fn about(self, what: &str) -> Self {
+        Self { text: format!("{what}: {}", self.text), ..self }
+    }
+}
+
+impl From<String> for Error {
+    fn from(text: String) -> Self {
+        Self { cause: Cause::Other, text }
+    }
+}
+
+impl From<&str> for Error {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        error.to_string().into()
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// Repeats what does no harm when it is done twice, while a server is unavailable. Each attempt is told its timeout.
+pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut(Duration) -> Result<T>) -> Result<T> {
+    let (begun, mut timeout, mut pause) = (Instant::now(), TIMEOUT, Duration::from_millis(5));
+    loop {
+        let attempted = Instant::now();
+        match attempt(timeout).await {
+            Err(Error { cause: Cause::NoResponders | Cause::Unavailable, .. }) if begun.elapsed() < PATIENCE => {}
+            outcome => return outcome,
+        }
+        if attempted.elapsed() >= timeout {
+            timeout = TIMEOUT_MAX.min(2 * timeout);
+        }
+        sleep(pause).await;
+        pause = RETRY_MAX.min(2 * pause);
+    }
+}
+
+/// `None` for a refusal with this error code.
+pub(super) fn unless<T>(err_code: u16, outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(error) if error.cause == Cause::Refused(err_code) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
