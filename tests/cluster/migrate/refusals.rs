@@ -58,6 +58,18 @@ fn a_copy_that_differs_is_not_switched() {
 }
 
 #[test]
+fn a_stream_that_denies_removals_takes_no_archives() {
+    let sides = Sides::start();
+    let [_, mut new] = sides.callers();
+    for (name, flag, answer) in
+        [("A", "deny_delete", Some(json!("lost"))), ("B", "deny_delete", None), ("C", "deny_purge", None)]
+    {
+        create(&mut new, name, &json!({flag: answer.is_none(), "metadata": {"leat.migrate.copy": "t"}}));
+        assert_eq!(new.attempt(&format!("$JS.SNAPSHOT.MIGRATE.{name}.t.7"), &[], "x", PATIENCE), answer, "{name}");
+    }
+}
+
+#[test]
 fn a_promotion_that_leat_refuses_gives_the_stream_back() {
     if reference_version() < (2, 11) {
         return;

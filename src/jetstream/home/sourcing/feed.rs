@@ -111,7 +111,9 @@ pub(crate) fn subject(stream: &str, token: &str) -> String {
 /// The same for a stream with this configuration; `None` if it takes no archives.
 fn subject_of(config: &StreamConfig) -> Option<String> {
     let is_token = |token: &&String| token.len() <= TOKEN_BYTES_MAX && is_valid_name(token);
-    let token = config.metadata.get(MARKER).filter(is_token).filter(|_| !config.sealed)?;
+    // Archives remove messages, and anybody who may update a stream can give it the marker.
+    let is_protected = config.sealed || config.deny_delete || config.deny_purge;
+    let token = config.metadata.get(MARKER).filter(is_token).filter(|_| !is_protected)?;
     Some(subject(&config.name, token))
 }
 
