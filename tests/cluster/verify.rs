@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::nodes::reference;
 use crate::support::Server;
+use crate::support::cluster::Cluster;
 use crate::support::js_api::JsApi;
 
 fn verify(args: &[&str]) -> Output {
@@ -109,6 +110,16 @@ fn a_running_server_keeps_its_own_streams_and_no_others() {
     let report = passed(&[&server.url(), &server.url(), "--seed", "2", "--duration", "3s"]);
     assert_eq!((&report["kills"], &report["violations"]), (&json!(0), &json!([])));
     assert_eq!(api.ask("$JS.API.STREAM.NAMES", "")["streams"], json!(["ORDERS"]));
+}
+
+#[test]
+fn a_command_is_run_as_the_fault() {
+    let (cluster, folder) = (Cluster::start(&[1, 1, 1]), tempfile::tempdir().expect("a temporary folder"));
+    let ([a, b, c], mark) = ([0, 1, 2].map(|server| cluster[server].url()), folder.path().join("struck"));
+    let args = [&a, &b, &c, "--replicas", "3", "--only", "log", "--seed", "2", "--duration", "1s", "--fault"];
+    let report = passed(&[&args[..], &[&format!("touch '{}'", mark.display())]].concat());
+    assert!(mark.exists());
+    assert_eq!((&report["external_faults"], &report["lost"]), (&json!(1), &json!(0)), "{report}");
 }
 
 #[test]
