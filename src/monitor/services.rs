@@ -3,7 +3,7 @@
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::snapshot::{Opaque, ShardSnapshot};
 use crate::storage::log::Written;
-use crate::storage::store::CacheFigures;
+use crate::storage::store::{CacheFigures, RepairFigures};
 use crate::streaming::snapshot::StreamingSnapshot;
 
 /// What a monitoring request needs of the services inside a shard.
@@ -21,6 +21,7 @@ pub(crate) struct ServiceReport {
     /// Of each log.
     pub(crate) caches: Vec<CacheFigures>,
     pub(crate) written: Vec<Written>,
+    pub(crate) repairs: Vec<RepairFigures>,
     /// NATS Streaming, if wanted.
     pub(crate) streaming: Option<StreamingSnapshot>,
     /// JetStream, if wanted.

@@ -36,7 +36,7 @@ pub(crate) enum Rule {
     IdsNotTransferred,
     /// Nor that a message was erased.
     ErasureNotTransferred,
-    /// A leader goes on after it has missed a damaged message.
+    /// A leader removes a damaged message without asking the other replicas for it.
     DamageReplicated,
 }
 

@@ -199,12 +199,17 @@ struct Store {
     compression_saved_bytes: u64,
     written_bytes: u64,
     write_amplification: f64,
+    /// See [`RepairFigures`](crate::storage::store::RepairFigures).
+    damaged_messages: u64,
+    repaired_messages: u64,
+    lost_messages: u64,
 }
 
 impl Store {
     fn new(shards: &[ShardSnapshot]) -> Option<Self> {
         let reports = || shards.iter().filter_map(ServiceReport::of);
         let caches = || reports().flat_map(|report| &report.caches);
+        let repairs = || reports().flat_map(|report| &report.repairs);
         reports().next()?;
         let sum = |count: fn(&Written) -> u64| reports().flat_map(|report| &report.written).map(count).sum::<u64>();
         let (published_bytes, written_bytes) = (sum(|written| written.fresh), sum(|written| written.all));
@@ -216,6 +221,9 @@ impl Store {
             compression_saved_bytes: sum(|written| written.saved),
             written_bytes,
             write_amplification: if published_bytes == 0 { 0.0 } else { written_bytes as f64 / published_bytes as f64 },
+            damaged_messages: repairs().map(|repair| repair.damaged).sum(),
+            repaired_messages: repairs().map(|repair| repair.repaired).sum(),
+            lost_messages: repairs().map(|repair| repair.lost).sum(),
         })
     }
 }

@@ -71,6 +71,16 @@ impl Interest for Nobody {
 }
 
 impl<'a> Outlet<'a> {
+    /// A notice with the name of its stream.
+    fn about(&self, stream: Incarnation, notice: &Notice) -> String {
+        if let Some(name) = self.jetstream.as_ref().and_then(|jetstream| jetstream.name_of(stream)) {
+            return format!("JetStream: {notice} (stream {name})");
+        }
+        // A follower does not know the name of its stream for a moment after the start.
+        let Some(streaming) = &self.streaming else { return format!("JetStream: {notice}") };
+        format!("STREAM: {notice} (channel {})", streaming.channel_of(stream).unwrap_or("none"))
+    }
+
     /// The protocol of a stream, if it is JetStream.
     fn jetstream_of(&mut self, stream: Incarnation) -> Option<&mut jetstream::Outlet<'a>> {
         let is_only = self.streaming.is_none();
@@ -141,13 +151,10 @@ impl store::Outlet for Outlet<'_> {
                 tracing::warn!("{label}: {notice}");
                 self.faults.clear();
             }
-            Notice::Space { .. } => tracing::warn!("{label}: {notice}"),
-            Notice::Damaged { stream, .. } => {
-                if let Some(name) = self.jetstream.as_ref().and_then(|jetstream| jetstream.name_of(*stream)) {
-                    return tracing::error!("JetStream: {notice} (stream {name})");
-                }
-                let name = self.streaming.as_ref().and_then(|streaming| streaming.channel_of(*stream));
-                tracing::error!("STREAM: {notice} (channel {})", name.unwrap_or("none"));
+            Notice::Space { .. } | Notice::Replacing { .. } => tracing::warn!("{label}: {notice}"),
+            Notice::Repaired { stream, .. } => tracing::warn!("{}", self.about(*stream, notice)),
+            Notice::Damaged { stream, .. } | Notice::Lost { stream, .. } => {
+                tracing::error!("{}", self.about(*stream, notice));
             }
             Notice::ReadFailed { .. } | Notice::CutShort { .. } | Notice::Diverged { .. } => {
                 tracing::error!("{label}: {notice}")

@@ -278,6 +278,7 @@ impl Persistence {
         ServiceReport {
             caches,
             written,
+            repairs: self.logs.iter().map(|log| log.store.repair_figures()).collect(),
             streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)),
             jetstream,
         }

@@ -92,5 +92,5 @@ fn erasure_not_transferred() {
 
 #[test]
 fn damage_replicated() {
-    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "is lost", 92);
+    is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "on all replicas", 0);
 }

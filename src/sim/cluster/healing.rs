@@ -65,9 +65,7 @@ impl World {
                 history.roster.goal.is_none()
                     && history.roster.members.iter().all(|index| {
                         let status = world.process(*index).and_then(|Process { groups, clock, store, .. }| {
-                            // A damaged follower may owe the account of a message that it has lost, until it leads.
-                            let is_damaged = world.servers[*index].is_damaged;
-                            let is_settled = |of: &_| store.stream(*of).is_some_and(|it| it.owed() == 0 || is_damaged);
+                            let is_settled = |of: &_| store.stream(*of).is_some_and(|it| it.owed() == 0);
                             let of = groups.find(history.id).filter(is_settled);
                             groups.status(clock, store, of?)
                         });
@@ -130,7 +128,6 @@ impl World {
 
     /// Reads each message from the disk by its number, and finds each by its subject.
     fn read_replica(&mut self, group: usize, index: usize, of: Incarnation) {
-        let is_damaged = self.servers[index].is_damaged;
         let store = &mut self.servers[index].process.as_mut().expect("all servers run").store;
         store.clear_cache();
         let stream = store.stream(of).expect("a group has its replica");
@@ -148,10 +145,10 @@ impl World {
                 got.ok().filter(|got| *got != Got::Later)
             });
             let is_readable = !matches!(got, Got::Unreadable(_));
-            assert!(is_readable || is_damaged, "group {group}: server {index} cannot read {seq}: {got:?}");
+            assert!(is_readable, "group {group}: server {index} cannot read {seq}: {got:?}");
         }
         subjects.sort_unstable();
-        for subject in SUBJECTS.into_iter().filter(|_| !is_damaged) {
+        for subject in SUBJECTS {
             let mut from = 0;
             for seq in subjects.iter().filter(|(_, other)| other == subject).map(|(seq, _)| *seq).chain([u64::MAX]) {
                 let mut cursor = from;

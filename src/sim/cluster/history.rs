@@ -247,14 +247,11 @@ impl History {
     }
 
     /// Compares a replica with those that have applied the same entry.
-    pub(super) fn note_state(&mut self, server: usize, store: &Store, of: Incarnation, is_damaged: bool) {
+    pub(super) fn note_state(&mut self, server: usize, store: &Store, of: Incarnation) {
         let (replica, stream) = store.replica(of).zip(store.stream(of)).expect("the replica is there");
         let (id, group) = (replica.applied(), self.id.number);
         let term = *self.terms.entry(id.index).or_insert(id.term);
         self.require(term == id.term, format_args!("server {server} has applied {id:?}, and another term {term}"));
-        if stream.has_damage() {
-            return assert!(is_damaged, "group {group}: server {server} has the damage of another");
-        }
         let consumers = store.committed_consumers(of).map(|(meta, consumer)| {
             // Replicas forget the messages that have gone at different times, which raises the floor.
             let mut progress = Progress { ack_floor: Default::default(), ..consumer.how_far() };
@@ -271,7 +268,8 @@ impl History {
             values: store.committed_values(of).map(|(key, value)| (key.to_vec(), value.to_vec())).collect(),
         };
         let counts = SUBJECTS.map(|subject| stream.count_matching(subject, 0));
-        let is_settled = !counts.contains(&None);
+        // A replica that is filled by a transfer may have been the last one with a message that has gone.
+        let is_settled = !counts.contains(&None) && stream.lost() == 0;
         let accounts = is_settled.then(|| (stream.bytes(), counts.map(Option::unwrap_or_default)));
         let Some((other, known, known_accounts)) = self.states.get_mut(&id) else {
             self.states.insert(id, (server, state, accounts));
@@ -328,9 +326,6 @@ impl History {
     /// Holds a replica that has applied everything against all that was answered.
     pub(super) fn check_promises(&self, server: usize, store: &Store, of: Incarnation) {
         let stream = store.stream(of).expect("the replica is there");
-        if stream.has_damage() {
-            return;
-        }
         let require = |holds, otherwise: std::fmt::Arguments<'_>| {
             self.require(holds, format_args!("server {server}: {otherwise}"));
         };

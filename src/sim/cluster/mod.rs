@@ -21,8 +21,8 @@
 //! - each replica has what was confirmed, and reads each message from its disk, by number and by subject;
 //! - erased messages leave the disks, and purged ones give their space back.
 //!
-//! Disks are wiped or damaged only while each committed entry is still on another one. A damaged replica need not be able
-//! to read what it has applied. A group in memory promises nothing once a majority has restarted.
+//! Disks are wiped or damaged only while each committed entry is still on another one. What a damaged replica cannot read
+//! has to be repaired. A group in memory promises nothing once a majority has restarted.
 //!
 //! A seed decides everything (see [`super::seeds`]), and `LEAT_SIM_TRACE=1` prints what happens. `broken` shows that the
 //! checks notice a broken rule, `filling` that full disks can be emptied, and `stopping` what happens beyond the promise.
@@ -97,6 +97,19 @@ fn damaged_disks() {
     // behind damage, with numbers that are given again; an entry that makes no sense to a follower that sleeps.
     let faults = [OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]];
     withstands(&faults, &[1_001_693, 1_007_963, 1_012_131, 1_016_665, 1_112_944]);
+}
+
+#[test]
+fn damage_on_a_majority() {
+    for seed in seeds(3) {
+        let mut world = World::new(seed);
+        world.suffer(&[OF_NETWORK, OF_PROCESSES].concat());
+        world.heal();
+        world.await_sleep();
+        world.damage_most();
+        world.suffer(&[Fault::StepDown, Fault::Cleaning, Fault::Isolation]);
+        world.recover();
+    }
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::storage::log::segments::Sizes;
 use crate::storage::log::{self, Durable, LogId, Message, Outcome, Request, RequestId, StoreId};
 use crate::storage::replication::{Birth, Event, Groups, Role};
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::{ConsumerKey, EntryId, Indexing, Notice, Options, Outlet, Store};
+use crate::storage::store::{ConsumerKey, EntryId, Indexing, Notice, Options, Outlet, Scrubbing, Store};
 
 const LOG: LogId = LogId(0);
 /// From a turn that has left work to the next.
@@ -40,7 +40,7 @@ pub(super) struct Server {
     latency_max: i64,
     /// The serial numbers in commits that are under way.
     writing: BTreeMap<RequestId, Vec<u64>>,
-    /// Messages that it has applied may be unreadable.
+    /// Its disk has been damaged.
     pub(super) is_damaged: bool,
     /// It may have had replicas that it has no more.
     has_run: bool,
@@ -116,6 +116,7 @@ impl Server {
             } else {
                 Indexing { interval_ns: 5 * MS, bytes_min: 1 }
             },
+            scrubbing: Scrubbing { bytes_per_second: 16 << 20, pause_ns: [2, 5, 20][index % 3] * SECOND },
             snapshot_step_bytes: [1, 60, 256 << 10][rng.usize(..3)],
         };
         Self {
@@ -261,14 +262,16 @@ impl Server {
         again |= next.again | process.take_deliveries(shared, histories);
         for notice in std::mem::take(&mut process.face.notices) {
             shared.note(format_args!("server {index}: {notice}"));
-            let is_damage = matches!(notice, Notice::Damaged { .. } | Notice::CutShort { .. });
+            let is_damage =
+                matches!(notice, Notice::Damaged { .. } | Notice::CutShort { .. } | Notice::Replacing { .. });
+            assert!(!matches!(notice, Notice::Lost { .. }), "server {index}: {notice}");
             assert!(is_damaged || !is_damage, "server {index}: {notice}");
             if matches!(notice, Notice::Diverged { .. }) {
                 shared.divergences += 1;
                 assert!(broken(Rule::RemovalsNotReplayed), "server {index}: {notice}");
             }
         }
-        process.observe(index, is_damaged, shared, histories);
+        process.observe(index, shared, histories);
         if matches!(process.phase, Phase::LameDuck(until) if until <= now || !process.groups.is_handing_over()) {
             process.store.stop(&process.clock);
             (process.phase, again) = (Phase::Stopping, true);
@@ -378,7 +381,7 @@ impl Process {
     }
 
     /// The checks after each turn.
-    fn observe(&mut self, index: usize, is_damaged: bool, shared: &mut Shared, histories: &mut [History]) {
+    fn observe(&mut self, index: usize, shared: &mut Shared, histories: &mut [History]) {
         for (group, history) in histories.iter_mut().enumerate() {
             let Some(of) = self.groups.find(history.id) else { continue };
             let status = self.groups.status(&self.clock, &self.store, of).expect("the replica takes part");
@@ -400,7 +403,7 @@ impl Process {
             let applied = replica.applied();
             if self.compared.insert(group, applied) != Some(applied) {
                 shared.note(format_args!("server {index}, group {group}: applied {applied:?}"));
-                history.note_state(index, &self.store, of, is_damaged);
+                history.note_state(index, &self.store, of);
             }
             if !status.is_in_doubt && history.forgetful.get(&index).is_some_and(|needed| applied.index >= *needed) {
                 history.forgetful.remove(&index);

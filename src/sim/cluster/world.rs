@@ -385,15 +385,37 @@ impl World {
                 server.disk.exchange(newest.slot, Some(file));
             }
             (Fault::FlippedBits, _) if rng.u8(..3) == 0 => server.disk.rot(rng.u32(1..6)),
-            (Fault::FlippedBits, _) => {
-                let serials = Vec::from_iter(self.histories.iter().flat_map(|history| history.messages.values()));
-                for tag in Vec::from_iter((0..4).filter_map(|_| rng.choice(&serials)).map(|serial| tag(**serial))) {
-                    if server.disk.contains(&tag) {
-                        server.disk.flip(&tag, rng.u8(..4) == 0);
-                    }
-                }
-            }
+            (Fault::FlippedBits, _) => self.flip_messages(index),
             _ => server.wipe(&mut self.shared),
+        }
+    }
+
+    fn flip_messages(&mut self, index: usize) {
+        let (disk, rng) = (&mut self.servers[index].disk, &mut self.shared.rng);
+        let serials = Vec::from_iter(self.histories.iter().flat_map(|history| history.messages.values()));
+        for tag in Vec::from_iter((0..4).filter_map(|_| rng.choice(&serials)).map(|serial| tag(**serial))) {
+            if disk.contains(&tag) {
+                disk.flip(&tag, rng.u8(..4) == 0);
+            }
+        }
+    }
+
+    /// Flips bits on as many servers as leaves each group one sound replica. All must be current.
+    pub(super) fn damage_most(&mut self) {
+        let mut sound = Vec::from_iter(0..self.servers.len());
+        self.shared.rng.shuffle(&mut sound);
+        for index in sound.clone() {
+            let has_other = |it: &History| it.roster.members.iter().any(|at| *at != index && sound.contains(at));
+            if !self.histories.iter().all(has_other) {
+                continue;
+            }
+            sound.retain(|other| *other != index);
+            match self.servers[index].process.as_mut().filter(|_| self.shared.rng.bool()) {
+                Some(process) => process.store.clear_cache(),
+                None => self.cut_power(index),
+            }
+            self.servers[index].is_damaged = true;
+            self.flip_messages(index);
         }
     }
 

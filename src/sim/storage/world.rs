@@ -70,7 +70,14 @@ impl World {
         // With two of three seeds a snapshot takes a turn for each subject, or for a few.
         let steps = [1, 60].get((seed % 3) as usize).filter(|_| shape != Shape::Bare);
         let snapshot_step_bytes = steps.copied().unwrap_or(Options::default().snapshot_step_bytes);
-        let options = Options { log, cache_bytes, cleaning_bytes_per_second: 1 << 30, indexing, snapshot_step_bytes };
+        let options = Options {
+            log,
+            cache_bytes,
+            cleaning_bytes_per_second: 1 << 30,
+            indexing,
+            snapshot_step_bytes,
+            ..Options::default()
+        };
         let mut disk = Disk::new(seed);
         disk.faults = faults;
         let mut world = Self {

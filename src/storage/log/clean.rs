@@ -191,7 +191,8 @@ impl Log {
         has_room
     }
 
-    fn has_room_to_move(&self, bytes: u32) -> bool {
+    /// Whether so many bytes of messages may be appended again.
+    pub(crate) fn has_room_to_move(&self, bytes: u32) -> bool {
         // Only half of a file counts as room.
         let beside_checkpoint = (self.space_for_moves() / 2).saturating_sub(self.unflushed() as u64);
         u64::from(bytes) <= self.movable().max(beside_checkpoint)

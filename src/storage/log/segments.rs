@@ -455,8 +455,9 @@ impl Segments {
     pub(super) fn recycle(&mut self, no: SegmentNo, failed: bool) {
         let Some(segment) = self.in_use.remove(&no) else { return };
         self.used -= u64::from(segment.bytes);
-        let spare = Spare { slot: segment.slot, bytes: segment.bytes };
-        match (self.gathered.remove(&no) | self.with_originals.remove(&no) | segment.erase, failed) {
+        let spare = Spare { slot: segment.slot, bytes: segment.bytes.max(self.sizes.min) };
+        let is_cut = segment.bytes < spare.bytes;
+        match (self.gathered.remove(&no) | self.with_originals.remove(&no) | segment.erase, failed || is_cut) {
             (true, _) => self.erasing.push_back(spare),
             (false, true) => self.tainted.push_back(spare),
             (false, false) => self.spare.push_back(spare),

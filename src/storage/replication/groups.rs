@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::frame::{self, Fitness, Item, Sender};
-use super::group::{Common, Context, Group};
+use super::group::{Common, Context, Group, Repairer};
 use super::links::{Links, PIECE_BYTES_MAX};
-use super::message::Message;
+use super::message::{Body, Message};
 use super::state::{Members, State};
 use super::timing::STALL_NS;
 use super::{Birth, Event, GroupId, Status, StepDownError, Transport};
@@ -61,6 +61,7 @@ pub(crate) struct Groups {
     timers: BTreeSet<(Tick, Incarnation)>,
     /// Those that want to begin a transfer, in order.
     awaiting_transfer: VecDeque<Incarnation>,
+    repairer: Repairer,
     /// Sums over the slots.
     cached_bytes: usize,
     transfers: usize,
@@ -115,6 +116,7 @@ impl Groups {
             polled: BTreeSet::new(),
             timers: BTreeSet::new(),
             awaiting_transfer: VecDeque::new(),
+            repairer: Repairer::default(),
             cached_bytes: 0,
             transfers: 0,
             is_leaving: false,
@@ -354,15 +356,16 @@ impl Groups {
             self.common.flushes.clear();
             return Next { again: self.common.links.flush(transport), deadline: None };
         }
+        let group_of = |of| self.slots.get(&of).map(|slot| &slot.group);
+        let repair = self.repairer.go_on(&mut context(now, store, &mut self.common), group_of);
         let mut proposals = std::mem::take(&mut self.proposals);
         store.take_proposals(&mut proposals);
         for proposal in proposals.drain(..) {
-            let (Proposal::Entry(of, _) | Proposal::Read(of) | Proposal::Resignation(of)) = proposal;
+            let (Proposal::Entry(of, _) | Proposal::Read(of)) = proposal;
             let Some(slot) = self.slots.get_mut(&of) else { continue };
             match proposal {
                 Proposal::Entry(_, data) => slot.group.propose(self.common.turn, data),
                 Proposal::Read(_) => slot.group.ask_read(self.common.turn),
-                Proposal::Resignation(_) => slot.group.resign(&mut context(now, store, &mut self.common)),
             }
             self.touch(of);
         }
@@ -374,7 +377,7 @@ impl Groups {
         let common = &mut self.common;
         let again = common.links.flush(transport) | std::mem::take(&mut self.again);
         let deadlines =
-            [self.timers.first().map(|(due, _)| *due), common.links.deadline(), stall, common.exhausted_until];
+            [self.timers.first().map(|(due, _)| *due), common.links.deadline(), stall, common.exhausted_until, repair];
         Next {
             again: again || common.has_advanced || !common.events.is_empty(),
             deadline: deadlines.into_iter().flatten().min(),
@@ -399,6 +402,11 @@ impl Groups {
     }
 
     fn deliver(&mut self, now: &Clock, store: &mut Store, id: GroupId, from: (ServerId, Sender), message: Message) {
+        if let Body::Repair(round, repair) = message.body {
+            let group = self.find(id).and_then(|of| self.slots.get(&of)).map(|slot| &slot.group);
+            let cx = &mut context(now, store, &mut self.common);
+            return self.repairer.receive(cx, (id, group), (from.0, from.1.log), (round, repair));
+        }
         let Some(of) = self.find(id) else { return };
         if let Some(slot) = self.slots.get_mut(&of) {
             slot.group.receive(&mut context(now, store, &mut self.common), from.0, from.1, message);

@@ -215,7 +215,9 @@ impl Links {
             frame::put_message(&mut link.urgent, group.place, |out| drop(message.encode(group.number, out)));
             return Ok(());
         }
-        if link.queue_bytes >= QUEUE_BYTES_MAX && matches!(message.body, Body::Append { .. }) {
+        if link.queue_bytes >= QUEUE_BYTES_MAX
+            && matches!(message.body, Body::Append { .. } | Body::Stranded { .. } | Body::Repair(..))
+        {
             return Err(Dropped);
         }
         let mut head = Vec::with_capacity(48);

@@ -8,13 +8,15 @@
 //! follows at the end, so that the sender need not copy it before it goes into a frame. Decoding refuses whatever no
 //! correct replica sends and can be told without knowing the receiver's log.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::state::{Members, put_entry_id, put_server, take_counter, take_entry_id, take_flag, take_server, take_term};
 use crate::base::server_id::ServerId;
 use crate::storage::log::format::varint::{self, Reader};
-use crate::storage::store::{EntryId, RaftEntry};
+use crate::storage::store::{EntryId, RaftEntry, Supply};
 
 /// Most entries in an append.
 pub(super) const APPEND_ENTRIES_MAX: usize = 4096;
@@ -78,6 +80,13 @@ pub(super) enum Body {
     /// The sender has started, and asks what it may have forgotten.
     Inquiry {
         round: u64,
+        /// Its last entry, if it would take stranded ones that follow it.
+        seeks_after: Option<EntryId>,
+    },
+    /// Those, instead of a report.
+    Stranded {
+        previous: EntryId,
+        entries: Vec<RaftEntry>,
     },
     /// Answers the inquiry of a `boot` and `round`. The sender knows that entry `committed` is, and may not have it.
     /// `matched` is what the sender, as leader, knew of the asker's log.
@@ -93,6 +102,16 @@ pub(super) enum Body {
     },
     /// A step of the transfer with this number.
     Transfer(u64, Step),
+    /// Of the round of a repair with this number. Its term means nothing.
+    Repair(u64, Repair),
+}
+
+/// The messages of a repair.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Repair {
+    /// The sender cannot read the messages with these numbers.
+    Fetch(RangeInclusive<u64>),
+    Supply(Supply),
 }
 
 /// The kind of an election.
@@ -139,7 +158,10 @@ impl Message {
     pub(super) fn is_bulk(&self) -> bool {
         matches!(
             self.body,
-            Body::Append { .. } | Body::Transfer(_, Step::Offer | Step::Begin { .. } | Step::Chunk { .. })
+            Body::Append { .. }
+                | Body::Transfer(_, Step::Offer | Step::Begin { .. } | Step::Chunk { .. })
+                | Body::Stranded { .. }
+                | Body::Repair(_, Repair::Supply(Supply::Messages(_)))
         )
     }
 
@@ -159,9 +181,8 @@ impl Message {
         numbers(out, &[group, self.term]);
         match self.body {
             Body::Append { previous, commit, shared, entries } => {
-                numbers(out, &[APPEND, previous.term, previous.index, commit, shared, entries.len() as u64]);
-                entries.iter().for_each(|entry| numbers(out, &[entry.id.term, entry.data.len() as u64]));
-                return entries.into_iter().map(|entry| entry.data).collect();
+                numbers(out, &[APPEND, previous.term, previous.index, commit, shared]);
+                return put_entries(out, entries);
             }
             Body::Appended { index } => numbers(out, &[APPENDED, index]),
             Body::Rejected { index, hint } => numbers(out, &[REJECTED, index, hint.term, hint.index]),
@@ -180,7 +201,14 @@ impl Message {
                 put_server(out, successor);
             }
             Body::Hello => numbers(out, &[HELLO]),
-            Body::Inquiry { round } => numbers(out, &[INQUIRY, round]),
+            Body::Inquiry { round, seeks_after } => {
+                numbers(out, &[INQUIRY, round, seeks_after.is_some().into()]);
+                seeks_after.into_iter().for_each(|last| put_entry_id(out, last));
+            }
+            Body::Stranded { previous, entries } => {
+                numbers(out, &[STRANDED, previous.term, previous.index]);
+                return put_entries(out, entries);
+            }
             Body::Report { boot, round, last, committed, is_leader, matched, members } => {
                 numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index]);
                 numbers(out, &[is_leader.into(), matched]);
@@ -201,6 +229,13 @@ impl Message {
             }
             Body::Transfer(transfer, Step::Taken { count }) => numbers(out, &[TAKEN, transfer, count]),
             Body::Transfer(transfer, Step::Abort) => numbers(out, &[ABORT, transfer]),
+            Body::Repair(round, Repair::Fetch(seqs)) => numbers(out, &[FETCH, round, *seqs.start(), *seqs.end()]),
+            Body::Repair(round, Repair::Supply(Supply::Messages(data))) => {
+                numbers(out, &[SUPPLY, round]);
+                return Data::from_iter([data]);
+            }
+            Body::Repair(round, Repair::Supply(Supply::Lacking(upto))) => numbers(out, &[LACKING, round, upto]),
+            Body::Repair(round, Repair::Supply(Supply::Behind)) => numbers(out, &[BEHIND, round]),
         }
         Data::new()
     }
@@ -239,7 +274,14 @@ impl Message {
             VOTE => Body::Vote { is_pre_vote: take_flag(reader)?, is_granted: take_flag(reader)? },
             RESIGN => Body::Resign { successor: take_server(reader)? },
             HELLO => Body::Hello,
-            INQUIRY => Body::Inquiry { round: number(reader)? },
+            INQUIRY => Body::Inquiry {
+                round: number(reader)?,
+                seeks_after: if take_flag(reader)? { Some(entry_id(reader)?) } else { None },
+            },
+            STRANDED => {
+                let previous = entry_id(reader)?;
+                Body::Stranded { previous, entries: take_entries(reader, previous, term, keep)? }
+            }
             REPORT => Body::Report {
                 boot: number(reader)?,
                 round: number(reader)?,
@@ -249,6 +291,7 @@ impl Message {
                 matched: take_counter(reader)?,
                 members: Box::new([Members::take(reader)?, Members::take(reader)?]),
             },
+            kind @ FETCH..=BEHIND => Body::Repair(number(reader)?, take_repair(kind, reader, keep)?),
             kind => {
                 let transfer = number(reader)?;
                 let step = match kind {
@@ -267,6 +310,15 @@ impl Message {
     }
 }
 
+fn take_repair(kind: u64, reader: &mut Reader<'_>, keep: impl FnOnce(&[u8]) -> Bytes) -> Option<Repair> {
+    Some(match kind {
+        FETCH => Repair::Fetch(Some(reader.number().ok()?..=reader.number().ok()?).filter(|seqs| !seqs.is_empty())?),
+        SUPPLY => Repair::Supply(Supply::Messages(keep(take_rest(reader)?))),
+        LACKING => Repair::Supply(Supply::Lacking(reader.number().ok()?)),
+        _ => Repair::Supply(Supply::Behind),
+    })
+}
+
 fn take_rest<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     reader.slice(reader.rest().len() as u64).ok()
 }
@@ -274,6 +326,12 @@ fn take_rest<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
 /// Its term is 0 where the sender no longer knows it.
 fn take_hint(reader: &mut Reader<'_>) -> Option<EntryId> {
     Some(EntryId { term: take_counter(reader)?, index: take_counter(reader)? })
+}
+
+fn put_entries(out: &mut Vec<u8>, entries: Vec<RaftEntry>) -> Data {
+    let heads = entries.iter().flat_map(|entry| [entry.id.term, entry.data.len() as u64]);
+    [entries.len() as u64].into_iter().chain(heads).for_each(|number| varint::put(out, number));
+    entries.into_iter().map(|entry| entry.data).collect()
 }
 
 /// Their terms never fall, and do not exceed the leader's.
@@ -316,3 +374,8 @@ const BEGIN: u64 = 14;
 const CHUNK: u64 = 15;
 const TAKEN: u64 = 16;
 const ABORT: u64 = 17;
+const FETCH: u64 = 18;
+const SUPPLY: u64 = 19;
+const LACKING: u64 = 20;
+const BEHIND: u64 = 21;
+const STRANDED: u64 = 22;

@@ -27,6 +27,7 @@
 //! | replicas that may have forgotten something | `group/doubt.rs` |
 //! | full disks | `group/space.rs` |
 //! | transfers | `group/sending.rs`, `group/receiving.rs` |
+//! | damaged messages, and entries | `group/repair.rs`, `group/stranded.rs` |
 //! | liveness of servers, queues, large entries | [`links`] |
 //! | formats | [`frame`], [`message`], [`state`] |
 //!

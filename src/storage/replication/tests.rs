@@ -4,14 +4,14 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::frame::{self, Fitness, Item, Sender};
-use super::message::{Body, Campaign, Message, Step};
+use super::message::{Body, Campaign, Message, Repair, Step};
 use super::state::{Members, ORIGIN, State};
 use super::{Birth, GroupId, Groups, Limits, Transport, split};
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::storage::consumer::{self, Delivery, Target};
 use crate::storage::log::{self, Durable, LogId, Outcome, StoreId};
-use crate::storage::store::{ConsumerKey, EntryId, Notice, Options, Outlet, RaftEntry, Store};
+use crate::storage::store::{ConsumerKey, EntryId, Notice, Options, Outlet, RaftEntry, Store, Supply};
 use crate::storage::stream::{self, Inbound};
 
 const GROUP: GroupId = GroupId { place: 5, number: 9 };
@@ -82,7 +82,21 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         }
         11..17 => Body::Vote { is_pre_vote: random.bool(), is_granted: random.u8(..8) > 0 },
         17 | 18 => Body::Resign { successor: ServerId::new(random.u64(..3)) },
-        19 => [Body::Hello, Body::Inquiry { round: 0 }][random.usize(..2)].clone(),
+        19 => match random.u8(..8) {
+            0 | 1 => Body::Hello,
+            2 | 3 => Body::Inquiry { round: 0, seeks_after: random.bool().then(|| id(random)) },
+            4 => {
+                let previous = id(random);
+                let entry = RaftEntry { id: EntryId { term, index: previous.index + 1 }, data: Bytes::new() };
+                Body::Stranded { previous, entries: vec![entry] }
+            }
+            5 => Body::Repair(1, Repair::Fetch(random.u64(..3)..=[2, u64::MAX][random.usize(..2)])),
+            _ => {
+                let data = (0..random.usize(..20)).map(|_| random.u8(..3)).collect();
+                let supplies = [Supply::Behind, Supply::Lacking(random.u64(..)), Supply::Messages(data)];
+                Body::Repair(1, Repair::Supply(supplies[random.usize(..3)].clone()))
+            }
+        },
         20 => Body::Report {
             boot: 0,
             round: random.u64(..3),
@@ -128,7 +142,10 @@ fn messages_come_back_as_they_were_and_not_when_cut() {
         let message = any_message(random, near);
         let bytes = encoded(message.clone());
         assert_eq!(Message::decode(&bytes, Bytes::copy_from_slice), Some((GROUP.number, message.clone())));
-        if !matches!(message.body, Body::Transfer(_, Step::Chunk { .. })) {
+        if !matches!(
+            message.body,
+            Body::Transfer(_, Step::Chunk { .. }) | Body::Repair(_, Repair::Supply(Supply::Messages(_)))
+        ) {
             assert_eq!(Message::decode(&bytes[..random.usize(..bytes.len())], Bytes::copy_from_slice), None);
         }
     }

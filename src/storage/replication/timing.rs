@@ -37,7 +37,7 @@ pub(super) const ABSTENTION_NS: i64 = 6000 * MS;
 pub(super) const HANDOVER_NS: i64 = 1000 * MS;
 /// A replica without a sign of loss waits so long for the others after a start.
 pub(super) const CAUTION_NS: i64 = 3000 * MS;
-/// Before an inquiry, or a transfer that has failed, is tried again.
+/// Before an inquiry, or a transfer or repair that has failed, is tried again.
 pub(super) const RETRY_NS: i64 = 1000 * MS;
 /// A transfer sends less ahead if a chunk takes longer until the follower has confirmed it.
 pub(super) const CHUNK_DELAY_NS: i64 = 400 * MS;

@@ -81,6 +81,7 @@ impl Store {
         self.replicas.unapplied_bytes -= slot.unapplied_bytes();
         if let Some(replica) = slot.replica.take() {
             self.replica_deleted(*replica);
+            self.forget_stranded(of);
         }
         // The log uses their files again only when what was appended before is flushed.
         slot.stream.occupied().for_each(|(segment, bytes)| self.log.dead(segment, bytes));

@@ -8,7 +8,7 @@
 
 mod moving;
 mod pace;
-mod source;
+pub(super) mod source;
 mod survey;
 mod window;
 
@@ -82,13 +82,13 @@ enum Phase {
 }
 
 impl Work {
-    fn new(Candidate { segment, live }: Candidate, phase: Phase, is_optional: bool) -> Self {
+    fn new(Candidate { segment, live }: Candidate, phase: Phase, is_optional: bool, source: Source) -> Self {
         Self {
             segment,
             live,
             is_optional,
             phase,
-            source: Source::new(segment),
+            source,
             window: Window::default(),
             compressor: Compressor::default(),
             moved: Pending::NONE,
@@ -135,6 +135,11 @@ impl Cleaner {
     pub(super) fn moving(&self, of: Incarnation, seq: u64) -> Option<Pending> {
         let copy = self.copies.iter().find(|(_, stream, seqs)| *stream == of && seqs.contains(&seq));
         copy.map(|(pending, ..)| *pending)
+    }
+
+    /// Messages have been appended again.
+    pub(super) fn note_copy(&mut self, pending: Pending, of: Incarnation, seqs: RangeInclusive<u64>) {
+        self.copies.push((pending, of, seqs));
     }
 
     /// Messages are erased, and with them the copies that may be on their way.
@@ -256,7 +261,7 @@ impl Store {
             (Some(work), Some(_)) => Some(Work { is_optional: false, ..work }),
             (None, Some(candidate)) => {
                 let phase = if self.is_occupied(candidate.segment) { Phase::Gather } else { Phase::Retire };
-                Some(Work::new(candidate, phase, false))
+                Some(Work::new(candidate, phase, false, Source::new(candidate.segment, self.may_discard_damage())))
             }
             (Some(work), None) if load == Load::Heavy => {
                 self.cleaner.work = Some(work);
@@ -265,7 +270,8 @@ impl Store {
             }
             (Some(work), None) => Some(work),
             (None, None) => self.next_optional(now, load).map(|(candidate, gain)| {
-                Work::new(candidate, if gain == Gain::Order { Phase::Gather } else { Phase::Sample }, true)
+                let phase = if gain == Gain::Order { Phase::Gather } else { Phase::Sample };
+                Work::new(candidate, phase, true, Source::new(candidate.segment, false))
             }),
         }
     }
@@ -282,6 +288,9 @@ impl Store {
         work.phase = Phase::Done;
         if self.is_occupied(work.segment) {
             // Something is left that could not be moved, such as a message that is damaged.
+            if self.next_replicated_segment(work.segment) == Some(work.segment) {
+                self.scrub.suspect(work.segment, false);
+            }
             return self.log.not_worth_cleaning(work.segment);
         }
         self.leases.revoke(work.segment);

@@ -29,7 +29,8 @@
 //! **Indexes** of segments say where single messages are and which have a subject (`reads/indexed`). They are derived, and
 //! every question has an answer without them.
 //!
-//! **Replicas** are streams whose records are committed by a Raft group, and not by the log alone (`replica/`).
+//! **Replicas** are streams whose records are committed by a Raft group, and not by the log alone (`replica/`). What
+//! cannot be read of one is fetched from another (`replica/repair.rs`), and looked for in the background (`scrub.rs`).
 //!
 //! **Turns.** [`Store::turn`] comes once per turn of the shard, after everything that the turn has brought: it lets
 //! streams settle and consumers deliver, in slices, and asks for the commit.
@@ -52,6 +53,7 @@ mod opening;
 mod reads;
 mod recording;
 mod replica;
+mod scrub;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
@@ -73,7 +75,9 @@ pub use reads::search::Search;
 pub use reads::views::Barrier;
 pub(crate) use reads::views::Hold;
 pub(crate) use replica::Progress as ReplicaProgress;
+pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
+pub use scrub::Scrubbing;
 pub use turn::Next;
 
 use crate::base::clock::{Clock, Tick, Time};
@@ -105,6 +109,8 @@ pub struct Options {
     pub cleaning_bytes_per_second: u64,
     /// When segments get their indexes.
     pub indexing: Indexing,
+    /// How fast and how often the messages of replicas are verified.
+    pub scrubbing: Scrubbing,
     /// About so many bytes of subjects are encoded for a checkpoint in one turn.
     pub snapshot_step_bytes: usize,
 }
@@ -116,6 +122,7 @@ impl Default for Options {
             cache_bytes: 64 << 20,
             cleaning_bytes_per_second: 64 << 20,
             indexing: Indexing::default(),
+            scrubbing: Scrubbing::default(),
             snapshot_step_bytes: 256 << 10,
         }
     }
@@ -260,6 +267,9 @@ pub struct Store {
     streams: BTreeMap<Incarnation, Box<StreamSlot>>,
     key_values: KeyValues,
     replicas: replica::Replicas,
+    repairs: replica::repair::Repairs,
+    stranded: replica::stranded::Stranded,
+    scrub: scrub::Scrub,
     /// What the messages of all streams in memory take.
     memory_bytes: usize,
     dirty: VecDeque<Wake>,
@@ -335,6 +345,9 @@ impl Store {
             streams: BTreeMap::new(),
             key_values: KeyValues::default(),
             replicas: replica::Replicas::default(),
+            repairs: replica::repair::Repairs::default(),
+            stranded: replica::stranded::Stranded::default(),
+            scrub: scrub::Scrub::new(options.scrubbing),
             memory_bytes: 0,
             dirty: VecDeque::new(),
             timers: BTreeSet::new(),

@@ -17,7 +17,8 @@ pub enum Notice {
         /// Whether there is none.
         full: bool,
     },
-    /// Messages of a stream are damaged on disk; consumers skip them, and whoever asks for one gets an error.
+    /// Messages of a stream are damaged on disk; consumers skip them, and whoever asks for one gets an error. Those of a
+    /// replica are repaired instead.
     Damaged {
         /// The stream.
         stream: Incarnation,
@@ -25,6 +26,29 @@ pub enum Notice {
         file: FileOf,
         /// Where and how.
         flaw: Flaw,
+    },
+    /// All that was known to be damaged of a replica can be read again.
+    Repaired {
+        /// The stream.
+        stream: Incarnation,
+        /// How many were written again.
+        messages: u64,
+    },
+    /// A leader removes messages that no replica can read.
+    Lost {
+        /// The stream.
+        stream: Incarnation,
+        /// How many.
+        messages: u64,
+        /// None has a lower number.
+        first: u64,
+        /// Nor a higher one.
+        last: u64,
+    },
+    /// A damaged file with messages of replicas is going to be cleaned and overwritten.
+    Replacing {
+        /// The file.
+        file: FileOf,
     },
     /// A replica has other messages than its leader, and serves nothing until a transfer has mended that.
     Diverged {
@@ -77,6 +101,15 @@ impl fmt::Display for Notice {
             Self::Damaged { stream, file, flaw } => {
                 write!(f, "{file}: messages of stream {} are damaged: {flaw}", stream.get())
             }
+            Self::Repaired { stream, messages } => {
+                write!(f, "{messages} damaged messages of stream {} are repaired from other replicas", stream.get())
+            }
+            Self::Lost { stream, messages, first, last } => write!(
+                f,
+                "{messages} messages of stream {}, from {first} to {last}, are damaged on all replicas and are removed",
+                stream.get()
+            ),
+            Self::Replacing { file } => write!(f, "{file} has damage: what is needed of it is moved to other files"),
             Self::Diverged { stream, index } => write!(
                 f,
                 "the replica of stream {} differs from its leader at entry {index}; unless it becomes current again, \

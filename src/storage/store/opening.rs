@@ -124,6 +124,7 @@ impl Store {
         opened.log.discount_recovered_checkpoint(opening.unapplied_bytes);
         opened.key_values = opening.key_values;
         opened.streams = opening.streams;
+        opened.stranded = opening.replicas.stranded;
         report.repairs.extend(opened.missing_segments(&report.repairs));
         if report.repairs.iter().any(|repair| matches!(repair, Repair::MissingSegments { .. })) {
             opened.log.expect_files_back(&recovered.empty);
@@ -147,8 +148,12 @@ impl Store {
         for slot in opened.streams.values_mut() {
             slot.admit_consumers(is_damaged);
             slot.replica_opened(has_loss);
+            slot.replica.iter().for_each(|_| opened.scrub.start(now.tick()));
             opened.replicas.unapplied_bytes += slot.unapplied_bytes();
             slot.replica.iter().flat_map(|replica| replica.unapplied_runs()).for_each(|run| opened.replicas.pin(run));
+        }
+        if is_damaged {
+            opened.suspect_damaged(&report.repairs);
         }
         for (of, slot) in &opened.streams {
             if slot.is_orphan() {
@@ -173,6 +178,19 @@ impl Store {
             }
         }
         Opened { store: opened, report }
+    }
+
+    /// Has the segments examined that are missing, or that recovery has found fault with.
+    fn suspect_damaged(&mut self, repairs: &[Repair]) {
+        let slots = BTreeSet::from_iter(repairs.iter().filter_map(|repair| match repair {
+            Repair::ShortFile { slot, .. }
+            | Repair::LostBatches { slot, .. }
+            | Repair::DamagedRun { slot, .. }
+            | Repair::DamagedHead { slot, .. } => Some(*slot),
+            _ => None,
+        }));
+        let damaged = self.log.segments().filter(|it| slots.contains(&it.slot)).map(|it| it.segment);
+        self.log.missing().chain(damaged).for_each(|segment| self.scrub.suspect(segment, true));
     }
 
     /// What is known of the streams' ends where that of the log is lost.
@@ -321,7 +339,10 @@ impl Opening {
                     None => drop(self.streams.insert(of, StreamSlot::new(Stream::new(config, of), meta))),
                 }
             }
-            Kind::StreamEnd => drop(self.streams.remove(&of)),
+            Kind::StreamEnd => {
+                self.streams.remove(&of);
+                self.replicas.stranded.forget(of, u64::MAX);
+            }
             Kind::Removal => {
                 self.ensure_stream(of);
                 let slot = self.streams.get_mut(&of)?;

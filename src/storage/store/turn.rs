@@ -74,6 +74,7 @@ impl Store {
             self.cleaner.awake = true;
         }
         let may_write = self.access == Access::ReadWrite && self.has_format(now);
+        let scrubbing = (may_write && tidies).then(|| self.scrub(now)).flatten();
         if may_write {
             self.watch_checkpoint_size();
             self.go_on_with_checkpoint(now);
@@ -102,11 +103,12 @@ impl Store {
         let cleaning = self.cleaner.deadline().map(|due| due.max(now.tick()));
         let cleaning = [cleaning, self.log.idle_at(), self.log.erasing_due()].into_iter().flatten().min();
         let of_log = [self.log.deadline(), cleaning.filter(|_| tidies)].map(|due| due.filter(|_| may_write));
-        let deadlines = [timer, of_log[0], of_log[1], indexing, self.next_retry(), self.replicas.deadline()];
+        let deadlines = [timer, of_log[0], of_log[1], indexing, scrubbing, self.next_retry(), self.replicas.deadline()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
         let again = may_write && self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
         // Groups take no turns during a stop.
         let again = again || self.stopping == Stopping::No && self.has_proposals();
+        let again = std::mem::take(&mut self.repairs.needs_turn) || again;
         let again = self.cache.end_turn() || again;
         Next { again, deadline: deadlines.into_iter().flatten().min() }
     }
@@ -138,7 +140,10 @@ impl Store {
     /// Takes note of how a request ended.
     pub fn completed(&mut self, now: &Clock, id: RequestId, outcome: Outcome, outlet: &mut impl Outlet) {
         self.has_found |= self.get_reads.ended(id);
-        if self.cleaner.completed(now, id, &outcome) || self.replicas.completed(now, id, &outcome) {
+        if self.cleaner.completed(now, id, &outcome)
+            || self.scrub.completed(id, &outcome)
+            || self.replicas.completed(now, id, &outcome)
+        {
             return;
         }
         if self.indexes.awaits(id) {
@@ -206,8 +211,10 @@ impl Store {
         };
         stream.placed(run, &mut observer);
         // A message in pieces is one message, which is there with the first of them.
-        if run.moved_from.is_none() && run.piece == 0 {
-            self.count_placed(run);
+        match (run.piece, run.moved_from) {
+            (0, None) => self.count_placed(run),
+            (0, Some(_)) => self.note_moved(run),
+            _ => {}
         }
     }
 

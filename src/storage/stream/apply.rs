@@ -130,7 +130,7 @@ impl Stream {
         self.unmarked.remove(seq);
         // The head knows the size in the log, too.
         let known = self.head.remove(seq).unwrap_or(known);
-        if cause == Cause::Damage {
+        if cause.is_damage() {
             self.damaged.insert(seq);
         }
         if cause != Cause::Consumed {
@@ -146,7 +146,10 @@ impl Stream {
 
     fn remove(&mut self, range: RangeInclusive<u64>, cause: Cause, observer: &mut impl Observer) {
         let (from, upto) = ((*range.start()).max(self.first), (*range.end()).min(self.last));
-        if cause == Cause::Damage {
+        if cause == Cause::Lost {
+            self.vacate(range.clone(), observer);
+        }
+        if cause.is_damage() {
             let lost = self.needed_in(range.clone());
             self.lost += lost;
             self.counts_lost_bytes |= lost > 0;
@@ -163,7 +166,7 @@ impl Stream {
             self.count_down(end - start + 1);
             self.exempt.remove_range(start..=end);
             self.unmarked.remove_range(start..=end);
-            let unaccounted = if cause == Cause::Damage { &mut self.damaged } else { &mut self.owed };
+            let unaccounted = if cause.is_damage() { &mut self.damaged } else { &mut self.owed };
             unaccounted.insert_range(start..=end);
             if from > self.first {
                 self.deleted.insert_range(start..=end);

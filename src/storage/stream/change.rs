@@ -16,6 +16,7 @@
 //! | 2 | [`Change::Remove`] | first number, count less one |
 //! | 3 | [`Change::Skip`] | number, time |
 //! | 4 | the same with an id | number, time, 16 bytes |
+//! | 5 | [`Change::Remove`] for [`Cause::Lost`], only of replicas | as 2 |
 //!
 //! A number is its signed distance from the number before it, or from `at`.
 //!
@@ -64,15 +65,24 @@ pub(crate) struct Stored<T> {
     pub(crate) is_unmarked: bool,
 }
 
-/// Why a message goes. The log does not record it.
+/// Why a message goes. The log records that only of a range that is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// No consumer needs it any more, so none has to hear of it.
     Consumed,
     /// A read has not found it. Only an account of it is recorded: the message may be readable after a restart.
     Damage,
+    /// The same on all replicas. This is recorded, as they have to agree.
+    Lost,
     /// A limit, an expiry or a request.
     Other,
+}
+
+impl Cause {
+    /// Whether no read is going to bring the details of the message.
+    pub(crate) fn is_damage(self) -> bool {
+        matches!(self, Self::Damage | Self::Lost)
+    }
 }
 
 const VERSION: u64 = 2;
@@ -81,6 +91,7 @@ const ACCOUNT: u64 = 1;
 const REMOVE: u64 = 2;
 const SKIP: u64 = 3;
 const SKIP_WITH_ID: u64 = 4;
+const LOSE: u64 = 5;
 
 impl<T> Change<T> {
     /// The same change, with its subject held in another way.
@@ -115,6 +126,7 @@ pub(super) fn encode<'a>(mut at: u64, changes: impl Iterator<Item = Change<&'a [
             // A subject whose messages are all lost has a last one without a number.
             Change::Account { seq: 0, .. } => continue,
             Change::Skip { seq, id, .. } => (if id.is_some() { SKIP_WITH_ID } else { SKIP }, seq),
+            Change::Remove { first, cause: Cause::Lost, .. } => (LOSE, first),
             Change::Remove { first, .. } => (REMOVE, first),
             Change::Account { seq, .. } => (ACCOUNT, seq),
         };
@@ -174,7 +186,8 @@ pub(super) fn decode(record: &[u8]) -> Result<Vec<Recorded<'_>>, Flaw> {
         seq = next_seq(reader, seq)?;
         let change = match tag {
             ACCOUNT => account(reader, seq, &mut subject)?,
-            REMOVE => range(reader, seq)?,
+            REMOVE => range(reader, seq, Cause::Other)?,
+            LOSE => range(reader, seq, Cause::Lost)?,
             SKIP | SKIP_WITH_ID => {
                 let time = reader.signed()?;
                 let id = (tag == SKIP_WITH_ID).then(|| reader.array().map(u128::from_le_bytes)).transpose()?;
@@ -197,7 +210,7 @@ fn decode_first_version<'a>(reader: &mut Reader<'a>, at: u64) -> Result<Vec<Reco
     let mut end = 0_u64;
     for _ in 0..reader.count()? {
         let first = end.checked_add(reader.number()?).ok_or(Flaw("removed range"))?;
-        let change = range(reader, first)?;
+        let change = range(reader, first, Cause::Other)?;
         if let Change::Remove { last, .. } = change {
             end = last;
         }
@@ -226,9 +239,9 @@ fn account<'a>(reader: &mut Reader<'a>, seq: u64, subject: &mut &'a [u8]) -> Res
     Ok(Change::Account { seq, size, record: size, subject: *subject, cause: Cause::Other })
 }
 
-fn range<T>(reader: &mut Reader<'_>, first: u64) -> Result<Change<T>, Flaw> {
+fn range<T>(reader: &mut Reader<'_>, first: u64, cause: Cause) -> Result<Change<T>, Flaw> {
     let last = first.checked_add(reader.number()?).filter(|last| *last < SEQ_MAX).ok_or(Flaw("removed range"))?;
-    Ok(Change::Remove { first, last, cause: Cause::Other })
+    Ok(Change::Remove { first, last, cause })
 }
 
 #[cfg(test)]

@@ -112,6 +112,34 @@ impl Stream {
         }
     }
 
+    /// The needed messages of a range are never going to be read: they give up their places, with their sizes unknown.
+    pub(super) fn vacate(&mut self, seqs: RangeInclusive<u64>, observer: &mut impl Observer) {
+        let (first, last) = (*seqs.start(), self.placed.min(*seqs.end()));
+        let stretches = self.index.stretches(first).take_while(|at| at.entry.first_seq <= last);
+        let count = |at: &places::Stretch| self.needed_in(at.entry.first_seq.max(first)..=at.upto.min(last));
+        let mut left = Vec::from_iter(stretches.map(|at| (at.entry.position.segment(), count(&at), 0)));
+        let in_pieces = Vec::from_iter(self.pieces.range(seqs).map(|(seq, _)| *seq));
+        let pieces = in_pieces.iter().filter_map(|seq| self.pieces.remove(seq)).flatten();
+        left.extend(pieces.map(|piece| (piece.segment, 1, piece.bytes.into())));
+        for (segment, count, bytes) in left.into_iter().filter(|(_, count, _)| *count > 0) {
+            observer.dead(segment, self.space.take(segment, count, bytes));
+        }
+    }
+
+    /// The first needed message from a number on that lies in a segment, or has a piece there.
+    pub(crate) fn next_in(&self, segment: SegmentNo, from: u64) -> Option<u64> {
+        if !self.occupies(segment) {
+            return None;
+        }
+        let mut stretches = self.index.stretches(from).filter(|at| at.entry.position.segment() == segment);
+        let whole = stretches.find_map(|at| {
+            self.next_needed(from.max(at.entry.first_seq)).filter(|seq| *seq <= at.upto.min(self.placed))
+        });
+        let mut in_pieces = self.pieces.range(from..whole.unwrap_or(u64::MAX));
+        let is_there = |pieces: &[Piece]| pieces.iter().any(|piece| piece.segment == segment);
+        in_pieces.find(|(seq, pieces)| is_there(pieces) && self.is_needed(**seq)).map(|(seq, _)| *seq).or(whole)
+    }
+
     /// Whether it needs anything in a segment.
     pub(crate) fn occupies(&self, segment: SegmentNo) -> bool {
         self.shares_from(segment).first().is_some_and(|share| share.segment == segment)

@@ -54,11 +54,6 @@ impl Stream {
             && message.reply.len() <= SUBJECT_BYTES_MAX
     }
 
-    /// Whether messages have gone that no removal has taken.
-    pub(crate) fn has_damage(&self) -> bool {
-        !self.damaged.is_empty() || self.lost > 0
-    }
-
     /// The segments with the living messages of a range, some more than once.
     pub(crate) fn segments_in(&self, seqs: RangeInclusive<u64>) -> impl Iterator<Item = SegmentNo> {
         let (first, last) = (self.first.max(*seqs.start()), *seqs.end());

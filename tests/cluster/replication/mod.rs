@@ -16,6 +16,7 @@ mod purposes;
 mod quorum;
 mod recovery;
 mod relocation;
+mod repair;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -34,8 +34,11 @@ impl Outlet<'_> {
 
     /// The stream's name, for people.
     pub(crate) fn name_of(&self, stream: crate::storage::log::Incarnation) -> Option<String> {
-        let entry = self.home.streams.get(&stream)?;
-        Some(format!("{} > {}", entry.account_name, entry.config.name))
+        if let Some(entry) = self.home.streams.get(&stream) {
+            return Some(format!("{} > {}", entry.account_name, entry.config.name));
+        }
+        let assignment = self.home.assigned.get(&stream)?.assignment.as_ref()?;
+        Some(format!("{} > {}", assignment.account, assignment.config.name))
     }
 
     /// A marker has been stored.

@@ -23,7 +23,8 @@
 //! the first time since that server's start. A later restart begins another round, whose result replaces the earlier
 //! one, so that replicas in memory go on empty when all of them have restarted.
 //!
-//! **If nobody has an entry that is known to be committed, the group stops.** That takes losses on a majority. A replica
+//! **If nobody has an entry that is known to be committed, the group stops.** That takes losses on a majority, of the
+//! same entry: `stranded.rs` puts a log together from what is sound of each. A replica
 //! knows of such an entry by a commit record behind damage, or as the end of a transfer that broke off. It records and
 //! reports that entry, and all who are in doubt hold logs against it as against the best one, so nobody is elected. A
 //! loss that has left no such trace cannot be told from a write that a power cut has torn, and the group goes on.
@@ -144,12 +145,15 @@ impl Doubt {
         !self.stands(self.voter_in) && self.goal.is_none() && !self.has_leaders_report()
     }
 
+    fn begin_round(&mut self) {
+        self.servers.iter_mut().for_each(|asked| asked.report = None);
+        (self.round, self.ask_at) = (self.round + 1, Tick::MIN);
+    }
+
     /// Believes a round that has enough reports, or begins the next. Without a sign of loss the first is good enough.
     fn end_round(&mut self, is_in_doubt: bool) {
         if std::mem::take(&mut self.has_met_start) && (is_in_doubt || self.goal.is_some()) {
-            self.servers.iter_mut().for_each(|asked| asked.report = None);
-            (self.round, self.ask_at) = (self.round + 1, Tick::MIN);
-            return;
+            return self.begin_round();
         }
         let mut goal = Report { last: ORIGIN, committed: self.committed, leads: None };
         for (asked, report) in self.servers.iter().filter_map(|asked| Some((asked, asked.report?))) {
@@ -235,6 +239,11 @@ impl Group {
         }
     }
 
+    /// Its log has grown, so others may have stranded entries that follow it now.
+    pub(super) fn begin_round(&mut self) {
+        self.doubt.iter_mut().for_each(|doubt| doubt.begin_round());
+    }
+
     pub(super) fn ask_again(&mut self, now: Tick) {
         self.doubt.iter_mut().for_each(|doubt| doubt.ask_at = now);
     }
@@ -250,7 +259,8 @@ impl Group {
         let (committed, is_leader) = (self.known_commit(cx), self.node.is_leader());
         self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members });
         if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {
-            self.send(cx, from, Body::Inquiry { round });
+            let seeks_after = self.seeks_after(cx).filter(|_| self.is_waiting_for_reports());
+            self.send(cx, from, Body::Inquiry { round, seeks_after });
         }
     }
 
@@ -307,6 +317,11 @@ impl Group {
 
     /// Asks, and ends the waiting and the restriction when it is time.
     pub(super) fn review_doubt(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
+        if self.is_waiting_for_reports() && self.take_own_stranded(cx) {
+            self.begin_round();
+            wants.polls = true;
+            return;
+        }
         let Some(mut doubt) = self.doubt.take() else { return };
         let is_over = !self.state.is_in_doubt && cx.now >= doubt.until || broken(Rule::NoDoubt);
         let was_waiting = doubt.goal.is_none();
@@ -323,6 +338,7 @@ impl Group {
             // The entries and the vote go to the log before the record that relies on them.
             self.write(cx);
             self.is_state_changed |= std::mem::take(&mut self.state.is_in_doubt);
+            cx.store.forget_stranded(self.of);
             return;
         }
         if !self.state.is_in_doubt {
@@ -333,7 +349,8 @@ impl Group {
         if !doubt.has_enough_reports() && !to_ask.is_empty() {
             if doubt.ask_at <= cx.now {
                 doubt.ask_at = cx.now + RETRY_NS;
-                to_ask.into_iter().for_each(|id| self.send(cx, id, Body::Inquiry { round: doubt.round }));
+                let seeks_after = self.seeks_after(cx).filter(|_| doubt.goal.is_none());
+                to_ask.into_iter().for_each(|id| self.send(cx, id, Body::Inquiry { round: doubt.round, seeks_after }));
             }
             wants.wake_at(doubt.ask_at);
         }

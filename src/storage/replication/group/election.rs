@@ -121,7 +121,7 @@ impl Group {
     }
 
     /// Gives the lead up without a handover, and leaves the next election to the others.
-    pub(in crate::storage::replication) fn resign(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn resign(&mut self, cx: &mut Context<'_>) {
         self.lose_leader(cx, UNFIT_NS);
     }
 

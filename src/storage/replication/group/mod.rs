@@ -13,8 +13,10 @@ mod handover;
 mod leading;
 mod members;
 mod receiving;
+mod repair;
 mod sending;
 mod space;
+mod stranded;
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
@@ -38,6 +40,7 @@ use doubt::Doubt;
 use election::Following;
 use leading::Leading;
 use receiving::Receiving;
+pub(super) use repair::Repairer;
 use space::Blockage;
 
 /// What the groups of a log have in common.
@@ -229,12 +232,19 @@ impl Group {
             return;
         }
         let matched = self.node.matched(from);
-        self.meet(from, sender, message.body == Body::Inquiry { round: 0 });
+        self.meet(from, sender, matches!(message.body, Body::Inquiry { round: 0, .. }));
         let term = message.term;
         match message.body {
-            Body::Inquiry { round } => self.answer_inquiry(cx, from, sender.boot, round, matched),
+            Body::Inquiry { seeks_after: Some(last), .. } if self.send_stranded(cx, from, last) => {}
+            Body::Stranded { previous, entries } => {
+                if self.is_waiting_for_reports() && self.take_stranded(cx, previous, &entries) {
+                    self.begin_round();
+                }
+            }
+            Body::Inquiry { round, .. } => self.answer_inquiry(cx, from, sender.boot, round, matched),
             Body::Report { .. } => self.take_report(cx, from, sender.boot, message),
             _ if self.is_waiting_for_reports() => self.ask_too(cx.now, from),
+            Body::Repair(..) => unreachable!("the repairer takes those"),
             Body::Hello => self.take_hello(cx, from),
             Body::Resign { successor } => self.take_resignation(cx, from, term, successor),
             Body::RequestVote { .. } => self.take_vote_request(cx, from, message),

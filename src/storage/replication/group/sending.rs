@@ -107,6 +107,13 @@ impl Group {
         followers.filter(|follower| follower.transfer.as_ref().is_some_and(|sending| sending.is_under_way())).count()
     }
 
+    /// Whether a follower is being sent the messages of a transfer.
+    pub(super) fn is_transferring_to(&self, id: ServerId) -> bool {
+        let mut followers = self.leading.iter().flat_map(|leading| &leading.followers);
+        let sending = followers.find(|follower| follower.id == id).and_then(|follower| follower.transfer.as_ref());
+        sending.is_some_and(|sending| matches!(sending.phase, Phase::Running(_)))
+    }
+
     pub(super) fn need_transfer(&mut self, now: Tick, id: ServerId) {
         let follower = self.leading.as_mut().and_then(|leading| leading.follower_mut(id));
         if let Some(follower) = follower.filter(|follower| follower.transfer.is_none()) {
@@ -214,7 +221,7 @@ impl Group {
                 Chunk::End => sending.phase = Phase::Sent(outgoing.at()),
                 Chunk::Failed => {
                     *sending = Sending::new(cx.now, Phase::Failed);
-                    // Another replica may do better. Only once, or damaged replicas would pass the lead around.
+                    // Another replica may do better. Only once, or replicas with failing devices would pass the lead around.
                     if !self.is_damaged {
                         self.is_damaged = self.step_down(cx.now, &cx.common.links, None).is_ok();
                     }

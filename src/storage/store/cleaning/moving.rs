@@ -11,7 +11,7 @@ use crate::storage::log::format::codec;
 use crate::storage::log::log::Moved;
 use crate::storage::log::{self, Batch, Incarnation, Kind, Message, RUN_BYTES, Run, SegmentNo, records};
 use crate::storage::store::format_state::FormatState;
-use crate::storage::store::reads::Fetched;
+use crate::storage::store::reads::{Fetched, Pattern};
 use crate::storage::store::{Store, Wake};
 use crate::storage::stream::Stream;
 
@@ -60,7 +60,7 @@ impl Store {
         let bytes = passed.max(work.window.bytes() - before);
         if is_sample && (work.source.has_ended() || work.window.bytes() >= SAMPLE_BYTES) {
             work.phase = if work.window.is_compressible(&mut work.compressor) { Phase::Gather } else { Phase::Done };
-            (work.source, work.window) = (Source::new(work.segment), Window::default());
+            (work.source, work.window) = (Source::new(work.segment, work.source.passes_damage), Window::default());
         } else if work.source.has_ended() || work.window.bytes() >= WINDOW_BYTES {
             work.phase = Phase::Append;
         }
@@ -140,7 +140,7 @@ impl Store {
         let ((of, ..), Gathered { entry, position, stored, .. }) = work.window.runs().next().expect("has a run");
         let first_live = self.slot(of).map_or(0, |slot| slot.stream.first_seq()).min(entry.first_seq);
         work.moved = self.log.moved_whole(now, Moved { stream: of, births: &[*position], first_live }, entry, stored);
-        self.cleaner.copies.push((work.moved, of, entry.first_seq..=entry.last_seq));
+        self.cleaner.note_copy(work.moved, of, entry.first_seq..=entry.last_seq);
         let bytes = stored.len();
         work.window.advance(1, 0);
         bytes
@@ -176,7 +176,7 @@ impl Store {
             let moved = Moved { stream: of, births, first_live: first_live.min(first.seq) };
             let (pending, taken) = self.log.moved(now, moved, &messages, compresses.then_some(&mut work.compressor));
             work.moved = pending;
-            self.cleaner.copies.push((pending, of, first.seq..=messages[taken - 1].seq));
+            self.cleaner.note_copy(pending, of, first.seq..=messages[taken - 1].seq);
             rest = messages.get(taken).map_or(stop, |next| (origins[taken], next.seq));
         }
         drop(messages);
@@ -195,7 +195,7 @@ impl Store {
         if let Some(former) = cached.filter(|cached| place.is_some_and(|place| place.segment() != *cached)) {
             self.cache.forget(former);
         }
-        let run = match place.map(|place| self.fetch(of, seq, Some(place), None, Wake::Cleaner)) {
+        let run = match place.map(|place| self.fetch_here(Pattern::InOrder, of, seq, place, None, Wake::Cleaner)) {
             Some(Fetched::Wait(_)) => return Poll::Pending,
             Some(Fetched::Run(run)) => Some(run),
             Some(Fetched::Lost(_)) | None => None,
@@ -214,7 +214,7 @@ impl Store {
             let births = run.births().unwrap_or(std::slice::from_ref(&run.position));
             let moved = Moved { stream: of, births, first_live };
             let pending = self.log.moved(now, moved, &[message], compresses.then_some(&mut work.compressor)).0;
-            self.cleaner.copies.push((pending, of, seq..=seq));
+            self.cleaner.note_copy(pending, of, seq..=seq);
             work.in_parts.insert((of, seq));
             (work.moved, bytes) = (pending, record_bytes as usize);
         }

@@ -1,11 +1,11 @@
-//! Reading the segment that is cleaned, batch by batch. The reads pass the cache by: nobody else wants those bytes.
+//! Reading a segment that is cleaned or scrubbed, batch by batch. The reads pass the cache by: nobody else wants those bytes.
 
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 
 use crate::storage::log::{
-    BLOCK_BYTES, Defect, Flaw, Outcome, Position, RequestId, SegmentNo, Summary, parse, parse_index,
+    BLOCK_BYTES, Batch, Defect, Flaw, Kind, Outcome, Position, RequestId, SegmentNo, Summary, parse, parse_index,
 };
 use crate::storage::store::reads::cache::Looked;
 use crate::storage::store::{Store, Wake, reads};
@@ -14,8 +14,8 @@ use crate::storage::store::{Store, Wake, reads};
 const READ_BYTES: u32 = 1 << 20;
 
 /// How far a segment has been read.
-#[derive(Debug)]
-pub(super) struct Source {
+#[derive(Debug, Default)]
+pub(in crate::storage::store) struct Source {
     /// The next batch to be looked at; `None` when all are.
     at: Option<Position>,
     /// The place in its index of the next run.
@@ -25,26 +25,45 @@ pub(super) struct Source {
     reading: Option<RequestId>,
     /// A read has failed. The rest is read as readers do it, who tell of that and get around bad sectors.
     has_failed: bool,
+    /// It goes on behind a batch that cannot be read.
+    pub(super) passes_damage: bool,
+    /// It has passed blocks at which no sound batch begins.
+    has_skipped: bool,
+    /// The last batch was the one that ends the segment.
+    is_behind_seal: bool,
 }
 
 impl Source {
-    pub(super) fn new(segment: SegmentNo) -> Self {
-        Self { at: Some(reads::first_batch(segment)), run: 0, read: Bytes::new(), reading: None, has_failed: false }
+    pub(in crate::storage::store) fn new(segment: SegmentNo, passes_damage: bool) -> Self {
+        Self { at: Some(reads::first_batch(segment)), passes_damage, ..Self::default() }
     }
 
-    pub(super) fn has_ended(&self) -> bool {
+    pub(in crate::storage::store) fn has_skipped(&self) -> bool {
+        self.has_skipped
+    }
+
+    pub(in crate::storage::store) fn is_behind_seal(&self) -> bool {
+        self.is_behind_seal
+    }
+
+    /// Whether each read has succeeded, and has brought only batches.
+    pub(in crate::storage::store) fn has_read_all(&self) -> bool {
+        !self.has_failed && !self.has_skipped
+    }
+
+    pub(in crate::storage::store) fn has_ended(&self) -> bool {
         self.at.is_none()
     }
 
     /// Goes on behind the next batch, which has so many bytes.
-    pub(super) fn advance(&mut self, bytes: u32) {
+    pub(in crate::storage::store) fn advance(&mut self, bytes: u32) {
         self.at = self.at.map(|at| Position::new(at.segment(), at.offset() + bytes));
         self.read = self.read.slice(self.read.len().min(bytes as usize)..);
         self.run = 0;
     }
 
     /// Takes the outcome of a request. Returns whether that was its read.
-    pub(super) fn completed(&mut self, id: RequestId, outcome: &Outcome) -> bool {
+    pub(in crate::storage::store) fn completed(&mut self, id: RequestId, outcome: &Outcome) -> bool {
         if self.reading.take_if(|reading| *reading == id).is_none() {
             return false;
         }
@@ -59,23 +78,31 @@ impl Source {
 }
 
 impl Store {
-    /// The next batch of a source. There is none behind damage, or in the blank rest of a file whose end is not known.
-    /// While it is being read the cleaner may sleep.
-    pub(super) fn next_batch(&mut self, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
-        let batch = source.at.map_or(Poll::Ready(None), |at| self.batch_at(at, source));
-        if matches!(batch, Poll::Ready(None)) {
-            (source.at, source.read) = (None, Bytes::new());
+    /// The next batch of a source. While it is being read the cleaner may sleep.
+    pub(in crate::storage::store) fn next_batch(&mut self, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
+        while let Some(at) = source.at {
+            if source.reading.is_some() {
+                return Poll::Pending;
+            }
+            let Some(end) = self.log.segment_end(at.segment()).filter(|end| at.offset() < *end) else { break };
+            match ready!(self.batch_at(at, end, source)) {
+                Some((summary, bytes)) => {
+                    source.is_behind_seal = Batch::of(summary, &bytes).runs().any(|run| run.entry.kind == Kind::Seal);
+                    return Poll::Ready(Some((summary, bytes)));
+                }
+                // Behind a seal is the blank rest of a file whose end is not known.
+                None if source.is_behind_seal || !source.passes_damage => break,
+                None => {
+                    source.has_skipped = true;
+                    source.advance(BLOCK_BYTES as u32);
+                }
+            }
         }
-        batch
+        (source.at, source.read) = (None, Bytes::new());
+        Poll::Ready(None)
     }
 
-    fn batch_at(&mut self, at: Position, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
-        if source.reading.is_some() {
-            return Poll::Pending;
-        }
-        let Some(end) = self.log.segment_end(at.segment()).filter(|end| at.offset() < *end) else {
-            return Poll::Ready(None);
-        };
+    fn batch_at(&mut self, at: Position, end: u32, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
         let expect = self.log.expect(at);
         if source.has_failed {
             return match self.cache.batch(at, end) {

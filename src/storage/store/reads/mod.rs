@@ -95,7 +95,7 @@ impl Pattern {
 pub(super) enum Fetched {
     /// The run that holds the message.
     Run(Arc<DecodedRun>),
-    /// This is being read.
+    /// This is being read, or the message there is being [repaired](super::replica::repair).
     Wait(Position),
     /// It is damaged, and so is everything up to this number if that is known.
     Lost(Option<u64>),
@@ -155,9 +155,35 @@ impl Store {
             let memory = self.streams.get(&of).and_then(|slot| slot.memory.first_from(seq));
             return memory.map_or(Fetched::Lost(None), |run| Fetched::Run(Arc::clone(run)));
         };
+        match self.fetch_here(pattern, of, seq, position, near, waiter) {
+            Fetched::Lost(_) if self.is_repairable(of, seq) && self.repairs.wait_for(of, seq, waiter) => {
+                Fetched::Wait(position)
+            }
+            fetched => fetched,
+        }
+    }
+
+    /// Whether a copy from another replica could take the place of a message. One that is only held has no place.
+    fn is_repairable(&self, of: Incarnation, seq: u64) -> bool {
+        self.slot(of).is_some_and(|slot| slot.replica.is_some() && slot.stream.place_of(seq).is_some())
+    }
+
+    /// As [`Store::fetch_as`], for those who do not wait for a repair.
+    pub(super) fn fetch_here(
+        &mut self,
+        pattern: Pattern,
+        of: Incarnation,
+        seq: u64,
+        position: Position,
+        near: Option<&Arc<DecodedRun>>,
+        waiter: Wake,
+    ) -> Fetched {
         if let Some(run) = self.cache.run(of, seq) {
             self.cache.hits += 1;
             return Fetched::Run(run);
+        }
+        if let Some(last) = self.repairs.wanted_from(of, seq) {
+            return Fetched::Lost(Some(last));
         }
         if (pattern == Pattern::Point || self.is_sparse(of, position.segment())) && !self.cache.holds(position) {
             match self.fetch_slice(of, seq, position, pattern, waiter) {
@@ -169,6 +195,18 @@ impl Store {
                 Indexed::Unknown => self.miss_index(position.segment()),
             }
         }
+        self.look_for(of, seq, position, near, waiter)
+    }
+
+    /// Goes through the batches from `position` on, as cleaning does: no index leads around a damaged one.
+    pub(super) fn look_for(
+        &mut self,
+        of: Incarnation,
+        seq: u64,
+        position: Position,
+        near: Option<&Arc<DecodedRun>>,
+        waiter: Wake,
+    ) -> Fetched {
         let begun =
             self.searches.iter().position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
         let mut search = begun
@@ -192,11 +230,17 @@ impl Store {
                 Fetched::Wait(position)
             }
             Looked::Damaged { position, upto, flaw } => {
-                self.damaged(of, position, flaw);
-                self.meet_damage(of);
                 // Messages of other index entries lie elsewhere.
                 let last = self.stream(of).map_or(seq, |stream| stream.last_of_entry(seq));
-                Fetched::Lost(Some(upto.map_or(last, |upto| upto.min(last))))
+                let last = upto.map_or(last, |upto| upto.min(last));
+                if self.repairs.wanted_from(of, seq).is_none() {
+                    self.damaged(of, position, flaw);
+                    if self.is_repairable(of, seq) {
+                        self.repairs.want(of, seq..=last.max(seq));
+                        self.scrub.suspect(position.segment(), true);
+                    }
+                }
+                Fetched::Lost(Some(last))
             }
         }
     }
@@ -224,7 +268,7 @@ impl Store {
     }
 
     /// For messages to people.
-    fn file_of(&self, segment: SegmentNo) -> FileOf {
+    pub(super) fn file_of(&self, segment: SegmentNo) -> FileOf {
         FileOf { segment, slot: self.log.slot_of(segment) }
     }
 

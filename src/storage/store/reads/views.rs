@@ -240,7 +240,11 @@ impl Store {
         {
             Some(run) => Fetched::Run(run),
             None if hold.lease.is_revoked.load(Ordering::Relaxed) => return Ok(Got::Unreadable(ReadError::Evicted)),
-            None => self.fetch(hold.of, seq, position, hold.near.as_ref(), Wake::Stream(hold.of)),
+            None => {
+                // It may have been repaired since it was held.
+                let position = self.stream(hold.of).and_then(|stream| stream.place_of(seq)).or(position);
+                self.fetch(hold.of, seq, position, hold.near.as_ref(), Wake::Stream(hold.of))
+            }
         };
         let got = self.hand_over(&fetched, seq, take);
         if let (Got::Message, Fetched::Run(run)) = (got, fetched) {

@@ -50,8 +50,7 @@ impl StreamSlot {
                 _ => {}
             }
         }
-        // One with damage is known to lack messages. It counts for the majority, and resigns when it is elected.
-        let other = leaders.filter(|leaders| *leaders != own && !self.stream.has_damage());
+        let other = leaders.filter(|leaders| *leaders != own);
         if !matches!(role, Role::Follower) {
             debug_assert!(other.is_none(), "the leader has decided {other:?}, and applied {own:?}");
             return false;

@@ -60,6 +60,7 @@ impl Store {
         if self.replicas.format == FormatState::Unneeded {
             self.replicas.format = FormatState::Due(now.tick());
         }
+        self.scrub.start(now.tick());
         self.note_resized(of);
         Some(self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))
     }

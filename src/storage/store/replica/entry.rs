@@ -128,6 +128,11 @@ impl<'a> Body<'a> {
         self.head.first() == Some(&RECORDS)
     }
 
+    /// Whether a number lies among those of its messages.
+    pub(super) fn spans(&self, seq: u64) -> bool {
+        self.count > 0 && (self.first_seq..=self.last_seq).contains(&seq)
+    }
+
     pub(super) fn messages(&self) -> impl Iterator<Item = Record<'a>> + use<'a> {
         record::loose_records(self.messages, self.count, self.first_seq..=self.last_seq).map_while(Result::ok)
     }

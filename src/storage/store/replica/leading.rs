@@ -5,8 +5,6 @@
 //!
 //! An entry is sealed when the log is free to write it, which makes it as large as the log's group commit. If somebody
 //! waits and it has no records, a read index takes its place.
-//!
-//! A leader that meets a damaged message resigns, and nothing that it has decided since is proposed.
 
 use std::collections::VecDeque;
 
@@ -17,7 +15,6 @@ use super::{Replicas, Role};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Durable, Incarnation, Kind, Message, Pending, RIDE_ALONG_NS, Urgency};
-use crate::storage::rules::{Rule, broken};
 use crate::storage::store::key_values::Set;
 use crate::storage::store::{ConsumerKey, DELTA, Store, StreamSlot, head};
 use crate::storage::stream::Draft;
@@ -34,8 +31,6 @@ pub enum Proposal {
     Entry(Incarnation, Bytes),
     /// Proof that it still leads: [`Store::confirm_read`].
     Read(Incarnation),
-    /// Another leader, as this one has met damage. Nothing else comes from it any more.
-    Resignation(Incarnation),
 }
 
 /// See the module.
@@ -54,8 +49,6 @@ pub(in crate::storage::store) struct Leadership {
     /// Of the sealed entries that are not applied.
     sealed_bytes: usize,
     proof: Option<Durable>,
-    /// It has missed a message, and may have decided as if that were gone.
-    has_met_damage: bool,
     /// No majority would take messages.
     pub(in crate::storage::store) has_full_followers: bool,
     has_exhausted_followers: bool,
@@ -119,7 +112,7 @@ impl Leadership {
     }
 
     fn seal(&mut self, draft: &Draft) {
-        if self.has_met_damage || self.open_since.take().is_none() {
+        if self.open_since.take().is_none() {
             return;
         }
         let (proposal, outstanding) = if self.open.bytes() == 0 {
@@ -222,7 +215,6 @@ impl Store {
             overtaken_reads: 0,
             sealed_bytes: 0,
             proof: None,
-            has_met_damage: false,
             has_full_followers: false,
             has_exhausted_followers: false,
             unproven: VecDeque::new(),
@@ -240,9 +232,6 @@ impl Store {
             leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);
             leader.seal(&slot.draft);
         }
-        if slot.stream.has_damage() {
-            self.meet_damage(of);
-        }
         for key in self.consumers(of).collect::<Vec<_>>() {
             self.recount(key);
         }
@@ -259,17 +248,6 @@ impl Store {
         slot.draft = Draft::without_limits(&slot.stream);
         (slot.consumers, slot.audience, slot.doubtful, slot.gathering) = Default::default();
         (slot.purged_below, slot.passed_below) = (0, 0);
-    }
-
-    /// A message of a stream cannot be read. A stream without a group passes it by or removes it. A leader must not have
-    /// that committed, as the other replicas have the message.
-    pub(in crate::storage::store) fn meet_damage(&mut self, of: Incarnation) {
-        let leader = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut());
-        if let Some(leader) = leader.filter(|_| !broken(Rule::DamageReplicated)) {
-            leader.has_met_damage = true;
-            leader.proposals = vec![Proposal::Resignation(of)];
-            self.replicas.urgent.insert(of);
-        }
     }
 
     /// While its followers are full, a leader behaves as on a full disk; while they are exhausted, as on one that has no
@@ -326,7 +304,7 @@ impl Store {
             let needs_log = !slot.stream.config().is_memory();
             let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return false };
             let is_urgent = leader.open_since.is_some_and(|(_, urgency)| urgency == Urgency::Now);
-            let waits = is_urgent && is_writing && needs_log && leader.open.bytes() > 0 && !leader.has_met_damage;
+            let waits = is_urgent && is_writing && needs_log && leader.open.bytes() > 0;
             if is_urgent && !waits {
                 leader.seal(&slot.draft);
             }

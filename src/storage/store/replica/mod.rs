@@ -16,6 +16,8 @@
 //!
 //! **A stream without a group** can become the first replica of one, with all that it has (`conversion.rs`).
 //!
+//! **Damaged messages** are fetched by their numbers from other replicas (`repair.rs`).
+//!
 //! **A replica in memory** records only its creation and its Raft state. It is empty after each start.
 
 mod applying;
@@ -24,6 +26,8 @@ mod conversion;
 mod entry;
 mod leading;
 mod records;
+pub(super) mod repair;
+pub(super) mod stranded;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -339,6 +343,7 @@ impl Store {
         if self.replicas.format == FormatState::Unneeded {
             self.replicas.format = FormatState::Due(now.tick());
         }
+        self.scrub.start(now.tick());
         let of = self.log.new_incarnation();
         let record = records::creation(state, &encode_meta(&config, meta));
         self.streams.insert(of, StreamSlot::of_replica(of, config, meta, state));

@@ -12,7 +12,7 @@
 //! | 6 transferred | id; configuration, the stream's ending, what is [committed](Committed) beside it, and its summary |
 //! | 7 conversion | Raft state with its length; the rest as in form 6, without the id |
 //!
-//! An entry counts only if it follows the one before, and a commit only if the entry with its id is there. So behind
+//! An entry counts only if it follows the one before, and a commit only for entries of its term. So behind
 //! damage a replica stays in an earlier state of its group, from which it catches up.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use super::applying::replay_changes;
 use super::entry::{Body, BodyBuilder, EntryId, RaftEntry};
+use super::stranded::Stranded;
 use super::{Committed, Replica, Unapplied};
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
 use crate::storage::log::recovery::Effect;
@@ -182,6 +183,7 @@ pub(in crate::storage::store) struct Recovery {
     /// Replicas that lack records since their last transfer began. The rest of it would leave a hole that no later
     /// transfer fills, and messages that seem to be of a transfer may be of an entry that was never committed.
     distrusted: BTreeSet<Incarnation>,
+    pub(in crate::storage::store) stranded: Stranded,
 }
 
 #[derive(Debug)]
@@ -233,7 +235,13 @@ impl Recovery {
             COMMIT => {
                 let id = EntryId::decode(reader)?;
                 replica.recorded_commit = replica.recorded_commit.max(id);
-                slot.replay_commit(id);
+                // Behind damage: the earlier entries of the same leader are committed too.
+                let known =
+                    replica.unapplied().map(|entry| entry.id).rfind(|it| it.term == id.term && it.index <= id.index);
+                if known != Some(id) {
+                    self.stranded.note_commit(of, id);
+                }
+                known.into_iter().for_each(|known| slot.replay_commit(known));
             }
             TRANSFER => {
                 let (index, start) = (reader.number().ok()?, reader.number().ok()?);
@@ -323,18 +331,22 @@ impl Recovery {
             && effect == Effect::Whole
             && replica.id_at(id.index - 1).is_some_and(|before| before.term == term_before)
         {
+            self.stranded.forget(of, id.index);
             let replaced = replica.truncate(id.index);
             let (entry, replaces) = (RaftEntry { id, data }, replica.take_replaces(&replaced));
             replica.unapplied.push_back(Unapplied { entry, transaction: None, runs: Some(runs), replaces });
         } else {
             replica.has_stray_runs = true;
+            if is_new && effect == Effect::Whole {
+                self.stranded.insert(of, term_before, RaftEntry { id, data });
+            }
         }
     }
 }
 
 impl StreamSlot {
     fn replay_commit(&mut self, id: EntryId) {
-        let Some(replica) = self.replica.as_mut().filter(|replica| replica.id_at(id.index) == Some(id)) else { return };
+        let Some(replica) = self.replica.as_mut() else { return };
         replica.commit = replica.commit.max(id.index);
         while let Some(Unapplied { entry, runs, replaces, .. }) =
             self.replica.as_mut().and_then(|it| it.pop_applicable())

@@ -45,8 +45,6 @@ pub struct Outgoing {
     /// The messages that are left, and the last item. `None` when all is in `ready`.
     rest: Option<(Hold, Vec<u8>)>,
     messages: BodyBuilder,
-    /// The follower would lose what damage has taken here.
-    is_damaged: bool,
 }
 
 /// What a transfer has next.
@@ -54,7 +52,7 @@ pub struct Outgoing {
 pub enum Chunk {
     /// To be sent.
     Bytes(Bytes),
-    /// Something is being read: ask again in the next turn.
+    /// Something is being read or repaired: ask again in the next turn.
     Later,
     /// All was given out.
     End,
@@ -156,7 +154,7 @@ impl StreamSlot {
         // Numbers without a message at the end come with the ending.
         let own = Summary::of(&self.stream);
         let differs = |other: Summary| own.messages != other.messages || own.messages > 0 && own.first != other.first;
-        if Summary::decode(reader.rest()).is_some_and(differs) && !self.stream.has_damage() {
+        if Summary::decode(reader.rest()).is_some_and(differs) {
             return Err(Misfit::Diverged);
         }
         let replica = self.replica.as_mut().ok_or(Misfit::Senseless)?;
@@ -194,7 +192,6 @@ impl Store {
             ready: BytesMut::new(),
             rest: Some((hold, end)),
             messages: BodyBuilder::default(),
-            is_damaged: stream.has_damage(),
         };
         outgoing.push(BEGINNING, &beginning);
         outgoing
@@ -202,9 +199,6 @@ impl Store {
 
     /// The next chunk of a transfer: a little more than 256 KiB at most.
     pub fn next_chunk(&mut self, outgoing: &mut Outgoing) -> Chunk {
-        if outgoing.is_damaged {
-            return Chunk::Failed;
-        }
         while outgoing.ready.len() < CHUNK_BYTES
             && let Some((hold, _)) = &mut outgoing.rest
         {

@@ -57,8 +57,6 @@ const MEMORY_KEPT_NS: i64 = 100_000_000;
 #[derive(Debug)]
 pub struct Draft {
     config: Arc<Config>,
-    /// The stream is a copy that is to have the messages of another one.
-    is_copy: bool,
     first: u64,
     last: u64,
     messages: u64,
@@ -129,13 +127,12 @@ impl Draft {
     #[must_use]
     pub(crate) fn without_limits(stream: &Stream) -> Self {
         let config = Config { sealed: true, retention: Retention::Limits, ..stream.config.fallback() };
-        Self { is_copy: true, ..Self::with_config(stream, config.shared()) }
+        Self::with_config(stream, config.shared())
     }
 
     fn with_config(stream: &Stream, config: Arc<Config>) -> Self {
         Self {
             config,
-            is_copy: false,
             first: stream.first,
             last: stream.last,
             messages: stream.messages,

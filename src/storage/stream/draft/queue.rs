@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::storage::log::{Durable, Pending};
-use crate::storage::stream::change::{self, Cause, Change, Stored};
+use crate::storage::stream::change::{self, Change, Stored};
 
 /// An idle queue keeps the memory of so many changes, and of so many bytes of subjects.
 const KEPT_CHANGES: usize = 4;
@@ -100,7 +100,7 @@ impl Queue {
         let open = self.open() < self.end();
         match (self.changes.back_mut(), change) {
             (Some(Change::Remove { last, cause, .. }), Change::Remove { first, last: next, cause: same })
-                if open && *last + 1 == *first && cause == same && *cause != Cause::Damage =>
+                if open && *last + 1 == *first && cause == same && !cause.is_damage() =>
             {
                 return *last = *next;
             }

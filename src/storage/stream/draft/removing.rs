@@ -64,6 +64,23 @@ impl<'a> Decider<'a> {
         self.record_request(recorder);
     }
 
+    /// Does without the accounts of the owed messages of a range, which no replica has supplied. If it `removes`, the
+    /// living ones go too. Returns whether there was any such message.
+    pub(crate) fn lose(&mut self, seqs: RangeInclusive<u64>, removes: bool, recorder: &mut impl Recorder) -> bool {
+        let lost = if removes && self.live_in(seqs.clone()) > 0 {
+            vec![seqs]
+        } else {
+            self.draft.owed.ranges_in(seqs).collect()
+        };
+        if lost.is_empty() {
+            return false;
+        }
+        lost.into_iter().for_each(|range| self.evict_range(range, Cause::Lost));
+        self.draft.missed_upto = self.draft.queue.end();
+        self.record_request(recorder);
+        true
+    }
+
     /// The details of a living message, if they are known without its subject or a read.
     #[inline]
     pub(super) fn details(&self, seq: u64) -> Option<Details<'a>> {
@@ -126,24 +143,22 @@ impl<'a> Decider<'a> {
         draft.crowded.clear();
     }
 
-    /// Removes the messages of a range: those whose details are known one by one, the others together. With
-    /// [`Cause::Damage`] those are lost and not owed.
+    /// Removes the messages of a range: those whose details are known one by one, the others together. Those
+    /// that damage has taken are lost and not owed.
     pub(super) fn evict_range(&mut self, range: RangeInclusive<u64>, cause: Cause) {
         let (first, last) = (*range.start(), *range.end());
-        if cause != Cause::Damage && self.live_in(range.clone()) == self.draft.messages {
+        if !cause.is_damage() && self.live_in(range.clone()) == self.draft.messages {
             return self.clear(cause);
         }
-        // An account is recorded without its cause. After a restart a copy would lack the message and pass for sound.
-        let has_accounts = cause != Cause::Damage || !self.draft.is_copy;
         let known = [first..=last.min(self.stream.head.upto()), first.max(self.stream.last + 1)..=last];
-        for known in known.into_iter().filter(|_| has_accounts) {
+        for known in known {
             let mut seq = self.next_live(*known.start());
             while seq <= self.draft.last.min(*known.end()) {
                 self.evict(seq, None, cause);
                 seq = self.next_live(seq + 1);
             }
         }
-        if cause == Cause::Damage && self.live_in(range.clone()) + self.draft.owed.count(range.clone()) > 0 {
+        if cause.is_damage() && self.live_in(range.clone()) + self.draft.owed.count(range.clone()) > 0 {
             self.recount_for(&range);
         }
         let (mut start, is_front) = (self.next_live(first), first <= self.draft.first);
@@ -162,7 +177,7 @@ impl<'a> Decider<'a> {
             self.move_first(start);
         }
         self.draft.overdue.remove_range(range.clone());
-        if cause == Cause::Damage {
+        if cause.is_damage() {
             self.draft.owed.remove_range(range);
         }
         self.draft.queue.push(&Change::Remove { first, last, cause });

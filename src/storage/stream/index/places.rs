@@ -149,6 +149,8 @@ impl Index {
         let joins = self.moving.is_some_and(|(position, upto)| {
             // Whoever reads all messages of an entry at once would get many times as much.
             run.saved_bytes == 0
+                // A repaired run may be near its damaged original, and near what that has replaced.
+                && run.moved_from.is_none_or(|birth| birth.segment() != position.segment())
                 && is_near(position, run.position, grain)
                 && before.is_some_and(|place| self.entry(place).position == position)
                 && (upto + 1 >= first || !is_needed(upto + 1..=first - 1))

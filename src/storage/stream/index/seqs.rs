@@ -228,11 +228,16 @@ impl Seqs {
 
     /// The stretches that are there, ascending.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
-        let mut from = 0;
+        self.ranges_in(0..=u64::MAX)
+    }
+
+    /// The same within a range.
+    pub(crate) fn ranges_in(&self, range: RangeInclusive<u64>) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
+        let (mut from, upto) = range.into_inner();
         std::iter::from_fn(move || {
-            let start = self.next_present(from)?;
+            let start = self.next_present(from).filter(|start| *start <= upto)?;
             from = self.next_absent(start);
-            Some(start..=from - 1)
+            Some(start..=upto.min(from - 1))
         })
     }
 

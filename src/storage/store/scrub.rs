@@ -1,0 +1,218 @@
+//! The scrub: finds damage in the messages of replicas before a reader does, while other replicas still have them.
+//!
+//! A *pass* reads each segment with such messages from end to end, slowly and past the cache, and verifies all checksums.
+//! That tells whether something is wrong with a segment, but not what is missing. So a suspect segment is *examined*: each
+//! message that a replica has there is looked for, and [wanted](super::replica::repair) if it is not found. Segments in
+//! which a reader or cleaning has missed something are examined too.
+//!
+//! A segment with damage is then cleaned and overwritten, like one with an erased message: no later start depends on it,
+//! and no damaged copy outlasts an erasure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::Poll;
+
+use super::cleaning::source::Source;
+use super::reads::Fetched;
+use super::{Notice, Store, StreamSlot, Wake};
+use crate::base::clock::{Clock, Tick};
+use crate::storage::log::{Batch, Incarnation, Outcome, RequestId, SegmentNo};
+use crate::storage::stream::Stream;
+
+const SECOND_NS: i64 = 1_000_000_000;
+/// Bytes that one turn verifies.
+const STEP_BYTES: usize = 1 << 20;
+/// Runs that one turn examines.
+const STEP_RUNS: usize = 64;
+/// A pause is so many times as long as the pass before it, within its bounds.
+const PAUSE_PER_PASS: i64 = 10;
+const PAUSE_NS_MAX: i64 = 24 * 3600 * SECOND_NS;
+
+/// The pace of the scrub.
+#[derive(Clone, Copy, Debug)]
+pub struct Scrubbing {
+    /// What a pass reads.
+    pub bytes_per_second: u64,
+    /// The least time between two passes.
+    pub pause_ns: i64,
+}
+
+impl Default for Scrubbing {
+    fn default() -> Self {
+        Self { bytes_per_second: 4 << 20, pause_ns: 600 * SECOND_NS }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Scrub {
+    pace: Scrubbing,
+    /// When a pass begins or goes on. `None` in a store without replicas.
+    due: Option<Tick>,
+    pass: Option<Pass>,
+    /// Segments to be examined, and whether each is known to have damage.
+    suspects: BTreeMap<SegmentNo, bool>,
+    /// How far the examination of one of them has come.
+    examined: Option<(SegmentNo, Incarnation, u64)>,
+    /// Those that are examined and damaged.
+    damaged: BTreeSet<SegmentNo>,
+}
+
+#[derive(Debug)]
+struct Pass {
+    began: Tick,
+    segment: SegmentNo,
+    source: Source,
+    /// Something is wrong with what was read of that segment.
+    is_damaged: bool,
+    /// Later segments are left to the next pass, or that of a busy log would never end.
+    last: SegmentNo,
+}
+
+impl Scrub {
+    pub(super) fn new(pace: Scrubbing) -> Self {
+        Self { pace, due: None, pass: None, suspects: BTreeMap::new(), examined: None, damaged: BTreeSet::new() }
+    }
+
+    /// The store has a replica.
+    pub(super) fn start(&mut self, now: Tick) {
+        self.due.get_or_insert(now);
+    }
+
+    /// Has a segment examined, if the store has replicas.
+    pub(super) fn suspect(&mut self, segment: SegmentNo, is_damaged: bool) {
+        if self.due.is_some() {
+            *self.suspects.entry(segment).or_default() |= is_damaged;
+        }
+    }
+
+    /// Takes the outcome of a request. Returns whether that was its read.
+    pub(super) fn completed(&mut self, id: RequestId, outcome: &Outcome) -> bool {
+        self.pass.as_mut().is_some_and(|pass| pass.source.completed(id, outcome))
+    }
+}
+
+impl Store {
+    /// Goes on for one turn. Returns when it wants the next, unless a read is going to bring that.
+    pub(super) fn scrub(&mut self, now: &Clock) -> Option<Tick> {
+        let due = self.scrub.due?;
+        self.replace_damaged(now);
+        if let Some((first, _)) = self.scrub.suspects.first_key_value() {
+            let segment = self.scrub.examined.map_or(*first, |(segment, ..)| segment);
+            return self.examine(segment).is_ready().then_some(now.tick());
+        }
+        if due <= now.tick() && self.go_on_with_pass(now.tick()).is_pending() {
+            return None;
+        }
+        if self.scrub.suspects.is_empty() { self.scrub.due } else { Some(now.tick()) }
+    }
+
+    fn replicated_streams(&self, from: Option<Incarnation>) -> impl Iterator<Item = &Stream> {
+        let slots = from.map_or_else(|| self.streams.range(..), |from| self.streams.range(from..));
+        slots.filter(|(_, slot)| slot.replica.is_some()).map(|(_, slot)| &slot.stream)
+    }
+
+    /// The first segment from this one on in which a replica has messages.
+    pub(super) fn next_replicated_segment(&self, from: SegmentNo) -> Option<SegmentNo> {
+        self.replicated_streams(None).filter_map(|stream| Some(stream.shares_from(from).first()?.segment)).min()
+    }
+
+    fn go_on_with_pass(&mut self, now: Tick) -> Poll<()> {
+        let Some(mut pass) = self.scrub.pass.take() else {
+            let last = self.log.segments().last().map_or(SegmentNo(0), |newest| newest.segment);
+            self.pass_on(now, now, SegmentNo(0), last);
+            return Poll::Ready(());
+        };
+        let mut bytes = 0;
+        while bytes < STEP_BYTES {
+            let Poll::Ready(batch) = self.next_batch(&mut pass.source) else { break };
+            let Some((summary, read)) = batch else { break };
+            let batch = Batch::of(summary, &read);
+            pass.is_damaged |= pass.source.has_skipped() || batch.runs().any(|run| run.stored().is_err());
+            bytes += batch.bytes() as usize;
+            pass.source.advance(batch.bytes());
+        }
+        let pause_ns = (bytes as u64 * SECOND_NS as u64 / self.scrub.pace.bytes_per_second.max(1)) as i64;
+        self.scrub.due = Some(now + pause_ns);
+        if !pass.source.has_ended() {
+            self.scrub.pass = Some(pass);
+            return if bytes == 0 { Poll::Pending } else { Poll::Ready(()) };
+        }
+        // A file that is cut or stale may have nothing wrong with what it holds.
+        let is_newest = self.log.is_in_service(pass.segment) && self.log.segment_after(pass.segment).is_none();
+        let is_whole = pass.source.is_behind_seal() || is_newest && pass.source.has_read_all();
+        if pass.is_damaged || !is_whole {
+            self.scrub.suspect(pass.segment, pass.is_damaged);
+        }
+        self.pass_on(now, pass.began, SegmentNo(pass.segment.0 + 1), pass.last);
+        Poll::Ready(())
+    }
+
+    /// Takes the next segment of a pass, or ends that.
+    fn pass_on(&mut self, now: Tick, began: Tick, from: SegmentNo, last: SegmentNo) {
+        match self.next_replicated_segment(from).filter(|segment| *segment <= last) {
+            Some(segment) => {
+                self.scrub.pass =
+                    Some(Pass { began, segment, source: Source::new(segment, true), is_damaged: false, last })
+            }
+            None => {
+                let pause_ns = ((now - began) * PAUSE_PER_PASS).min(PAUSE_NS_MAX).max(self.scrub.pace.pause_ns);
+                let has_replicas = self.replicated_streams(None).next().is_some();
+                self.scrub.due = has_replicas.then(|| now + pause_ns);
+            }
+        }
+    }
+
+    fn examine(&mut self, segment: SegmentNo) -> Poll<()> {
+        if self.scrub.examined.is_none() {
+            // What was read or written before the damage would hide it.
+            self.cache.forget(segment);
+        }
+        for _ in 0..STEP_RUNS {
+            let at = self.scrub.examined.map(|(_, of, from)| (of, from));
+            let next = self.replicated_streams(at.map(|(of, _)| of)).find_map(|stream| {
+                let of = stream.incarnation();
+                let seq = stream.next_in(segment, at.filter(|(at, _)| *at == of).map_or(0, |(_, from)| from))?;
+                Some((of, seq, stream.place_of(seq)?, stream.last_of_entry(seq)))
+            });
+            let Some((of, seq, position, last_of_entry)) = next else {
+                self.end_examination(segment);
+                break;
+            };
+            self.scrub.examined = Some((segment, of, seq));
+            let last = match self.look_for(of, seq, position, None, Wake::Cleaner) {
+                Fetched::Wait(_) => return Poll::Pending,
+                Fetched::Run(run) => run.last_seq.min(last_of_entry),
+                Fetched::Lost(last) => last.unwrap_or(seq),
+            };
+            self.scrub.examined = Some((segment, of, last.max(seq) + 1));
+        }
+        Poll::Ready(())
+    }
+
+    fn end_examination(&mut self, segment: SegmentNo) {
+        self.scrub.examined = None;
+        if self.scrub.suspects.remove(&segment) == Some(true) {
+            self.scrub.damaged.insert(segment);
+        }
+    }
+
+    /// Whether a segment may be overwritten of which not all can be read.
+    pub(super) fn may_discard_damage(&self) -> bool {
+        // A stream without a group may have had messages there that opening has missed, and that only this file has.
+        let is_plain = |slot: &StreamSlot| slot.replica.is_none() && !slot.stream.config().is_memory();
+        self.scrub.due.is_some() && !(self.was_damaged && self.streams.values().any(|slot| is_plain(slot)))
+    }
+
+    fn replace_damaged(&mut self, now: &Clock) {
+        // Another start would have to find those again.
+        if self.scrub.damaged.is_empty() || !self.stranded.is_empty() {
+            return;
+        }
+        let may_discard = self.may_discard_damage();
+        for segment in std::mem::take(&mut self.scrub.damaged) {
+            if may_discard && self.log.is_in_service(segment) && !self.log.is_to_be_erased(segment) {
+                self.notices.push(Notice::Replacing { file: self.file_of(segment) });
+                self.log.erase(now, &[segment]);
+            }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Damaged files of replicas are repaired from other replicas, and clients see no gap.
+
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::{assert_each_replica_has, consume, create, create_consumer};
+use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::{skip_on_peer, wait_until};
+
+fn text(seq: u64) -> String {
+    format!("<message-{seq}>")
+}
+
+/// A cluster whose stream `S` has so many messages, each in a batch of its own.
+fn start(count: u64) -> Cluster {
+    let cluster = Cluster::start(&[1, 2, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    for seq in 1..=count {
+        assert_eq!(caller.store("S", &text(seq)), seq);
+        cluster.await_current("S");
+    }
+    cluster
+}
+
+fn segments(folder: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let all = paths.flat_map(|path| if path.is_dir() { segments(&path) } else { vec![path] });
+    all.filter(|path| path.extension().is_some_and(|extension| extension == "segment")).collect()
+}
+
+/// Flips a bit in each copy of a message that a server has.
+fn flip(cluster: &Cluster, server: usize, seq: u64) {
+    let mut count = 0;
+    for path in segments(&cluster[server].dir().join("store")) {
+        let file = std::fs::OpenOptions::new().write(true).open(&path).expect("a segment");
+        for at in memchr::memmem::find_iter(&std::fs::read(&path).expect("a segment"), &text(seq)) {
+            file.write_all_at(&[b'<' ^ 1], at as u64).expect("a write");
+            count += 1;
+        }
+        file.sync_all().expect("a flush");
+    }
+    assert!(count > 0, "n{server} does not have message {seq}");
+}
+
+fn figure(cluster: &Cluster, server: usize, name: &str) -> Value {
+    cluster[server].get_json("/varz")["leat"]["store"][name].clone()
+}
+
+/// Stops all servers, flips a bit in a message of each, and starts them again.
+fn restart_damaged(cluster: &mut Cluster, signal: i32, seqs: [u64; 3]) {
+    (0..3).for_each(|server| cluster.stop(server, signal));
+    (0..3).for_each(|server| flip(cluster, server, seqs[server]));
+    (0..3).for_each(|server| cluster.restart(server));
+}
+
+#[test]
+fn all_replicas_are_repaired_without_a_reader() {
+    if skip_on_peer("it does not repair") {
+        return;
+    }
+    let mut cluster = start(4);
+    restart_damaged(&mut cluster, libc::SIGINT, [1, 2, 3]);
+    for server in 0..3 {
+        cluster[server].await_stderr("are repaired from other replicas");
+        let figures = ["damaged_messages", "repaired_messages", "lost_messages"].map(|it| figure(&cluster, server, it));
+        assert_eq!(figures, [0, 1, 0], "n{server}");
+    }
+    create_consumer(&mut cluster.caller(0), "S", "c");
+    assert_eq!(consume(&mut cluster.caller(0), "S", "c"), text(1));
+    (0..3).for_each(|server| cluster.kill(server));
+    (0..3).for_each(|server| cluster.restart(server));
+    assert_each_replica_has(&cluster, "S", &Vec::from_iter((1..=4).map(text)));
+    assert_eq!([0, 1, 2].map(|server| figure(&cluster, server, "repaired_messages")), [0; 3]);
+}
+
+#[test]
+fn all_replicas_are_repaired_after_a_crash() {
+    if skip_on_peer("it does not repair") {
+        return;
+    }
+    let mut cluster = start(5);
+    restart_damaged(&mut cluster, libc::SIGKILL, [3, 1, 2]);
+    assert_each_replica_has(&cluster, "S", &Vec::from_iter((1..=5).map(text)));
+}
+
+#[test]
+fn a_consumer_waits_for_a_damaged_message_and_misses_only_what_all_lack() {
+    if skip_on_peer("it does not repair") {
+        return;
+    }
+    let mut cluster = start(5);
+    create_consumer(&mut cluster.caller(0), "S", "c");
+    (0..3).for_each(|server| cluster.stop(server, libc::SIGINT));
+    (0..3).for_each(|server| flip(&cluster, server, 4));
+    (0..2).for_each(|server| flip(&cluster, server, 2));
+    // They lead without the only one that has the second message.
+    (0..2).for_each(|server| cluster.restart(server));
+    let leader = cluster.await_leader("S");
+    let mut caller = cluster.caller(leader);
+    wait_until("the damage is found", ELECTION, || figure(&cluster, leader, "damaged_messages") == 2);
+    assert_eq!(consume(&mut caller, "S", "c"), text(1));
+    caller.send("$JS.API.CONSUMER.MSG.NEXT.S.c", &[], r#"{"batch":1,"expires":200000000}"#);
+    assert!(caller.client.next_msg_within(2 * super::MOMENT).is_none_or(|message| message.reply.is_none()));
+    cluster.restart(2);
+    let mut consumed = Vec::new();
+    while consumed.last() != Some(&text(5)) {
+        consumed.push(consume(&mut caller, "S", "c"));
+    }
+    // One whose acknowledgement takes long comes again.
+    let mut seen = std::collections::BTreeSet::from([text(1)]);
+    consumed.retain(|text| seen.insert(text.clone()));
+    assert_eq!(consumed, [2, 3, 5].map(text));
+    let report = "from 4 to 4, are damaged on all replicas and are removed (stream A > S)";
+    wait_until("the loss is logged", ELECTION, || (0..3).any(|server| cluster[server].stderr().contains(report)));
+    assert_each_replica_has(&cluster, "S", &[1, 2, 3, 5].map(text));
+}
