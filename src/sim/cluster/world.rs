@@ -161,7 +161,7 @@ impl World {
                 self.ask_some();
             }
         }
-        self.faults.clear();
+        (self.faults, self.ambush) = (Vec::new(), None);
     }
 
     fn ask_some(&mut self) {
