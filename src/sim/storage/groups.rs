@@ -16,6 +16,7 @@ use crate::storage::consumer;
 use crate::storage::log::segments::Sizes;
 use crate::storage::log::{self, Incarnation, Pending};
 use crate::storage::replication::{Birth, Event, GroupId, Groups, Limits, Members, Status, Transport};
+use crate::storage::rules::{Rule, break_rule};
 use crate::storage::store::{Options, Store};
 use crate::storage::stream::{self, Durability, Inbound};
 
@@ -657,6 +658,22 @@ fn members_change_while_entries_are_always_open() {
     assert!(matches!(cluster.servers[0].events.last(), Some(Event::GoalReached { members_version: 3, .. })));
     cluster.kill(2);
     cluster.await_rest(300, 300);
+}
+
+#[test]
+fn a_leader_with_an_earlier_goal_changes_nothing() {
+    for (rule, voters) in [(None, 2), (Some(Rule::EarlierGoalPursued), 3)] {
+        let mut cluster = Cluster::plain();
+        cluster.set_goal(0, &[0, 1]);
+        cluster.until(500, "a removal", |cluster| cluster.voters(1) == 2);
+        cluster.run(300);
+        let of = cluster.of(0);
+        break_rule(rule);
+        cluster.touch(0).1.groups.set_goal(of, 1, &[id(0), id(1), id(2)]);
+        cluster.run(1000);
+        break_rule(None);
+        assert_eq!(cluster.voters(0), voters);
+    }
 }
 
 #[test]
