@@ -317,7 +317,8 @@ impl Cluster {
         let Some((of, cluster)) = self.replica.zip(self.peers.cluster).filter(|(of, _)| *of == event.of()) else {
             return false;
         };
-        self.is_stirred = true;
+        // Each review sets the goal again.
+        self.is_stirred |= !matches!(event, Event::GoalReached { .. });
         match event {
             Event::Leads(_) => {
                 tracing::info!("Self is new JetStream cluster metadata leader");
