@@ -330,10 +330,7 @@ impl Cluster {
                     system::announce(desk, account, self.peers.me, &status);
                 }
             }
-            Event::Follows(_) => {
-                self.errands.drop_lists();
-                self.leader.take().into_iter().for_each(|leader| leader.end(desk));
-            }
+            Event::Follows(_) => self.cease_to_lead(desk),
             Event::LeaderChanged(_) => match desk.log.groups.leader(of) {
                 None => tracing::info!("JetStream cluster no metadata leader"),
                 Some(leader) if leader == self.peers.me => self.fence = desk.server.fences.raise(desk.out),
@@ -346,6 +343,11 @@ impl Cluster {
             Event::Yields(_) | Event::GoalReached { .. } => {}
         }
         true
+    }
+
+    fn cease_to_lead(&mut self, desk: &mut Desk<'_>) {
+        self.errands.drop_lists();
+        self.leader.take().into_iter().for_each(|leader| leader.end(desk));
     }
 
     /// Takes a frame of a server, which may be this one.

@@ -141,6 +141,9 @@ impl Cluster {
                 of,
                 Members::new(members_version, &voters, &[]),
             );
+            if desk.log.store.replica(of).is_some_and(|replica| !replica.is_leading()) {
+                self.cease_to_lead(desk);
+            }
         }
         (self.lost, self.is_stirred) = (lost, true);
     }

@@ -41,7 +41,9 @@ impl Home {
                 }
             }
             Event::Follows(_) => {
-                self.close(context, of);
+                if self.streams.contains_key(&of) {
+                    self.close(context, of);
+                }
                 cluster::leads(context.out, number, false);
             }
             Event::QuorumLost(_) => announce_leadership(context, of, false),

@@ -36,7 +36,12 @@ impl Home {
         let Some(assignment) = self.assignment(of).filter(|assignment| assignment.has_group()) else { return };
         if context.is_replica(of) {
             let members = Members::new(assignment.members_version, assignment.voters(), &assignment.servers);
-            return context.store.learn_members(context.now, context.groups, of, members);
+            context.store.learn_members(context.now, context.groups, of, members);
+            // New members end a lead, and the event comes only after this command.
+            if self.streams.contains_key(&of) && context.store.replica(of).is_some_and(|it| !it.is_leading()) {
+                self.close(context, of);
+            }
+            return;
         }
         let (number, Some(entry)) = (assignment.number, self.streams.get(&of)) else { return };
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
