@@ -213,7 +213,7 @@ impl Group {
 
     /// The visit of a leader.
     pub(super) fn lead(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
-        self.change_members(cx);
+        self.change_members(cx, wants);
         self.list_followers();
         // Before it may begin to serve: the users must find a leader when they hear of that.
         if self.is_incomplete || !self.has_majority(cx) {

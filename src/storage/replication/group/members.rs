@@ -11,11 +11,11 @@
 //! The members name the goal that they were made for. A later leader that has heard only of an earlier goal changes nothing,
 //! so a server that a reached goal lacks may delete its replica.
 
-use super::{Context, Group};
+use super::{Context, Group, Wants};
 use crate::base::server_id::ServerId;
 use crate::storage::replication::Event;
 use crate::storage::replication::state::{MEMBERS_MAX, Members};
-use crate::storage::replication::timing::ELECTION_NS;
+use crate::storage::replication::timing::{ELECTION_NS, RETRY_NS};
 use crate::storage::rules::{Rule, broken};
 
 #[derive(Debug)]
@@ -68,7 +68,11 @@ impl Group {
     }
 
     /// Part of a leader's visit.
-    pub(super) fn change_members(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn change_members(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
+        // The end of a repair brings no visit.
+        if self.leading.as_ref().is_some_and(|leading| leading.goal.is_some()) && cx.store.awaits_repair(self.of) {
+            wants.wake_at(cx.now + RETRY_NS);
+        }
         let next = self.next_move(cx);
         let Some(leading) = &mut self.leading else { return };
         let mut proposals = Vec::new();
@@ -121,6 +125,8 @@ impl Group {
         let is_reached = leaving.is_empty() && wanted.clone().all(|id| members.is_voter(id));
         // The servers of a cluster do not take each other's place.
         leaving.retain(|_| members.voters.len() > goal.voters.len() || self.id().is_meta());
+        // One of them may have the only sound copy of a message.
+        leaving.retain(|_| !cx.store.awaits_repair(self.of));
         leaving.sort_by_key(|id| keeps_up(*id));
         let mut changes = (dropped.iter().map(|id| changed(*id, false, false)))
             .chain(added.map(|id| changed(id, false, true)))

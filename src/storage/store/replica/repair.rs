@@ -132,6 +132,12 @@ impl Store {
         (!self.repairs.streams.is_empty()).then_some(self.repairs.findings)
     }
 
+    /// Whether any message of a replica is wanted.
+    #[must_use]
+    pub fn awaits_repair(&self, of: Incarnation) -> bool {
+        self.repairs.streams.contains_key(&of)
+    }
+
     /// The wanted message that a reader has last asked for since the last call.
     pub fn take_awaited(&mut self) -> Option<(Incarnation, u64)> {
         self.repairs.awaited.take()
