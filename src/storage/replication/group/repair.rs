@@ -196,7 +196,9 @@ impl Repairer {
             return self.round.insert(round).deadline;
         }
         let has_answered = |id| id == group.state.me || round.answered.iter().any(|(other, _)| *other == id);
-        let all_lack = group.other_members().all(|id| round.answered.contains(&(id, true)));
+        // As with a stream without a group, the operator may put the file back.
+        let awaits_file = group.other_members().next().is_none() && cx.store.log().missing().next().is_some();
+        let all_lack = !awaits_file && group.other_members().all(|id| round.answered.contains(&(id, true)));
         let is_decisive = !round.has_met_silence && group.node.members().is_majority(has_answered);
         let is_hasty = broken(Rule::DamageReplicated);
         if (is_decisive || is_hasty) && cx.store.give_up(cx.clock, round.of, round.seqs.clone(), all_lack || is_hasty) {
