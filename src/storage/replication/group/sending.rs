@@ -107,11 +107,12 @@ impl Group {
         followers.filter(|follower| follower.transfer.as_ref().is_some_and(|sending| sending.is_under_way())).count()
     }
 
-    /// Whether a follower is being sent the messages of a transfer.
+    /// Whether a follower is being sent the messages of a transfer. A learner may still wait for its turn, behind transfers
+    /// that wait for a repair.
     pub(super) fn is_transferring_to(&self, id: ServerId) -> bool {
         let mut followers = self.leading.iter().flat_map(|leading| &leading.followers);
         let sending = followers.find(|follower| follower.id == id).and_then(|follower| follower.transfer.as_ref());
-        sending.is_some_and(|sending| matches!(sending.phase, Phase::Running(_)))
+        sending.is_some_and(|sending| matches!(sending.phase, Phase::Running(_)) || !self.node.members().is_voter(id))
     }
 
     pub(super) fn need_transfer(&mut self, now: Tick, id: ServerId) {
