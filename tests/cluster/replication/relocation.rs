@@ -398,3 +398,20 @@ fn a_server_that_starts_under_another_name_deletes_nothing() {
         });
     }
 }
+
+#[test]
+fn a_meta_leader_rests_when_the_members_are_as_it_wants_them() {
+    let cluster = Cluster::start(&[1, 1, 1]);
+    let leader = cluster.await_meta_leader();
+    let ticks = || {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", cluster[leader].pid())).expect("the server runs");
+        let (_, fields) = stat.rsplit_once(')').expect("its name ends");
+        fields.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum::<u64>()
+    };
+    let mut caller = cluster.caller(leader);
+    wait_until("the leader uses next to no processor time", ELECTION, || {
+        let before = ticks();
+        assert!(caller.client.next_msg_within(2 * MOMENT).is_none());
+        ticks() - before <= 2
+    });
+}
