@@ -143,7 +143,7 @@ impl World {
     /// Load with some of these faults in between. Each seed has only a few kinds, so that those meet each other.
     pub(super) fn suffer(&mut self, faults: &[Fault]) {
         let rng = &mut self.shared.rng;
-        self.ambushes = rng.u8(..12);
+        (self.ambush, self.ambushes) = (None, rng.u8(..12));
         self.faults = Vec::from_iter((0..rng.usize(2..8)).filter_map(|_| rng.choice(faults).copied()));
         for _ in 0..rng.usize(8..24) {
             self.load();
@@ -161,7 +161,7 @@ impl World {
                 self.ask_some();
             }
         }
-        (self.faults, self.ambush) = (Vec::new(), None);
+        self.faults.clear();
     }
 
     fn ask_some(&mut self) {
