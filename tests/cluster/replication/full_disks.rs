@@ -38,7 +38,12 @@ fn publish(caller: &mut Caller, stream: &str) -> Option<u64> {
 fn fill_disks(caller: &mut Caller, stream: &str) {
     let mut refusals = 0;
     wait_until("the disks are full", ELECTION, || {
-        refusals = if publish(caller, stream) == Some(10023) { refusals + 1 } else { 0 };
+        refusals = match publish(caller, stream) {
+            Some(10023) => refusals + 1,
+            Some(0) => 0,
+            // A busy machine, or an election, says nothing of the disks.
+            _ => refusals,
+        };
         refusals == 100
     });
     assert!(info(caller, stream)["state"]["messages"].as_u64() < Some(250), "the disks are the limit");
