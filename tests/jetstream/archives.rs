@@ -12,6 +12,7 @@ use crate::worker::{HOUR, Worker, request};
 shard_suite!(one_shard = 1, two_shards = 2 => {
     flaws_are_named_and_leave_nothing,
     gaps_of_any_length_are_passed,
+    a_migration_keeps_the_consumers_whose_replacements_are_refused,
     future_times_expire_nothing_in_other_streams,
     a_schedule_without_a_valid_target_publishes_nothing,
 });
@@ -41,18 +42,53 @@ fn consumer(name: &str, durable: &str) -> Vec<u8> {
     entry(&format!("consumers/{name}"), 0, 0, &json!({"config": {"durable_name": durable}, "state": {}}).to_string())
 }
 
-/// Restores the stream `A` from uncompressed frames of S2, and returns the last answer.
+/// An archive in uncompressed frames of S2.
+fn chunks(entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let framed = |data: &[u8]| {
+        let head = ((data.len() as u32 + 4) << 8) | 1;
+        let checksum = crc32c::crc32c(data).rotate_right(15).wrapping_add(0xa282_ead8);
+        [&b"\xff\x06\0\0S2sTwO"[..], &head.to_le_bytes(), &checksum.to_le_bytes(), data].concat()
+    };
+    [b"NATSARC1".to_vec(), entries.concat(), entry("", 0, 0, "")].concat().chunks(60_000).map(framed).collect()
+}
+
+fn send_chunk(api: &mut JsApi, subject: &str, chunk: &[u8]) -> String {
+    api.0.send([format!("PUB {subject} _JS {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+    api.0.next_msg().text().to_owned()
+}
+
+/// Restores the stream `A`, and returns the last answer.
 pub(crate) fn restore(api: &mut JsApi, config: &Value, entries: &[Vec<u8>]) -> Value {
     let begun = api.expect("STREAM.RESTORE.A", &json!({"config": config}));
     let subject = begun["deliver_subject"].as_str().expect("a subject");
-    for data in [b"NATSARC1".to_vec(), entries.concat(), entry("", 0, 0, "")].concat().chunks(60_000) {
-        let head = ((data.len() as u32 + 4) << 8) | 1;
-        let checksum = crc32c::crc32c(data).rotate_right(15).wrapping_add(0xa282_ead8);
-        let frames = [&b"\xff\x06\0\0S2sTwO"[..], &head.to_le_bytes(), &checksum.to_le_bytes(), data].concat();
-        api.0.send([format!("PUB {subject} _JS {}\r\n", frames.len()).as_bytes(), &frames, b"\r\n"].concat());
-        assert_eq!(api.0.next_msg().text(), "");
+    for chunk in chunks(entries) {
+        assert_eq!(send_chunk(api, subject, &chunk), "");
     }
     api.ask(subject, "")
+}
+
+fn a_migration_keeps_the_consumers_whose_replacements_are_refused(shards: usize) {
+    let server = Config::new("jetstream { store_dir: jetstream }").server().shards(shards).start();
+    let mut api = JsApi::new(server.requester());
+    let stream = json!({"name": "A", "subjects": ["a.*"], "retention": "workqueue", "max_consumers": 2,
+        "metadata": {"leat.migrate.copy": "t"}});
+    api.expect("STREAM.CREATE.A", &stream);
+    let on = |name: &str, filter: &str| {
+        let config = json!({"durable_name": name, "ack_policy": "explicit", "filter_subject": filter});
+        entry(&format!("consumers/{name}"), 0, 0, &json!({"config": config, "state": {}}).to_string())
+    };
+    for (entries, answer, filter) in [
+        (vec![on("c", "a.1"), on("d", "a.2")], "taken", "a.1"),
+        (vec![entry("consumers/c", 0, 0, "{")], "consumer c: EOF", "a.1"),
+        (vec![on("c", "a.2")], "not unique", "a.1"),
+        (vec![on("c", "a.3"), on("d", "a.3")], "not unique", "a.1"),
+        (vec![on("c", "a.3"), on("e", "a.4")], "maximum consumers", "a.1"),
+        (vec![on("c", "a.2"), on("d", "a.1")], "taken", "a.2"),
+    ] {
+        let said = send_chunk(&mut api, "$JS.SNAPSHOT.MIGRATE.A.t.0", &chunks(&entries).concat());
+        assert!(said.contains(answer), "{said}");
+        assert_eq!(api.expect("CONSUMER.INFO.A.c", &Value::Null)["config"]["filter_subject"], filter, "{said}");
+    }
 }
 
 fn flaws_are_named_and_leave_nothing(shards: usize) {

@@ -1,14 +1,15 @@
 //! Consumers in the archive of a stream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
-use super::{ceilings, recorded_bytes};
+use super::{ceilings, recorded_bytes, stated_max_consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::jetstream::api::archive::{ArchivedConsumer, ConsumerState, Held, Place};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
@@ -25,7 +26,7 @@ const CONFIG_BYTES_MAX: usize = 2 << 20;
 /// A consumer of an archive, checked and ready for the store.
 struct Restored {
     name: String,
-    config: consumer::Config,
+    config: ConsumerConfig,
     progress: Progress,
     record: Vec<u8>,
 }
@@ -106,23 +107,60 @@ impl Home {
         account: AccountNo,
         entries: impl IntoIterator<Item = (String, Vec<u8>)>,
     ) -> Result<Pending, String> {
+        let consumers = self.read_consumers(context, of, account, entries)?;
+        resume(context, of, consumers)
+    }
+
+    /// The same for a stream that is served, in the place of its consumers with those names. These stay if an entry is refused.
+    pub(in crate::jetstream::home) fn replace_consumers(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        account: AccountNo,
+        entries: impl IntoIterator<Item = (String, Vec<u8>)>,
+    ) -> Result<Pending, String> {
+        let consumers = self.read_consumers(context, of, account, entries)?;
+        let replaced =
+            BTreeSet::from_iter(consumers.iter().filter_map(|it| self.find_consumer(of, it.name.as_bytes())));
+        let kept = context.store.consumers(of).filter(|key| !replaced.contains(key));
+        let mut others = Vec::from_iter(kept.filter_map(|key| Some(&*self.consumers.get(&key)?.config)));
+        let stream = &self.streams[&of].config;
+        let all = others.iter().copied().chain(consumers.iter().map(|it| &it.config));
+        let count = all.filter(|config| !config.copies()).count();
+        // The server's default does not count: the origin may have had none.
+        if stated_max_consumers(context.server, account, stream).is_some_and(|max| count as i64 > max) {
+            return Err(errors::MAX_CONSUMERS.description.into_owned());
+        }
+        for Restored { name, config, .. } in &consumers {
+            if stream.retention == RetentionPolicy::WorkQueue
+                && let Err(error) = config.check_work_queue(others.iter().copied())
+            {
+                return Err(format!("consumer {name}: {}", error.description));
+            }
+            others.push(config);
+        }
+        replaced.into_iter().for_each(|key| _ = self.remove_consumer(context, key));
+        resume(context, of, consumers)
+    }
+
+    fn read_consumers(
+        &self,
+        context: &Context<'_>,
+        of: Incarnation,
+        account: AccountNo,
+        entries: impl IntoIterator<Item = (String, Vec<u8>)>,
+    ) -> Result<Vec<Restored>, String> {
         let read = |(name, json): (String, Vec<u8>)| self.read_consumer(context, of, account, name, &json);
         let consumers = entries.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
         // Followers get them at once. Some that fit only here would hold up the refusal of the next.
-        let bytes: usize = consumers.iter().map(|it| recorded_bytes(context, of, &it.config, it.record.len())).sum();
+        let bytes: usize =
+            consumers.iter().map(|it| recorded_bytes(context, of, &it.config.engine(), it.record.len())).sum();
         // A follower needs more than the leader, as its checkpoints also hold the entry until that is applied.
         let margin = if context.is_replica(of) { bytes / 2 } else { 0 };
         if bytes > 0 && !context.store.has_room_for_consumer(of, bytes + margin, 0) {
             return Err(format!("its consumers: {}", errors::INSUFFICIENT_RESOURCES.description));
         }
-        let mut pending = Pending::NONE;
-        for Restored { name, config, progress, record } in consumers {
-            let operation = Operation::ResumeConsumer { of, config, progress: &progress, meta: &record };
-            let applied = context.store.apply(context.now, operation);
-            pending =
-                pending.max(applied.map_err(|denied| format!("consumer {name}: {}", denied.of_consumer()))?.after);
-        }
-        Ok(pending)
+        Ok(consumers)
     }
 
     fn read_consumer(
@@ -150,7 +188,17 @@ impl Home {
         let checked = config.checked(&entry.config, None, &ceilings(context.server, account, &entry.config), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let created = archived.created.0.unwrap_or(context.now.time());
-        let (record, config) = (ConsumerRecord { name: &name, created, config: &config }.encode(), config.engine());
-        Ok(Restored { name, progress: archived.state.progress(&config), config, record })
+        let record = ConsumerRecord { name: &name, created, config: &config }.encode();
+        Ok(Restored { name, progress: archived.state.progress(&config.engine()), config, record })
     }
+}
+
+fn resume(context: &mut Context<'_>, of: Incarnation, consumers: Vec<Restored>) -> Result<Pending, String> {
+    let mut pending = Pending::NONE;
+    for Restored { name, config, progress, record } in consumers {
+        let operation = Operation::ResumeConsumer { of, config: config.engine(), progress: &progress, meta: &record };
+        let applied = context.store.apply(context.now, operation);
+        pending = pending.max(applied.map_err(|denied| format!("consumer {name}: {}", denied.of_consumer()))?.after);
+    }
+    Ok(pending)
 }

@@ -156,9 +156,13 @@ fn ceilings(server: &Server, account: AccountNo, stream: &StreamConfig) -> Consu
 /// Most consumers of a stream: what it or its account says, and what the server says where neither does; -1 is no
 /// limit. That of the account is one for each of its streams.
 fn max_consumers(server: &Server, account: AccountNo, stream: &StreamConfig) -> i64 {
+    stated_max_consumers(server, account, stream).unwrap_or_else(|| server.options.default_max_consumers())
+}
+
+/// The lower of the limits that a stream and its account have set.
+fn stated_max_consumers(server: &Server, account: AccountNo, stream: &StreamConfig) -> Option<i64> {
     let of_account = server.accounts.limits_for(account, stream.replicas()).map(|limits| limits.max_consumers);
-    let said = [Some(stream.max_consumers), of_account].into_iter().flatten().filter(|max| *max > 0).min();
-    said.unwrap_or_else(|| server.options.default_max_consumers())
+    [Some(stream.max_consumers), of_account].into_iter().flatten().filter(|max| *max > 0).min()
 }
 
 fn random_name(random: &mut fastrand::Rng) -> String {

@@ -319,22 +319,12 @@ impl Home {
         if entries.is_empty() {
             return Ok(Pending::NONE);
         }
-        for name in entries.keys() {
-            if let Some(key) = self.find_consumer(of, name.as_bytes()) {
-                self.remove_consumer(context, key);
-            }
-        }
-        let entry = &self.streams[&of];
-        let (stream, count) = (entry.config.name.clone(), (entry.consumers.len() + entries.len()) as i64);
-        let limits = context.server.accounts.limits_for(account, entry.config.replicas());
-        if limits.is_some_and(|limits| (1..count).contains(&limits.max_consumers)) {
-            return Err(errors::MAX_CONSUMERS.description.into_owned());
-        }
+        let stream = self.streams[&of].config.name.clone();
         if !context.server.budget.has_room_for_consumers() {
             return Err(errors::INSUFFICIENT_RESOURCES.description.into_owned());
         }
         // Some may have been made even if this fails.
-        let restored = self.restore_consumers(context, of, account, entries);
+        let restored = self.replace_consumers(context, of, account, entries);
         let made: Vec<_> = context.store.consumers(of).filter(|key| !self.consumers.contains_key(key)).collect();
         for key in made {
             let Some(known) = context.store.consumer_meta(key).and_then(KnownConsumer::decode) else { continue };
