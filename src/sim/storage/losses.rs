@@ -348,3 +348,22 @@ fn former_subjects_are_understood_after_an_idle_period() {
     case.world.store.clear_cache();
     assert_eq!(case.world.get(case.of, 1).unwrap().0, b"orders");
 }
+
+#[test]
+fn a_damaged_head_costs_nothing_when_many_streams_share_the_first_batch() {
+    let mut case = Case::new(Config::default());
+    let now = case.now();
+    let others = Vec::from_iter((0..60).map(|_| case.world.store.create_stream(&now, Config::default(), b"OTHER").0));
+    let payload = [b'.'; 2_000];
+    for _ in 0..30 {
+        for of in &others {
+            let message = Inbound { subject: b"s", payload: &payload, ..Default::default() };
+            case.world.store.publish(&case.now(), *of, &message).unwrap();
+        }
+        case.publish(b"GOOD");
+    }
+    assert!(case.world.store.log().segments().count() > 1);
+    case.world.disk.flip(b"LEATSEG1", false);
+    assert!(case.crash().iter().any(|repair| matches!(repair, Repair::DamagedHead { .. })));
+    assert_eq!(case.holding(b"GOOD").len(), 30);
+}

@@ -82,7 +82,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         if let Defect::Version(_) | Defect::Flags(_) = flaw.defect {
             return Err(Refusal::LaterVersion { slot, flaw });
         }
-        if let Some(head) = self.head_from_batch(block, file_bytes) {
+        if let Some(head) = self.head_from_batch(slot, block, file_bytes) {
             self.found(slot, file_bytes, head, Some(flaw));
         } else if matches!(flaw.defect, Defect::Blank | Defect::Short { .. }) {
             self.spare.push(Spare { slot, bytes: file_bytes });
@@ -94,12 +94,19 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
     }
 
     /// What the head of a segment must have said, by its first batch.
-    fn head_from_batch(&mut self, block: &[u8], file_bytes: u32) -> Option<SegmentHead> {
+    fn head_from_batch(&mut self, slot: Slot, block: &[u8], file_bytes: u32) -> Option<SegmentHead> {
         let batch = block.get(BLOCK_BYTES..).filter(|batch| batch.len() >= 24)?;
         let segment = SegmentNo(u32_at(batch, 16));
         let position = Position::new(segment, BLOCK_BYTES as u32);
         let expect = Expect { log: self.log, store_tag: self.store.tag(), position, next: None };
-        let batch = parse_index(batch, &expect).ok().filter(|_| segment.0 != 0)?;
+        // The index of a batch with many runs is longer than a block.
+        let longer = match parse_index(batch, &expect) {
+            Err(Flaw { defect: Defect::Short { needed, .. }, .. }) if needed < file_bytes => {
+                self.files.read(slot, position.offset(), (needed as usize).next_multiple_of(BLOCK_BYTES)).ok()
+            }
+            _ => None,
+        };
+        let batch = parse_index(longer.as_deref().unwrap_or(batch), &expect).ok().filter(|_| segment.0 != 0)?;
         let head = batch.head();
         Some(SegmentHead {
             log: self.log,
