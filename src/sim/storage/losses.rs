@@ -367,3 +367,16 @@ fn a_damaged_head_costs_nothing_when_many_streams_share_the_first_batch() {
     assert!(case.crash().iter().any(|repair| matches!(repair, Repair::DamagedHead { .. })));
     assert_eq!(case.holding(b"GOOD").len(), 30);
 }
+
+#[test]
+fn a_reader_with_a_small_cache_gets_past_a_file_that_is_cut_within_a_batch() {
+    let mut case = Case::new(Config::default());
+    for _ in 0..12 {
+        case.publish(&[b'.'; 100_000]);
+    }
+    case.world.options.cache_bytes = 100_000;
+    case.crash();
+    case.cut(Slot(0), 64 * BLOCK_BYTES);
+    let readable = case.holding(b".");
+    assert!(readable.starts_with(&[1, 2]) && !readable.contains(&3) && readable.contains(&12), "{readable:?}");
+}

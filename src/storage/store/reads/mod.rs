@@ -389,9 +389,13 @@ impl Store {
     }
 
     fn read_done(&mut self, wanted: Wanted, read: Bytes) {
-        let position = wanted.position;
+        let (position, come) = (wanted.position, read.len() as u32);
         self.cache.insert_extent(position, read, wanted.leads_on);
         self.wake_waiters(position);
+        if come < wanted.bytes {
+            // Only the next read tells whether the file ends there. With a small cache, readers would repeat this one.
+            self.read(Position::new(position.segment(), position.offset() + come), wanted.bytes - come, Wake::Cleaner);
+        }
     }
 
     /// The file is shorter than the segment: what is missing is lost, and nobody asks for it again.
