@@ -152,7 +152,9 @@ impl store::Outlet for Outlet<'_> {
                 self.faults.clear();
             }
             Notice::Space { .. } | Notice::Replacing { .. } => tracing::warn!("{label}: {notice}"),
-            Notice::Repaired { stream, .. } => tracing::warn!("{}", self.about(*stream, notice)),
+            Notice::Repaired { stream, .. } | Notice::Unrepaired { stream, .. } => {
+                tracing::warn!("{}", self.about(*stream, notice))
+            }
             Notice::Damaged { stream, .. } | Notice::Lost { stream, .. } => {
                 tracing::error!("{}", self.about(*stream, notice));
             }

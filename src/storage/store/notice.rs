@@ -34,6 +34,13 @@ pub enum Notice {
         /// How many were written again.
         messages: u64,
     },
+    /// No replica that a leader can reach has supplied a damaged message.
+    Unrepaired {
+        /// The stream.
+        stream: Incarnation,
+        /// The first such message.
+        seq: u64,
+    },
     /// A leader removes messages that no replica can read.
     Lost {
         /// The stream.
@@ -104,6 +111,11 @@ impl fmt::Display for Notice {
             Self::Repaired { stream, messages } => {
                 write!(f, "{messages} damaged messages of stream {} are repaired from other replicas", stream.get())
             }
+            Self::Unrepaired { stream, seq } => write!(
+                f,
+                "message {seq} of stream {} is not repaired yet: its readers wait, and the stream gives no server up",
+                stream.get()
+            ),
             Self::Lost { stream, messages, first, last } => write!(
                 f,
                 "{messages} messages of stream {}, from {first} to {last}, are damaged on all replicas and are removed",

@@ -203,6 +203,8 @@ impl Repairer {
         let is_hasty = broken(Rule::DamageReplicated);
         if (is_decisive || is_hasty) && cx.store.give_up(cx.clock, round.of, round.seqs.clone(), all_lack || is_hasty) {
             self.findings = None;
+        } else if !all_lack {
+            cx.store.report_unrepaired(round.of, *round.seqs.start());
         }
         self.next = Some((round.of, round.seqs.end() + 1));
         None

@@ -80,6 +80,8 @@ struct Damage {
     /// Those of them whose copies are appended.
     arriving: Seqs,
     waiters: BTreeSet<Wake>,
+    /// The message that the operator was last told of.
+    reported: Option<u64>,
     repaired: u64,
 }
 
@@ -279,6 +281,17 @@ impl Store {
         }
         self.repairs.streams.entry(of).or_default().arriving.insert_range(seqs);
         taken
+    }
+
+    /// A round that began at `seq` has ended in vain. A leader tells the operator of its first wanted message, once.
+    pub fn report_unrepaired(&mut self, of: Incarnation, seq: u64) {
+        if self.slot(of).is_some_and(|slot| slot.leader().is_some())
+            && let Some(damage) = self.repairs.streams.get_mut(&of)
+            && damage.wanted.next_present(0) == Some(seq)
+            && damage.reported.replace(seq) != Some(seq)
+        {
+            self.notices.push(Notice::Unrepaired { stream: of, seq });
+        }
     }
 
     /// Nobody has supplied these wanted messages. A replica that decides does without the accounts of those that have gone.
