@@ -217,6 +217,7 @@ struct Writing {
     unapplied: u64,
     /// What [`Checkpoints::grow`] was told meanwhile; its snapshots may lack that.
     grown: u64,
+    is_requested: bool,
 }
 
 /// The checkpoints of a log.
@@ -239,6 +240,8 @@ pub(super) struct Checkpoints {
     growth: u64,
     /// The last chunk of one that was abandoned: the next one must not take it for its own.
     abandoned: Pending,
+    /// The next one is due, however little was written.
+    is_requested: bool,
 }
 
 impl Checkpoints {
@@ -272,7 +275,16 @@ impl Checkpoints {
     /// Whether it is time for the next one.
     pub(super) fn due(&self, segment_bytes: u64) -> bool {
         let interval = INTERVAL_BYTES.min(segment_bytes).max(self.cost() * INTERVAL_SIZES);
-        self.writing.is_none() && self.since >= interval
+        self.writing.is_none() && (self.since >= interval || self.is_requested)
+    }
+
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Whether one that was requested is not complete yet.
+    pub(super) fn is_owed(&self) -> bool {
+        self.is_requested || self.writing.as_ref().is_some_and(|writing| writing.is_requested)
     }
 
     /// Whether one is worth it that lets go of so many bytes of the log.
@@ -356,13 +368,16 @@ impl Checkpoints {
         let writing = self.writing.take().expect("a checkpoint is under way");
         let size = (writing.bytes + left).saturating_sub(unapplied);
         (self.size, self.abandoned) = (self.size.max(size), last);
+        self.is_requested |= writing.is_requested;
     }
 
     /// `floor` is where the log is flushed to, and `next` the batch that will follow.
     pub(super) fn begin(&mut self, floor: Position, next: Next) {
         let previous = self.latest();
         let content = CheckpointEnd { floor: Some(floor), next: Some(next), previous, ..CheckpointEnd::default() };
-        self.writing = Some(Writing { content, last: None, end: None, at: None, bytes: 0, unapplied: 0, grown: 0 });
+        let is_requested = std::mem::take(&mut self.is_requested);
+        self.writing =
+            Some(Writing { content, last: None, end: None, at: None, bytes: 0, unapplied: 0, grown: 0, is_requested });
         self.since = 0;
     }
 

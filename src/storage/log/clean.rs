@@ -51,6 +51,21 @@ impl Log {
         self.checkpoints.due(total / 8) || (pressed || self.awaits_checkpoint()) && self.checkpoints.may_begin()
     }
 
+    /// Has a checkpoint begun as soon as there is room, so that no start depends on the records that are flushed now.
+    pub(crate) fn request_checkpoint(&mut self) {
+        self.checkpoints.request();
+    }
+
+    /// Whether such a checkpoint is still to be completed.
+    pub(crate) fn owes_checkpoint(&self) -> bool {
+        self.checkpoints.is_owed()
+    }
+
+    /// Whether a segment has any part of the latest checkpoint, or of what a start would replay after that.
+    pub(crate) fn is_replayed(&self, segment: SegmentNo) -> bool {
+        self.checkpoints.next_floor().is_none_or(|floor| floor.segment() <= segment)
+    }
+
     pub(super) fn has_retired_to_erase(&self) -> bool {
         self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no))
     }

@@ -62,6 +62,8 @@ impl Store {
         }
         self.scrub.start(now.tick());
         self.note_resized(of);
+        // Replay drops a damaged message of a stream without a group, and no transfer could put it back between others.
+        self.log.request_checkpoint();
         Some(self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))
     }
 }
