@@ -38,6 +38,8 @@ pub(crate) enum Rule {
     ErasureNotTransferred,
     /// A leader removes a damaged message without asking the other replicas for it.
     DamageReplicated,
+    /// A group gives up its sound replicas without a look at the disk of the one that stays.
+    ShrunkUnverified,
 }
 
 crate::base::rules::breakable!(Rule);

@@ -11,6 +11,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -181,6 +182,9 @@ impl Files {
                 }
                 Err(error) => answers.push(failed(log, id, DiskFault::of(&error))),
             },
+            Request::Read { id, slot, offset: 0, .. } if files.has_lost_name(slot) => {
+                answers.push(failed(log, id, DiskFault::Missing));
+            }
             Request::Read { id, slot, offset, bytes } => {
                 answers.extend(files.read(poller, log, id, Name::Segment(slot), offset, bytes)?);
             }
@@ -310,6 +314,15 @@ impl LogFiles {
             self.reads.insert(id, place);
         }
         Ok(None)
+    }
+
+    /// Whether the file of a slot was removed or replaced while it was open.
+    fn has_lost_name(&self, slot: Slot) -> bool {
+        let Some(Ok(open)) = self.open.get(&Name::Segment(slot)).map(|open| open.file.metadata()) else { return false };
+        match self.directory.file_of(slot).metadata() {
+            Ok(named) => (named.dev(), named.ino()) != (open.dev(), open.ino()),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
     }
 
     fn file(&mut self, name: Name) -> io::Result<&Arc<File>> {

@@ -1,7 +1,9 @@
 //! The simulator finds a broken rule: each is broken in turn, and a few seeds later some check must fail.
 
-use super::simulate;
+use std::panic::RefUnwindSafe;
+
 use super::world::Fault::{self, *};
+use super::{shrink_damaged, simulate};
 use crate::storage::rules::{Rule, break_rule};
 
 const SEEDS_MAX: u64 = 200;
@@ -9,8 +11,12 @@ const SEEDS_MAX: u64 = 200;
 /// Breaks `rule` and looks for a seed that fails with this `symptom`. `first` is one that does now; a change of the engine
 /// makes the search longer.
 fn is_caught(rule: Rule, faults: &[Fault], symptom: &str, first: u64) {
+    is_caught_in(rule, |seed| _ = simulate(seed, faults), symptom, first);
+}
+
+fn is_caught_in(rule: Rule, scenario: impl Fn(u64) + RefUnwindSafe, symptom: &str, first: u64) {
     let shows = |seed: &u64| {
-        let failure = std::panic::catch_unwind(|| simulate(*seed, faults)).err();
+        let failure = std::panic::catch_unwind(|| scenario(*seed)).err();
         failure.is_some_and(|failure| failure.downcast_ref::<String>().is_some_and(|text| text.contains(symptom)))
     };
     break_rule(Some(rule));
@@ -88,4 +94,9 @@ fn erasure_not_transferred() {
 #[test]
 fn damage_replicated() {
     is_caught(Rule::DamageReplicated, &[FlippedBits, StepDown], "on all replicas", 3);
+}
+
+#[test]
+fn shrunk_unverified() {
+    is_caught_in(Rule::ShrunkUnverified, shrink_damaged, "a write succeeds", 7);
 }

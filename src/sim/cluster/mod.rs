@@ -26,7 +26,7 @@
 //!
 //! A seed decides everything (see [`super::seeds`]), and `LEAT_SIM_TRACE=1` prints what happens. `broken` shows that the
 //! checks notice a broken rule, `filling` that full disks can be emptied, and `stopping` what happens beyond the promise.
-//! For 140,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
+//! For 180,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
 
 mod broken;
 mod filling;
@@ -99,17 +99,36 @@ fn damaged_disks() {
     withstands(&faults, &[1_001_693, 1_007_963, 1_012_131, 1_016_665, 1_112_944]);
 }
 
+/// A cluster at rest, in which each group may have only one sound replica left.
+fn mostly_damaged(seed: u64) -> World {
+    let mut world = World::new(seed);
+    world.suffer(&[OF_NETWORK, OF_PROCESSES].concat());
+    world.heal();
+    world.await_sleep();
+    world.damage_most();
+    world
+}
+
 #[test]
 fn damage_on_a_majority() {
-    for seed in seeds(3) {
-        let mut world = World::new(seed);
-        world.suffer(&[OF_NETWORK, OF_PROCESSES].concat());
-        world.heal();
-        world.await_sleep();
-        world.damage_most();
+    for mut world in seeds(3).map(mostly_damaged) {
         world.suffer(&[Fault::StepDown, Fault::Cleaning, Fault::Isolation]);
         world.recover();
     }
+}
+
+/// The power fails as soon as the groups have shrunk, so that the replicas which are left depend on their disks.
+fn shrink_damaged(seed: u64) {
+    let mut world = mostly_damaged(seed);
+    world.histories.iter_mut().for_each(|history| history.roster.shrink(&mut world.shared.rng));
+    world.await_sleep();
+    (0..world.servers.len()).for_each(|index| world.cut_power(index));
+    world.recover();
+}
+
+#[test]
+fn shrinking_after_damage() {
+    seeds(3).for_each(shrink_damaged);
 }
 
 #[test]

@@ -50,6 +50,16 @@ impl Roster {
         let mut goal = Vec::from_iter(0..servers);
         rng.shuffle(&mut goal);
         goal.truncate([1, 2, 3, 3, 3, 4, 5][rng.usize(..7)]);
+        self.set_goal(goal);
+    }
+
+    /// Keeps one or two of the members, and not all.
+    pub(super) fn shrink(&mut self, rng: &mut fastrand::Rng) {
+        let count = rng.usize(1..=2).min(self.members.len() - 1);
+        self.set_goal(rng.choose_multiple(self.members.iter().copied(), count));
+    }
+
+    fn set_goal(&mut self, goal: Vec<usize>) {
         let new = Vec::from_iter(goal.iter().copied().filter(|server| !self.members.contains(server)));
         self.members.extend(new);
         self.fewest = self.fewest.min(goal.len());

@@ -42,6 +42,8 @@ pub(super) struct Server {
     writing: BTreeMap<RequestId, Vec<u64>>,
     /// Its disk has been damaged.
     pub(super) is_damaged: bool,
+    /// A request has failed, which may be taken for a bad sector.
+    has_failed: bool,
     /// It may have had replicas that it has no more.
     has_run: bool,
 }
@@ -132,6 +134,7 @@ impl Server {
             latency_max: [MS / 5, 2 * MS, 2 * MS, 20 * MS][rng.usize(..4)],
             writing: BTreeMap::new(),
             is_damaged: false,
+            has_failed: false,
             has_run: false,
         }
     }
@@ -197,6 +200,7 @@ impl Server {
         if let Some((process, (id, outcome))) = self.process.as_mut().zip(self.disk.step()) {
             let copies = if matches!(outcome, Outcome::Done) { 1 } else { UNKNOWN_COPIES };
             shared.note_flushed(self.index, &self.writing.remove(&id).unwrap_or_default().repeat(copies));
+            self.has_failed |= matches!(outcome, Outcome::Failed(_));
             process.outcomes.push((id, outcome));
             process.due = Some(shared.now);
         }
@@ -219,7 +223,7 @@ impl Server {
     }
 
     pub(super) fn turn(&mut self, shared: &mut Shared, histories: &mut [History], network: &mut Network) {
-        let (index, now, is_damaged) = (self.index, shared.now, self.is_damaged);
+        let (index, now, is_damaged, has_failed) = (self.index, shared.now, self.is_damaged, self.has_failed);
         let free = (self.disk.capacity < u64::MAX).then(|| self.disk.free());
         let process = self.enter(now).expect("only a process takes turns");
         process.take_events(index, shared, histories);
@@ -262,8 +266,8 @@ impl Server {
         again |= next.again | process.take_deliveries(shared, histories);
         for notice in std::mem::take(&mut process.face.notices) {
             shared.note(format_args!("server {index}: {notice}"));
-            let is_damage =
-                matches!(notice, Notice::Damaged { .. } | Notice::CutShort { .. } | Notice::Replacing { .. });
+            let is_damage = matches!(notice, Notice::Damaged { .. } | Notice::CutShort { .. })
+                || matches!(notice, Notice::Replacing { .. }) && !has_failed;
             assert!(!matches!(notice, Notice::Lost { .. }), "server {index}: {notice}");
             assert!(is_damaged || !is_damage, "server {index}: {notice}");
             if matches!(notice, Notice::Diverged { .. }) {

@@ -57,7 +57,8 @@ pub enum Request {
         /// Whole blocks each; at most 1024 of them, as the kernel takes no more at once.
         data: Vec<Arc<AlignedBuf>>,
     },
-    /// Read a range.
+    /// Read a range. The head of a file is [missing](DiskFault::Missing) once it has lost its name, as it would be for a
+    /// start, although the rest may still be read.
     Read {
         /// Comes back with the outcome.
         id: RequestId,

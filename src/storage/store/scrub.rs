@@ -8,19 +8,22 @@
 //! A segment with damage is then cleaned and overwritten, like one with an erased message: no later start depends on it,
 //! and no damaged copy outlasts an erasure.
 
+mod check;
+mod verification;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
-use super::cleaning::source::Source;
+use self::check::SegmentCheck;
+pub use self::verification::Verification;
+use self::verification::Verifier;
 use super::reads::Fetched;
 use super::{Notice, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
-use crate::storage::log::{Batch, Incarnation, Outcome, RequestId, SegmentNo};
+use crate::storage::log::{Incarnation, Outcome, RequestId, SegmentNo};
 use crate::storage::stream::Stream;
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// Bytes that one turn verifies.
-const STEP_BYTES: usize = 1 << 20;
 /// Runs that one turn examines.
 const STEP_RUNS: usize = 64;
 /// A pause is so many times as long as the pass before it, within its bounds.
@@ -54,22 +57,28 @@ pub(super) struct Scrub {
     examined: Option<(SegmentNo, Incarnation, u64)>,
     /// Those that are examined and damaged.
     damaged: BTreeSet<SegmentNo>,
+    verifier: Verifier,
 }
 
 #[derive(Debug)]
 struct Pass {
     began: Tick,
-    segment: SegmentNo,
-    source: Source,
-    /// Something is wrong with what was read of that segment.
-    is_damaged: bool,
+    check: SegmentCheck,
     /// Later segments are left to the next pass, or that of a busy log would never end.
     last: SegmentNo,
 }
 
 impl Scrub {
     pub(super) fn new(pace: Scrubbing) -> Self {
-        Self { pace, due: None, pass: None, suspects: BTreeMap::new(), examined: None, damaged: BTreeSet::new() }
+        Self {
+            pace,
+            due: None,
+            pass: None,
+            suspects: BTreeMap::new(),
+            examined: None,
+            damaged: BTreeSet::new(),
+            verifier: Verifier::default(),
+        }
     }
 
     /// The store has a replica.
@@ -86,7 +95,8 @@ impl Scrub {
 
     /// Takes the outcome of a request. Returns whether that was its read.
     pub(super) fn completed(&mut self, id: RequestId, outcome: &Outcome) -> bool {
-        self.pass.as_mut().is_some_and(|pass| pass.source.completed(id, outcome))
+        let mut checks = self.pass.iter_mut().map(|pass| &mut pass.check).chain(self.verifier.check_mut());
+        checks.any(|check| check.completed(id, outcome))
     }
 }
 
@@ -98,6 +108,9 @@ impl Store {
         if let Some((first, _)) = self.scrub.suspects.first_key_value() {
             let segment = self.scrub.examined.map_or(*first, |(segment, ..)| segment);
             return self.examine(segment).is_ready().then_some(now.tick());
+        }
+        if self.go_on_verifying(now) {
+            return Some(now.tick());
         }
         if due <= now.tick() && self.go_on_with_pass(now.tick()).is_pending() {
             return None;
@@ -121,38 +134,23 @@ impl Store {
             self.pass_on(now, now, SegmentNo(0), last);
             return Poll::Ready(());
         };
-        let mut bytes = 0;
-        while bytes < STEP_BYTES {
-            let Poll::Ready(batch) = self.next_batch(&mut pass.source) else { break };
-            let Some((summary, read)) = batch else { break };
-            let batch = Batch::of(summary, &read);
-            pass.is_damaged |= pass.source.has_skipped() || batch.runs().any(|run| run.stored().is_err());
-            bytes += batch.bytes() as usize;
-            pass.source.advance(batch.bytes());
-        }
-        let pause_ns = (bytes as u64 * SECOND_NS as u64 / self.scrub.pace.bytes_per_second.max(1)) as i64;
-        self.scrub.due = Some(now + pause_ns);
-        if !pass.source.has_ended() {
+        let step = self.go_on_checking(&mut pass.check).map(|bytes| {
+            let pause_ns = bytes as u64 * SECOND_NS as u64 / self.scrub.pace.bytes_per_second.max(1);
+            self.scrub.due = Some(now + pause_ns as i64);
+        });
+        if pass.check.has_ended() {
+            self.end_check(&pass.check);
+            self.pass_on(now, pass.began, SegmentNo(pass.check.segment.0 + 1), pass.last);
+        } else {
             self.scrub.pass = Some(pass);
-            return if bytes == 0 { Poll::Pending } else { Poll::Ready(()) };
         }
-        // A file that is cut or stale may have nothing wrong with what it holds.
-        let is_newest = self.log.is_in_service(pass.segment) && self.log.segment_after(pass.segment).is_none();
-        let is_whole = pass.source.is_behind_seal() || is_newest && pass.source.has_read_all();
-        if pass.is_damaged || !is_whole {
-            self.scrub.suspect(pass.segment, pass.is_damaged);
-        }
-        self.pass_on(now, pass.began, SegmentNo(pass.segment.0 + 1), pass.last);
-        Poll::Ready(())
+        step
     }
 
     /// Takes the next segment of a pass, or ends that.
     fn pass_on(&mut self, now: Tick, began: Tick, from: SegmentNo, last: SegmentNo) {
         match self.next_replicated_segment(from).filter(|segment| *segment <= last) {
-            Some(segment) => {
-                self.scrub.pass =
-                    Some(Pass { began, segment, source: Source::new(segment, true), is_damaged: false, last })
-            }
+            Some(segment) => self.scrub.pass = Some(Pass { began, check: SegmentCheck::new(segment), last }),
             None => {
                 let pause_ns = ((now - began) * PAUSE_PER_PASS).min(PAUSE_NS_MAX).max(self.scrub.pace.pause_ns);
                 let has_replicas = self.replicated_streams(None).next().is_some();

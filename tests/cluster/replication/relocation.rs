@@ -19,12 +19,12 @@ fn on(number: usize) -> Value {
     json!({"num_replicas": 1, "placement": {"tags": [format!("n{number}")]}})
 }
 
-fn update(caller: &mut Caller, name: &str, more: &Value) -> Value {
+pub(super) fn update(caller: &mut Caller, name: &str, more: &Value) -> Value {
     caller.expect(&format!("STREAM.UPDATE.{name}"), &config(name, more))
 }
 
 /// Waits until a stream has so many servers and is not moving. Returns them.
-fn await_servers(caller: &mut Caller, stream: &str, count: usize) -> Vec<usize> {
+pub(super) fn await_servers(caller: &mut Caller, stream: &str, count: usize) -> Vec<usize> {
     wait_for(&format!("{stream} has {count} servers"), ELECTION, || {
         let info = caller.request(&format!("STREAM.INFO.{stream}"), &Value::Null);
         Some(servers_of(&info)).filter(|servers| servers.len() == count && info["cluster"]["desired"].is_null())

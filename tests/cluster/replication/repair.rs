@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::relocation::{await_servers, update};
 use super::{assert_each_replica_has, consume, create, create_consumer};
 use crate::support::cluster::{Cluster, ELECTION};
 use crate::support::{skip_on_peer, wait_until};
@@ -101,6 +102,7 @@ fn a_consumer_waits_for_a_damaged_message_and_misses_only_what_all_lack() {
     let leader = cluster.await_leader("S");
     let mut caller = cluster.caller(leader);
     wait_until("the damage is found", ELECTION, || figure(&cluster, leader, "damaged_messages") == 2);
+    wait_until("the wait is logged", ELECTION, || cluster[leader].stderr().contains("message 2 of stream"));
     assert_eq!(consume(&mut caller, "S", "c"), text(1));
     caller.send("$JS.API.CONSUMER.MSG.NEXT.S.c", &[], r#"{"batch":1,"expires":200000000}"#);
     assert!(caller.client.next_msg_within(2 * super::MOMENT).is_none_or(|message| message.reply.is_none()));
@@ -116,4 +118,44 @@ fn a_consumer_waits_for_a_damaged_message_and_misses_only_what_all_lack() {
     let report = "from 4 to 4, are damaged on all replicas and are removed (stream A > S)";
     wait_until("the loss is logged", ELECTION, || (0..3).any(|server| cluster[server].stderr().contains(report)));
     assert_each_replica_has(&cluster, "S", &[1, 2, 3, 5].map(text));
+}
+
+/// Damages the files of a running leader, and leaves the stream to it alone.
+fn shrink_after(damage: impl FnOnce(&Cluster, usize)) {
+    if skip_on_peer("it does not repair") {
+        return;
+    }
+    let mut cluster = start(5);
+    let leader = cluster.await_leader("S");
+    damage(&cluster, leader);
+    let mut caller = cluster.caller(leader);
+    update(&mut caller, "S", &json!({"num_replicas": 1}));
+    assert_eq!(await_servers(&mut caller, "S", 1), [leader]);
+    cluster.kill(leader);
+    cluster.restart(leader);
+    assert_each_replica_has(&cluster, "S", &Vec::from_iter((1..=5).map(text)));
+}
+
+#[test]
+fn a_flipped_bit_is_repaired_before_a_stream_shrinks() {
+    shrink_after(|cluster, leader| flip(cluster, leader, 2));
+}
+
+#[test]
+fn removed_files_are_replaced_before_a_stream_shrinks() {
+    shrink_after(|cluster, leader| {
+        for path in segments(&cluster[leader].dir().join("store")) {
+            std::fs::remove_file(path).expect("a segment");
+        }
+    });
+}
+
+#[test]
+fn files_without_their_beginnings_are_replaced_before_a_stream_shrinks() {
+    shrink_after(|cluster, leader| {
+        for path in segments(&cluster[leader].dir().join("store")) {
+            let file = std::fs::OpenOptions::new().write(true).open(path).expect("a segment");
+            file.write_all_at(&[0; 8192], 0).and_then(|()| file.sync_all()).expect("a write");
+        }
+    });
 }

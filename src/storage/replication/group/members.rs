@@ -4,6 +4,9 @@
 //! goal has, so a move never leaves fewer replicas than before. A leader that is to go hands over first. No change is made
 //! unless a majority of the new voters keeps up.
 //!
+//! Fewer than three voters may all be of the minority whose disks are damaged. So for such a goal, each leader has its own
+//! replica [verified](crate::storage::store::Store::verify) and repaired before it removes a voter.
+//!
 //! A change counts from its append on. It is proposed only when all earlier entries are committed: otherwise those could be
 //! committed by a voter that has yet to hear of its promotion, and whose log a replica in doubt therefore passes over. So
 //! the leader defers other proposals until then, which takes one commit.
@@ -15,21 +18,35 @@ use super::{Context, Group, Wants};
 use crate::base::server_id::ServerId;
 use crate::storage::replication::Event;
 use crate::storage::replication::state::{MEMBERS_MAX, Members};
-use crate::storage::replication::timing::{ELECTION_NS, RETRY_NS};
+use crate::storage::replication::timing::{ELECTION_NS, HEARTBEAT_NS, RETRY_NS};
 use crate::storage::rules::{Rule, broken};
+use crate::storage::store::Verification;
+
+/// The largest minority of a stream's replicas.
+const MINORITY_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Goal {
     number: u64,
     voters: Vec<ServerId>,
+    verification: Option<Verification>,
 }
 
 /// What a leader does next for its goal.
 enum Move {
     Wait,
+    Verify,
     Propose(Members),
     HandOver(ServerId),
     Report,
+}
+
+/// What a change makes of a server.
+#[derive(Clone, Copy)]
+enum Standing {
+    Voter,
+    Learner,
+    Removed,
 }
 
 impl Members {
@@ -40,8 +57,10 @@ impl Members {
 impl Group {
     /// Returns whether it is taken.
     pub(in crate::storage::replication) fn set_goal(&mut self, number: u64, voters: &[ServerId]) -> bool {
-        let leading = self.leading.as_mut().filter(|_| !voters.is_empty());
-        leading.map(|leading| leading.goal = Some(Goal { number, voters: voters.to_vec() })).is_some()
+        let Some(leading) = self.leading.as_mut().filter(|_| !voters.is_empty()) else { return false };
+        let verification = leading.goal.take().filter(|goal| goal.voters == voters).and_then(|goal| goal.verification);
+        leading.goal = Some(Goal { number, voters: voters.to_vec(), verification });
+        true
     }
 
     /// Takes members that are committed. Returns whether they were new.
@@ -62,8 +81,9 @@ impl Group {
             // A majority of these voters may lack what one of them has applied.
             self.record_doubt();
             self.begin_doubt(cx, &[]);
+        } else {
+            self.ask_members();
         }
-        self.ask_members();
         true
     }
 
@@ -78,6 +98,11 @@ impl Group {
         let mut proposals = Vec::new();
         match next {
             Move::Wait => {}
+            Move::Verify => {
+                let goal = leading.goal.as_mut().expect("each move is for a goal");
+                goal.verification.get_or_insert_with(|| cx.store.verify(self.of));
+                wants.wake_at(cx.now + HEARTBEAT_NS);
+            }
             Move::Propose(_) if self.node.commit() < self.node.entries().last().index => {
                 leading.deferred.get_or_insert_default();
                 return;
@@ -110,11 +135,13 @@ impl Group {
             return Move::Wait;
         }
         let keeps_up = |id| id == me || self.keeps_up(cx.now, &cx.common.links, id);
-        let changed = |server, is_voter, is_member| {
+        let changed = |server, standing| {
             let others = |servers: &[ServerId]| Vec::from_iter(servers.iter().copied().filter(|id| *id != server));
             let (mut voters, mut learners) = (others(&members.voters), others(&members.learners));
-            if is_member {
-                if is_voter { &mut voters } else { &mut learners }.push(server);
+            match standing {
+                Standing::Voter => voters.push(server),
+                Standing::Learner => learners.push(server),
+                Standing::Removed => {}
             }
             Members { goal: goal.number, ..Members::new(members.version + 1, &voters, &learners) }
         };
@@ -128,18 +155,23 @@ impl Group {
         // One of them may have the only sound copy of a message.
         leaving.retain(|_| !cx.store.awaits_repair(self.of));
         leaving.sort_by_key(|id| keeps_up(*id));
-        let mut changes = (dropped.iter().map(|id| changed(*id, false, false)))
-            .chain(added.map(|id| changed(id, false, true)))
-            .chain(promoted.map(|id| changed(id, true, true)))
-            .chain(leaving.iter().filter(|id| **id != me).map(|id| changed(*id, false, false)));
+        let mut changes = (dropped.iter().map(|id| changed(*id, Standing::Removed)))
+            .chain(added.map(|id| changed(id, Standing::Learner)))
+            .chain(promoted.map(|id| changed(id, Standing::Voter)))
+            .chain(leaving.iter().filter(|id| **id != me).map(|id| changed(*id, Standing::Removed)));
+        let may_remove = goal.voters.len() > MINORITY_MAX
+            || self.is_memory(cx)
+            || goal.verification.is_some_and(|verification| cx.store.is_verified(verification))
+            || broken(Rule::ShrunkUnverified);
         match changes.find(|next| next.is_majority(keeps_up)) {
+            Some(next) if next.voters.len() < members.voters.len() && !may_remove => Move::Verify,
             Some(next) => Move::Propose(next),
             None if leaving.contains(&me) => {
                 wanted.into_iter().find(|id| members.is_voter(*id) && keeps_up(*id)).map_or(Move::Wait, Move::HandOver)
             }
             None if !is_reached || !dropped.is_empty() => Move::Wait,
             None if members.goal == goal.number => Move::Report,
-            None => Move::Propose(changed(me, true, true)),
+            None => Move::Propose(changed(me, Standing::Voter)),
         }
     }
 }
