@@ -30,7 +30,8 @@
 //! loss that has left no such trace cannot be told from a write that a power cut has torn, and the group goes on.
 //!
 //! A learner in memory empties itself whenever a voter has restarted. The voters may go on empty, and it could not follow
-//! another history.
+//! another history. A replica that was removed hears of no restart, and may be added again before it is deleted. So it also
+//! empties itself when a leader contradicts what it has committed, and before a transfer of a later term to a learner.
 //!
 //! `tools/model` checks these rules in all orders of events.
 
@@ -264,8 +265,22 @@ impl Group {
         }
     }
 
+    /// Whether a leader with these entries has begun another history in memory, whose terms are all later.
+    pub(super) fn is_contradicted(&self, cx: &Context<'_>, mut ids: impl Iterator<Item = EntryId>) -> bool {
+        let Some(commit) = self.node.entries().id(self.node.commit()) else { return false };
+        ids.any(|id| id.index <= commit.index && id.term > commit.term) && self.is_memory(cx)
+    }
+
+    /// Whether a transfer that ends at `at` may be of another history in memory. It would keep the messages that are here.
+    pub(super) fn may_have_other_history(&self, cx: &Context<'_>, at: EntryId, members: &Members) -> bool {
+        let own =
+            if self.is_incomplete { Some(self.state.committed) } else { self.node.entries().id(self.node.commit()) };
+        let is_earlier = own.is_some_and(|own| own != ORIGIN && own.term < at.term);
+        is_earlier && !members.is_voter(self.state.me) && self.is_memory(cx)
+    }
+
     /// Makes a learner in memory what it is after a start.
-    fn begin_anew(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn begin_anew(&mut self, cx: &mut Context<'_>) {
         if self.node.entries().last() == ORIGIN && !self.is_incomplete && self.receiving.is_none() {
             return;
         }

@@ -556,11 +556,14 @@ impl Group {
                 // No leader sleeps while it sends a transfer.
                 self.receiving.take_if(|_| *sleep != 0);
             }
-            Body::Append { commit, shared, entries, .. } => {
+            Body::Append { previous, commit, shared, entries } => {
                 // Appends and chunks keep their order, so the leader has given the transfer up.
                 (self.shared, self.receiving) = (*shared, None);
                 if !entries.iter().all(is_sound) {
                     return;
+                }
+                if self.is_contradicted(cx, entries.iter().map(|entry| entry.id).chain([*previous])) {
+                    return self.begin_anew(cx);
                 }
                 let Fitting { count: fitting, lack } = self.count_fitting(cx, entries);
                 let lacks_committed = entries.get(fitting).is_some_and(|refused| refused.id.index <= *commit);

@@ -62,6 +62,9 @@ impl Group {
     }
 
     fn begin_receiving(&mut self, cx: &mut Context<'_>, leader: ServerId, at: EntryId, members: Members) {
+        if self.may_have_other_history(cx, at, &members) {
+            return self.begin_anew(cx);
+        }
         if !self.is_incomplete && (self.node.commit_to(at) || at.index <= self.node.commit()) {
             self.declined = self.receiving.take().map_or(0, |receiving| receiving.number);
             return self.confirm(leader, at.index);
