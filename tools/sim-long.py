@@ -3,7 +3,7 @@
 
     tools/sim-long.py                                    # every scenario, 10,000 seeds each
     tools/sim-long.py --count 100000 --start 5000000 crashes misdirected_writes
-    tools/sim-long.py --count 20000 sim::cluster         # 180,000 seeds of replication
+    tools/sim-long.py --count 20000 sim::cluster         # 200,000 seeds of replication
     tools/sim-long.py --minutes 60 --count 1000000       # as many as come in an hour
     tools/sim-long.py --list
 

@@ -26,7 +26,7 @@
 //!
 //! A seed decides everything (see [`super::seeds`]), and `LEAT_SIM_TRACE=1` prints what happens. `broken` shows that the
 //! checks notice a broken rule, `filling` that full disks can be emptied, and `stopping` what happens beyond the promise.
-//! For 180,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
+//! For 200,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
 
 mod broken;
 mod filling;
@@ -117,6 +117,19 @@ fn damage_on_a_majority() {
     }
 }
 
+#[test]
+fn replacing_damaged_files() {
+    // A segment that is compressed before its damage is found.
+    for mut world in are_fixed().then_some(7_000_070).into_iter().chain(seeds(3)).map(mostly_damaged) {
+        // Longer than any scrub pauses.
+        world.run_for(25 * SECOND);
+        world.await_that(30, "damaged files are replaced", |world| {
+            let mut logs = world.servers.iter().flat_map(|server| &server.process).map(|process| process.store.log());
+            logs.all(|log| log.segments().all(|it| !log.is_to_be_erased(it.segment)))
+        });
+    }
+}
+
 /// The power fails as soon as the groups have shrunk, so that the replicas which are left depend on their disks.
 fn shrink_damaged(seed: u64) {
     let mut world = mostly_damaged(seed);
@@ -135,8 +148,8 @@ fn shrinking_after_damage() {
 fn changing_members() {
     let faults =
         [&[Fault::ChangedMembers; 12], OF_NETWORK, OF_PROCESSES, &[Fault::StalledDisk, Fault::Wipe, Fault::Wipe]];
-    // A wiped leader, and a server that it was removing.
-    withstands(&faults, &[2_584]);
+    // A wiped leader, and a server that it was removing; replicas in memory that return to a group which has begun anew.
+    withstands(&faults, &[2_584, 7_000_080, 7_000_099]);
 }
 
 #[test]

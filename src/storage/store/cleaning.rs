@@ -271,7 +271,7 @@ impl Store {
             (Some(work), None) => Some(work),
             (None, None) => self.next_optional(now, load).map(|(candidate, gain)| {
                 let phase = if gain == Gain::Order { Phase::Gather } else { Phase::Sample };
-                Work::new(candidate, phase, true, Source::new(candidate.segment, false))
+                Work::new(candidate, phase, true, Source::new(candidate.segment, self.may_discard_damage()))
             }),
         }
     }
