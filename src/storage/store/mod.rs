@@ -77,7 +77,7 @@ pub(crate) use reads::views::Hold;
 pub(crate) use replica::Progress as ReplicaProgress;
 pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
-pub use scrub::{Scrubbing, Verification};
+pub use scrub::Scrubbing;
 pub use turn::Next;
 
 use crate::base::clock::{Clock, Tick, Time};

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
 use self::check::SegmentCheck;
-pub use self::verification::Verification;
 use self::verification::Verifier;
 use super::reads::Fetched;
 use super::{Notice, Store, StreamSlot, Wake};

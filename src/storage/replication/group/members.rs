@@ -20,7 +20,6 @@ use crate::storage::replication::Event;
 use crate::storage::replication::state::{MEMBERS_MAX, Members};
 use crate::storage::replication::timing::{ELECTION_NS, HEARTBEAT_NS, RETRY_NS};
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::Verification;
 
 /// The largest minority of a stream's replicas.
 const MINORITY_MAX: usize = 2;
@@ -29,7 +28,14 @@ const MINORITY_MAX: usize = 2;
 pub(super) struct Goal {
     number: u64,
     voters: Vec<ServerId>,
-    verification: Option<Verification>,
+    verification: Verification,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verification {
+    Unrequested,
+    UnderWay,
+    Done,
 }
 
 /// What a leader does next for its goal.
@@ -58,7 +64,8 @@ impl Group {
     /// Returns whether it is taken.
     pub(in crate::storage::replication) fn set_goal(&mut self, number: u64, voters: &[ServerId]) -> bool {
         let Some(leading) = self.leading.as_mut().filter(|_| !voters.is_empty()) else { return false };
-        let verification = leading.goal.take().filter(|goal| goal.voters == voters).and_then(|goal| goal.verification);
+        let same = leading.goal.take().filter(|goal| goal.voters == voters);
+        let verification = same.map_or(Verification::Unrequested, |goal| goal.verification);
         leading.goal = Some(Goal { number, voters: voters.to_vec(), verification });
         true
     }
@@ -100,7 +107,12 @@ impl Group {
             Move::Wait => {}
             Move::Verify => {
                 let goal = leading.goal.as_mut().expect("each move is for a goal");
-                goal.verification.get_or_insert_with(|| cx.store.verify(self.of));
+                if goal.verification == Verification::Unrequested {
+                    cx.store.verify(self.of);
+                    goal.verification = Verification::UnderWay;
+                } else if cx.store.poll_verification(self.of).is_ready() {
+                    (goal.verification, wants.again) = (Verification::Done, true);
+                }
                 wants.wake_at(cx.now + HEARTBEAT_NS);
             }
             Move::Propose(_) if self.node.commit() < self.node.entries().last().index => {
@@ -161,7 +173,7 @@ impl Group {
             .chain(leaving.iter().filter(|id| **id != me).map(|id| changed(*id, Standing::Removed)));
         let may_remove = goal.voters.len() > MINORITY_MAX
             || self.is_memory(cx)
-            || goal.verification.is_some_and(|verification| cx.store.is_verified(verification))
+            || goal.verification == Verification::Done
             || broken(Rule::ShrunkUnverified);
         match changes.find(|next| next.is_majority(keeps_up)) {
             Some(next) if next.voters.len() < members.voters.len() && !may_remove => Move::Verify,

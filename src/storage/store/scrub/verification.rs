@@ -1,29 +1,30 @@
 //! A scrub on request, for a replica whose group is about to give up the copies that could repair it.
 //!
 //! A *round* serves all requests that came before it, and reads without pauses. It takes the segments with messages of those
-//! replicas, and all that a start would replay. If any is not sound, the round goes on until no start depends on that:
+//! replicas, and all that a start would replay. Damaged messages are repaired as usual. Two findings need more:
 //!
-//! 1. Cleaning moves the messages out of files that are being replaced, or that a start might not recognise.
-//! 2. A new checkpoint passes what would be replayed, since a replica ends before damage there.
-//! 3. All is read again: the copies and the checkpoint may have gone to another bad file.
+//! - A replica ends before damage in what is replayed. A new checkpoint has to pass that.
+//! - A file that a start might not recognise takes its sound messages along. Cleaning has to move those.
+//!
+//! Another round follows either, as the checkpoint and the copies may have gone to another bad file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::Poll;
 
 use super::check::{SegmentCheck, Verdict};
 use crate::base::clock::Clock;
 use crate::storage::log::{Incarnation, SegmentNo};
 use crate::storage::store::Store;
 
-/// A request to [verify](Store::verify) a replica: the number of its round.
-#[derive(Clone, Copy, Debug)]
-pub struct Verification(u64);
-
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
     /// For the next round.
     requested: BTreeSet<Incarnation>,
     round: Option<Round>,
-    rounds_ended: u64,
+    /// The next round begins when the checkpoint is complete that the last one has asked for.
+    awaits_checkpoint: bool,
+    /// Replicas that take part in no round until they have left these segments, so that they hold up no others.
+    awaiting_cleaning: BTreeMap<Incarnation, Vec<SegmentNo>>,
 }
 
 #[derive(Debug, Default)]
@@ -32,9 +33,8 @@ struct Round {
     /// Those that are yet to be read.
     segments: BTreeSet<SegmentNo>,
     check: Option<SegmentCheck>,
-    unsound: Vec<(SegmentNo, Verdict)>,
+    unrecognisable: Vec<SegmentNo>,
     needs_checkpoint: bool,
-    awaits_checkpoint: bool,
 }
 
 impl Verifier {
@@ -44,85 +44,68 @@ impl Verifier {
 }
 
 impl Store {
-    /// Has all read from the disk that a replica needs of it.
-    pub fn verify(&mut self, of: Incarnation) -> Verification {
-        let verifier = &mut self.scrub.verifier;
-        verifier.requested.insert(of);
-        Verification(verifier.rounds_ended + 1 + u64::from(verifier.round.is_some()))
+    /// Begins to read all that a replica needs of the disk.
+    pub fn verify(&mut self, of: Incarnation) {
+        self.scrub.verifier.awaiting_cleaning.remove(&of);
+        self.scrub.verifier.requested.insert(of);
     }
 
     /// Whether that is done. What it has found may still [await its repair](Store::awaits_repair).
-    #[must_use]
-    pub fn is_verified(&self, Verification(round): Verification) -> bool {
-        round <= self.scrub.verifier.rounds_ended
+    pub fn poll_verification(&mut self, of: Incarnation) -> Poll<()> {
+        let Verifier { requested, round, awaiting_cleaning, .. } = &self.scrub.verifier;
+        match awaiting_cleaning.get(&of) {
+            Some(segments) if segments.iter().any(|segment| self.streams[&of].stream.occupies(*segment)) => {}
+            Some(_) => self.verify(of),
+            None if requested.contains(&of) || round.iter().any(|round| round.replicas.contains(&of)) => {}
+            None => return Poll::Ready(()),
+        }
+        Poll::Pending
     }
 
     /// Takes one step, when all suspect segments are examined. Returns whether the next one can follow at once.
     pub(super) fn go_on_verifying(&mut self, now: &Clock) -> bool {
-        let verifier = &mut self.scrub.verifier;
-        let mut round = match verifier.round.take() {
-            Some(round) => round,
-            None if verifier.requested.is_empty() => return false,
-            None => {
-                let replicas = std::mem::take(&mut verifier.requested);
-                self.begin_round(replicas)
-            }
+        let Some(mut round) = self.scrub.verifier.round.take().or_else(|| self.begin_round()) else { return false };
+        let Some(mut check) = round.check.take().or_else(|| round.segments.pop_first().map(SegmentCheck::new)) else {
+            self.end_round(round);
+            return true;
         };
-        let goes_on = match round.check.take().or_else(|| round.segments.pop_first().map(SegmentCheck::new)) {
-            Some(check) => self.check_in_round(now, &mut round, check),
-            None if self.awaits_cleaning(&round) => false,
-            None if round.needs_checkpoint && !round.awaits_checkpoint => {
-                self.log.request_checkpoint();
-                round.awaits_checkpoint = true;
-                false
-            }
-            None if round.awaits_checkpoint && self.log.owes_checkpoint() => false,
-            None if !round.needs_checkpoint && round.unsound.iter().all(|it| self.occupies(&round, it.0)) => {
-                self.scrub.verifier.rounds_ended += 1;
-                return true;
-            }
-            None => {
-                round = self.begin_round(round.replicas);
-                true
-            }
-        };
+        let (step, segment) = (self.go_on_checking(&mut check), check.segment);
+        if !check.has_ended() {
+            round.check = Some(check);
+        } else if let verdict @ (Verdict::Suspect | Verdict::Unrecognisable) = self.end_check(&check) {
+            self.log.seal_to_clean(now, segment);
+            round.needs_checkpoint |= self.log.is_replayed(segment);
+            round.unrecognisable.extend((verdict == Verdict::Unrecognisable).then_some(segment));
+        }
         self.scrub.verifier.round = Some(round);
-        goes_on
+        step.is_ready()
     }
 
-    fn begin_round(&self, replicas: BTreeSet<Incarnation>) -> Round {
+    fn begin_round(&mut self) -> Option<Round> {
+        let verifier = &mut self.scrub.verifier;
+        if verifier.requested.is_empty() || verifier.awaits_checkpoint && self.log.owes_checkpoint() {
+            return None;
+        }
+        verifier.awaiting_cleaning.retain(|of, _| self.streams.contains_key(of));
+        let replicas = std::mem::take(&mut verifier.requested);
         let streams = replicas.iter().filter_map(|of| self.stream(*of));
         let replayed = self.log.segments().map(|it| it.segment).filter(|segment| self.log.is_replayed(*segment));
         let mut segments = BTreeSet::from_iter(replayed);
         segments.extend(streams.flat_map(|stream| stream.occupied()).map(|(segment, _)| segment));
-        Round { replicas, segments, ..Round::default() }
+        Some(Round { replicas, segments, ..Round::default() })
     }
 
-    fn occupies(&self, round: &Round, segment: SegmentNo) -> bool {
-        round.replicas.iter().filter_map(|of| self.stream(*of)).any(|stream| stream.occupies(segment))
-    }
-
-    fn awaits_cleaning(&self, round: &Round) -> bool {
-        round.unsound.iter().any(|&(segment, verdict)| {
-            let is_replaced = self.scrub.damaged.contains(&segment) || self.log.is_to_be_erased(segment);
-            (is_replaced || verdict == Verdict::Unrecognisable) && self.occupies(round, segment)
-        })
-    }
-
-    /// Returns `false` while it waits for a read.
-    fn check_in_round(&mut self, now: &Clock, round: &mut Round, mut check: SegmentCheck) -> bool {
-        let step = self.go_on_checking(&mut check);
-        if check.has_ended() {
-            let verdict = self.end_check(&check);
-            // A busy log recycles segments before their turn has come.
-            if verdict != Verdict::Sound && self.log.segment_end(check.segment).is_some() {
-                self.log.seal_to_clean(now, check.segment);
-                round.needs_checkpoint |= self.log.is_replayed(check.segment);
-                round.unsound.push((check.segment, verdict));
-            }
-        } else {
-            round.check = Some(check);
+    fn end_round(&mut self, Round { replicas, unrecognisable, needs_checkpoint, .. }: Round) {
+        let verifier = &mut self.scrub.verifier;
+        verifier.awaits_checkpoint = needs_checkpoint;
+        if needs_checkpoint {
+            self.log.request_checkpoint();
+        } else if unrecognisable.is_empty() {
+            return;
         }
-        step.is_ready()
+        for (of, slot) in replicas.into_iter().filter_map(|of| Some((of, self.streams.get(&of)?))) {
+            let occupied = unrecognisable.iter().copied().filter(|segment| slot.stream.occupies(*segment));
+            verifier.awaiting_cleaning.insert(of, occupied.collect());
+        }
     }
 }
