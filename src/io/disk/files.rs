@@ -175,6 +175,11 @@ impl Files {
             }
             Request::RaiseFormat { id, to } => self.chore(log, id, Task::RaiseFormat(to), answers),
             Request::Note { id, content } => self.chore(log, id, Task::Note(content), answers),
+            Request::Read { id, slot, offset: 0, .. } | Request::Commit { id, slot, offset: 0, .. }
+                if files.has_lost_name(slot) =>
+            {
+                answers.push(failed(log, id, DiskFault::Missing));
+            }
             Request::Commit { id, slot, offset, data } => match files.file(Name::Segment(slot)) {
                 Ok(file) => {
                     let (file, offset) = (Arc::clone(file), u64::from(offset));
@@ -182,9 +187,6 @@ impl Files {
                 }
                 Err(error) => answers.push(failed(log, id, DiskFault::of(&error))),
             },
-            Request::Read { id, slot, offset: 0, .. } if files.has_lost_name(slot) => {
-                answers.push(failed(log, id, DiskFault::Missing));
-            }
             Request::Read { id, slot, offset, bytes } => {
                 answers.extend(files.read(poller, log, id, Name::Segment(slot), offset, bytes)?);
             }

@@ -245,10 +245,10 @@ fn failures_are_told_as_what_they_are(io: IoMethod) {
     assert_eq!(content(rig.answer(read(3, 0, MIB, 4096))).len(), 0);
     // No space, told by the write; no flush comes after it.
     rig.exchange(Slot(0), File::options().write(true).open("/dev/full").unwrap());
-    assert_eq!(fault(rig.answer(commit(4, 0, 0, &[1, 2]))), DiskFault::Full);
+    assert_eq!(fault(rig.answer(commit(4, 0, 4096, &[1, 2]))), DiskFault::Full);
     // A flush that fails after a write that has succeeded.
     rig.exchange(Slot(0), File::options().write(true).open("/dev/null").unwrap());
-    assert_eq!(fault(rig.answer(commit(5, 0, 0, &[1, 2]))), DiskFault::Io(libc::EINVAL));
+    assert_eq!(fault(rig.answer(commit(5, 0, 4096, &[1, 2]))), DiskFault::Io(libc::EINVAL));
     // A descriptor that does not allow it.
     rig.exchange(Slot(0), File::open(dir.path().join("00000000.segment")).unwrap());
     assert_eq!(fault(rig.answer(commit(6, 0, 0, &[1]))), DiskFault::Io(libc::EBADF));

@@ -45,7 +45,8 @@ pub enum Request {
         /// each place then costs some 60 µs more, and the disk is written once instead of twice.
         fill: bool,
     },
-    /// Write the buffers one behind the other, then flush the file. [`Outcome::Done`] only if both have succeeded.
+    /// Write the buffers one behind the other, then flush the file. [`Outcome::Done`] only if both have succeeded. No
+    /// segment is begun in a file that has lost its name.
     Commit {
         /// Comes back with the outcome.
         id: RequestId,
