@@ -117,9 +117,8 @@ impl JetStream {
         let home = |(place, log): (usize, &SharedLog)| {
             let channels = channels.iter().filter(|channel| channel.is_in(log.id));
             Home::open(
-                log.id,
+                log,
                 STREAMS | (place as u64) << LOG_BITS,
-                &log.store,
                 domain,
                 |of| named.get(&(log.id, of)).cloned(),
                 channels,

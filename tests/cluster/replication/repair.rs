@@ -159,3 +159,57 @@ fn files_without_their_beginnings_are_replaced_before_a_stream_shrinks() {
         }
     });
 }
+
+/// Three servers with small segments, and the first file of the one that has the stream `P` for itself.
+fn start_with_plain_stream() -> (Cluster, usize, PathBuf) {
+    let cluster = Cluster::start_with(&[1, 1, 1], |_, settings| {
+        settings.builder = settings.builder.clone().args(&["--segment_size", "1MiB"]);
+    });
+    create(&mut cluster.caller(0), "P", &json!({"num_replicas": 1}));
+    let home = cluster.await_leader("P");
+    let first = segments(&cluster[home].dir().join("store")).into_iter().min().expect("a segment");
+    (cluster, home, first)
+}
+
+/// Stores a little more than a segment takes.
+fn overflow(cluster: &Cluster, home: usize) -> Vec<String> {
+    let (mut caller, texts) = (cluster.caller(home), Vec::from_iter((1..=11).map(|seq| text(seq).repeat(4_500))));
+    texts.iter().for_each(|text| _ = caller.store("P", text));
+    texts
+}
+
+#[test]
+fn nothing_is_stored_in_spare_files_that_were_removed() {
+    if skip_on_peer("it has no spare files") {
+        return;
+    }
+    let (mut cluster, home, first) = start_with_plain_stream();
+    for spare in segments(&cluster[home].dir().join("store")).into_iter().filter(|path| *path != first) {
+        std::fs::remove_file(spare).expect("a segment");
+    }
+    let texts = overflow(&cluster, home);
+    cluster.kill(home);
+    cluster.restart(home);
+    assert_each_replica_has(&cluster, "P", &texts);
+}
+
+#[test]
+fn a_file_that_is_put_back_after_a_refill_leaves_each_stream_once() {
+    if skip_on_peer("its files are others") {
+        return;
+    }
+    let (mut cluster, home, first) = start_with_plain_stream();
+    create(&mut cluster.caller(home), "S", &json!({}));
+    cluster.caller(home).store("S", &text(1));
+    let texts = overflow(&cluster, home);
+    let away = cluster[home].dir().join("away");
+    for (from, to) in [(&first, &away), (&away, &first)] {
+        cluster.kill(home);
+        std::fs::rename(from, to).expect("a segment");
+        cluster.restart(home);
+        cluster.await_healthy();
+    }
+    cluster[home].await_stderr("'A > P' is there twice");
+    assert_each_replica_has(&cluster, "P", &texts);
+    assert_each_replica_has(&cluster, "S", &[text(1)]);
+}

@@ -45,6 +45,9 @@ use super::message::Message;
 use super::request::DiskFault;
 use super::segments::{Segment, Segments, Spare};
 
+/// So many numbers are left to the streams that were created in missing files, which may be put back.
+const INCARNATIONS_FOR_MISSING: u64 = 10_000_000;
+
 /// Reads files while a log is opened. Unlike afterwards, whoever asks waits.
 pub trait Files {
     /// The files there are, in order, and their sizes in bytes.
@@ -190,6 +193,12 @@ pub(crate) fn recover<F: Files, V: Visitor>(
     opening.tell_heads(content.as_ref());
     let walked = opening.walk(content.as_ref(), &end);
     next_incarnation = next_incarnation.max(walked.greatest_incarnation + 1);
+    let lacks_file = |repair: &Repair| {
+        matches!(repair, Repair::NoCheckpoint | Repair::MissingSegments { .. } | Repair::NewestMissing { .. })
+    };
+    if opening.repairs.iter().any(lacks_file) {
+        next_incarnation += INCARNATIONS_FOR_MISSING;
+    }
     opening.flush(&end)?;
     opening.fill(&mut table, Some(&end));
     let erase = content.iter().flat_map(|content| &content.erase).copied();
