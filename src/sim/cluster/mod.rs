@@ -94,9 +94,10 @@ fn failing_disks() {
 #[test]
 fn damaged_disks() {
     // Moved messages without their originals; damage that a transfer meets, and a restart; the runs of an entry
-    // behind damage, with numbers that are given again; an entry that makes no sense to a follower that sleeps.
+    // behind damage, with numbers that are given again; an entry that makes no sense to a follower that sleeps;
+    // entries of a term whose record is damaged.
     let faults = [OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]];
-    withstands(&faults, &[1_001_693, 1_007_963, 1_012_131, 1_016_665, 1_112_944]);
+    withstands(&faults, &[1_001_693, 1_007_963, 1_012_131, 1_016_665, 1_112_944, 7_002_131]);
 }
 
 /// A cluster at rest, in which each group may have only one sound replica left.

@@ -180,6 +180,11 @@ impl Group {
             (group.state.committed, group.is_state_changed) = (replica.recorded_commit(), true);
             group.record_doubt();
         }
+        // Damage may have taken the record of a term. Others ignore a message that names an entry beyond its own term.
+        let term = group.node.entries().last().term.max(group.state.committed.term);
+        if term > group.node.term() {
+            group.node.spend_vote(term);
+        }
         group.is_incomplete = replica.is_incomplete();
         group.begin_doubt(cx, &[]);
         Some(group)
