@@ -117,8 +117,9 @@ impl JetStream {
         let home = |(place, log): (usize, &SharedLog)| {
             let channels = channels.iter().filter(|channel| channel.is_in(log.id));
             Home::open(
-                log,
+                log.id,
                 STREAMS | (place as u64) << LOG_BITS,
+                &log.store,
                 domain,
                 |of| named.get(&(log.id, of)).cloned(),
                 channels,

@@ -31,8 +31,6 @@ pub(crate) struct Known {
     pub(super) stream: KnownStream,
 }
 
-type Found = Vec<(Incarnation, KnownStream)>;
-
 /// The streams that logs hold. A channel has its subject only if no other stream takes that.
 pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known> {
     let known = |log: LogId, of: Incarnation, stream: KnownStream| {
@@ -40,15 +38,9 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
         Known { key: String::from_utf8_lossy(&key).into_owned(), log, of, stream }
     };
     let all = || logs.iter().flat_map(|log| log.store.streams().map(move |of| (log, of)));
-    let own = logs.iter().flat_map(|log| {
-        let (streams, twins) = streams_of(log);
-        for (of, KnownStream { account, config, .. }) in twins {
-            let (of, log, name) = (of.get(), log.id.0, config.name);
-            tracing::warn!(
-                "JetStream: stream {of} of log {log} is kept and not served: '{account} > {name}' is there twice"
-            );
-        }
-        streams.into_iter().filter(|(_, stream)| !stream.is_restoring).map(|(of, stream)| known(log.id, of, stream))
+    let own = all().filter_map(|(log, of)| {
+        let stream = KnownStream::decode(log.store.stream_meta(of)?).filter(|stream| !stream.is_restoring)?;
+        Some(known(log.id, of, stream))
     });
     // Those of a cluster are told apart by their numbers.
     let (numbered, own): (Vec<_>, Vec<_>) = own.partition(|known| known.stream.number.is_some());
@@ -84,23 +76,6 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
     let channels = channels.collect::<Vec<_>>();
     own.extend(channels);
     own
-}
-
-/// The streams of a log, and apart from them their twins. A server of a cluster creates the streams again that a missing
-/// file has taken, and has them twice when that is put back. The later one counts, unless only the earlier has had messages.
-pub(super) fn streams_of(SharedLog { store, groups, .. }: &SharedLog) -> (Found, Found) {
-    let all =
-        Found::from_iter(store.streams().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?))));
-    // Between replicas, the groups have chosen.
-    let rank = |of| (groups.group_of(of).is_some(), store.stream(of).is_some_and(|it| it.last_time().is_some()), of);
-    let mut chosen = HashMap::new();
-    for (of, number) in all.iter().filter_map(|(of, stream)| Some((*of, stream.number?))) {
-        chosen
-            .entry(number)
-            .and_modify(|other| *other = std::cmp::max_by_key(*other, of, |of| rank(*of)))
-            .or_insert(of);
-    }
-    all.into_iter().partition(|(of, stream)| stream.number.is_none_or(|number| chosen[&number] == *of))
 }
 
 /// If damage has taken the record of a deletion, the deleted stream is back beside its successor. It is kept, and not

@@ -12,24 +12,24 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::cluster::Mode;
-use crate::jetstream::records::KnownConsumer;
-use crate::jetstream::start::{KnownChannel, streams_of};
-use crate::storage::log::{Incarnation, Pending};
-use crate::storage::shared::SharedLog;
-use crate::storage::store::ConsumerKey;
+use crate::jetstream::records::{KnownConsumer, KnownStream};
+use crate::jetstream::start::KnownChannel;
+use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::store::{ConsumerKey, Store};
 
 impl Home {
     /// Takes over the streams of a store that are `named`, with the deliver subjects that they share with others, and
     /// `channels` that are served as such. They are served when their accounts are known: [`Home::learn_accounts`].
     pub(in crate::jetstream) fn open<'a>(
-        log: &SharedLog,
+        log: LogId,
         tag: u64,
+        store: &Store,
         domain: Option<&str>,
         named: impl Fn(Incarnation) -> Option<HashSet<String>>,
         channels: impl Iterator<Item = &'a KnownChannel>,
     ) -> Self {
-        let (store, (known, _)) = (&log.store, streams_of(log));
-        let (replicas, known) = known.into_iter().partition::<Vec<_>, _>(|(of, _)| store.replica(*of).is_some());
+        let known = store.streams().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)));
+        let (replicas, known) = known.partition::<Vec<_>, _>(|(of, _)| store.replica(*of).is_some());
         let (unfinished, known) = known.into_iter().partition::<Vec<_>, _>(|(_, known)| known.is_restoring);
         let numbers = replicas.iter().chain(&known).filter_map(|(of, known)| Some((known.number?, *of)));
         let numbers: HashMap<_, _, _> = numbers.collect();
@@ -50,7 +50,7 @@ impl Home {
             (*of, entry)
         });
         Self {
-            log: log.id,
+            log,
             tag,
             streams: streams.chain(channels).collect(),
             names: Default::default(),

@@ -269,7 +269,7 @@ impl History {
         };
         let counts = SUBJECTS.map(|subject| stream.count_matching(subject, 0));
         // A replica that is filled by a transfer may have been the last one with a message that has gone.
-        let is_settled = !counts.contains(&None) && stream.lost() == 0;
+        let is_settled = !counts.contains(&None) && stream.lost() == 0 && !stream.counts_lost_bytes();
         let accounts = is_settled.then(|| (stream.bytes(), counts.map(Option::unwrap_or_default)));
         let Some((other, known, known_accounts)) = self.states.get_mut(&id) else {
             self.states.insert(id, (server, state, accounts));

@@ -93,8 +93,6 @@ impl Groups {
                 None => tracing::error!("JetStream: log {}: the Raft state of stream {} is unknown", log.0, of.get()),
             }
         }
-        let by_id = one_of_each_group(store, &dormant);
-        dormant.retain(|of, state| by_id[&state.id] == *of);
         let common = Common {
             links: Links::new(log, random.u64(..), limits.piece_bytes),
             limits,
@@ -112,7 +110,7 @@ impl Groups {
             me: None,
             common,
             slots: BTreeMap::new(),
-            by_id,
+            by_id: dormant.iter().map(|(of, state)| (state.id, *of)).collect(),
             dormant,
             dirty: Vec::new(),
             polled: BTreeSet::new(),
@@ -518,21 +516,6 @@ impl Groups {
             self.cached_bytes = self.cached_bytes - std::mem::replace(&mut slot.cached_bytes, left) + left;
         }
     }
-}
-
-/// A file that is put back brings replicas that were created again meanwhile. The later one counts, as it has the later
-/// votes; unless it had nobody to be refilled by, and is still empty.
-fn one_of_each_group(store: &Store, states: &BTreeMap<Incarnation, State>) -> BTreeMap<GroupId, Incarnation> {
-    let has_stored = |of| store.stream(of).is_some_and(|stream| stream.last_time().is_some());
-    let mut chosen = BTreeMap::new();
-    for (of, state) in states {
-        let earlier = chosen.entry(state.id).or_insert(*of);
-        let is_alone = state.members.all().eq([state.me]) && state.members.version == states[earlier].members.version;
-        if !is_alone || has_stored(*of) || !has_stored(*earlier) {
-            *earlier = *of;
-        }
-    }
-    chosen
 }
 
 fn context<'a>(clock: &'a Clock, store: &'a mut Store, common: &'a mut Common) -> Context<'a> {

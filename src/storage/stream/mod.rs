@@ -304,6 +304,12 @@ impl Stream {
         self.lost
     }
 
+    /// Whether its bytes include those of lost messages, until a leader has counted the others.
+    #[cfg(test)]
+    pub(crate) fn counts_lost_bytes(&self) -> bool {
+        self.counts_lost_bytes
+    }
+
     /// What the stream occupies: bytes by segment.
     pub(crate) fn occupied(&self) -> impl Iterator<Item = (SegmentNo, u64)> + '_ {
         self.space.iter()
