@@ -135,6 +135,12 @@ pub(super) enum Command {
         number: u64,
         members_version: u64,
     },
+    /// In a cluster: the directory knows nothing of the stream with this number.
+    Unlist {
+        account: String,
+        name: String,
+        number: u64,
+    },
     /// In a cluster: another server is to lead the stream with this number.
     HandOver {
         account: String,
@@ -154,7 +160,11 @@ impl Command {
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
             Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
-            Self::Assign { .. } | Self::Withdraw { .. } | Self::Release { .. } | Self::HandOver { .. } => return None,
+            Self::Assign { .. }
+            | Self::Withdraw { .. }
+            | Self::Release { .. }
+            | Self::Unlist { .. }
+            | Self::HandOver { .. } => return None,
         })
     }
 
@@ -164,6 +174,7 @@ impl Command {
             Self::Assign { assignment, .. } => (&*assignment.account, &*assignment.config.name),
             Self::Withdraw { account, name, .. }
             | Self::Release { account, name, .. }
+            | Self::Unlist { account, name, .. }
             | Self::HandOver { account, name, .. } => (&**account, &**name),
             _ => {
                 let (account, name) = self.stream().expect("all others have the number of an account");

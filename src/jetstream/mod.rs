@@ -73,6 +73,7 @@ pub(crate) mod relay;
 pub(crate) mod report;
 mod service;
 mod start;
+mod twins;
 mod uncommitted;
 
 use std::sync::Arc;
@@ -86,6 +87,7 @@ pub(crate) use listening::TAGS;
 pub(crate) use records::KnownStream;
 pub(crate) use service::JetStream;
 pub(crate) use start::{Instances, known_streams};
+pub(crate) use twins::set_twins_aside;
 
 use crate::config::jetstream::Options;
 use crate::shard::memory::Budget;

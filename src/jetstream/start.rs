@@ -13,6 +13,7 @@ use super::catalog::{CATALOG, Catalog, place_key};
 use super::cluster::{Cluster, FenceCount, Fences, Membership};
 use super::home::channel_config;
 use super::records::KnownStream;
+use super::twins::streams_of;
 use super::{JetStream, Server};
 use crate::base::clock::Time;
 use crate::base::subject::OverlapSet;
@@ -38,9 +39,8 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
         Known { key: String::from_utf8_lossy(&key).into_owned(), log, of, stream }
     };
     let all = || logs.iter().flat_map(|log| log.store.streams().map(move |of| (log, of)));
-    let own = all().filter_map(|(log, of)| {
-        let stream = KnownStream::decode(log.store.stream_meta(of)?).filter(|stream| !stream.is_restoring)?;
-        Some(known(log.id, of, stream))
+    let own = logs.iter().flat_map(|log| {
+        streams_of(&log.store).filter(|(_, stream)| !stream.is_restoring).map(|(of, stream)| known(log.id, of, stream))
     });
     // Those of a cluster are told apart by their numbers.
     let (numbered, own): (Vec<_>, Vec<_>) = own.partition(|known| known.stream.number.is_some());

@@ -622,17 +622,18 @@ impl Cluster {
         self.directory.servers.get(&self.peers.me).is_some_and(|record| record.removed_boot == Some(self.boot))
     }
 
-    /// Only a tombstone deletes a stream. One that the cluster has never heard of stays in the store.
-    fn report_unknown_streams(&mut self, desk: &Desk<'_>) {
+    /// Only a tombstone deletes a stream. One that the cluster has never heard of stays in the store, and is not served.
+    fn report_unknown_streams(&mut self, desk: &mut Desk<'_>) {
         if self.replicas.found.is_empty() {
             return;
         }
         self.replicas.found.retain(|number, _| self.directory.record(*number).is_none());
         if self.membership.mode == Mode::Standalone || self.is_current(desk.now, desk.log) {
-            for (_, (account, stream)) in std::mem::take(&mut self.replicas.found) {
+            for (number, (account, stream)) in std::mem::take(&mut self.replicas.found) {
                 tracing::warn!(
                     "JetStream stream '{account} > {stream}' is kept: it is of a cluster that does not list it"
                 );
+                desk.command(None, Command::Unlist { account, name: stream, number });
             }
         }
     }

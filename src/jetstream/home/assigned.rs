@@ -28,6 +28,8 @@ pub(super) struct Assigned {
     pub(super) number: u64,
     /// The latest since the start.
     pub(super) assignment: Option<Box<Assignment>>,
+    /// The directory has been current without it.
+    pub(super) is_unlisted: bool,
     pub(super) held: Held,
     /// While it is about to become a replica: its notes.
     pub(super) conversion: Option<Set>,
@@ -35,7 +37,7 @@ pub(super) struct Assigned {
 
 impl Assigned {
     pub(super) fn new(number: u64) -> Self {
-        Self { number, assignment: None, held: Held::default(), conversion: None }
+        Self { number, assignment: None, is_unlisted: false, held: Held::default(), conversion: None }
     }
 }
 
@@ -216,6 +218,15 @@ impl Home {
             cluster::abandon(context.out, number);
         }
         self.leader.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
+    }
+
+    /// Ceases to serve a stream that the cluster does not list: another one may have its name and subjects by now.
+    pub(super) fn unlist(&mut self, context: &mut Context<'_>, number: u64) {
+        let Some(of) = self.numbers.get(&number).copied() else { return };
+        self.assigned.get_mut(&of).expect("a number stands for a stream").is_unlisted = true;
+        if self.streams.contains_key(&of) {
+            self.review(context, of);
+        }
     }
 
     /// Deletes the stream with this number, if it is here. Returns the place in the log that commits that.

@@ -12,8 +12,9 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::cluster::Mode;
-use crate::jetstream::records::{KnownConsumer, KnownStream};
+use crate::jetstream::records::KnownConsumer;
 use crate::jetstream::start::KnownChannel;
+use crate::jetstream::twins::streams_of;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::store::{ConsumerKey, Store};
 
@@ -28,8 +29,7 @@ impl Home {
         named: impl Fn(Incarnation) -> Option<HashSet<String>>,
         channels: impl Iterator<Item = &'a KnownChannel>,
     ) -> Self {
-        let known = store.streams().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)));
-        let (replicas, known) = known.partition::<Vec<_>, _>(|(of, _)| store.replica(*of).is_some());
+        let (replicas, known) = streams_of(store).partition::<Vec<_>, _>(|(of, _)| store.replica(*of).is_some());
         let (unfinished, known) = known.into_iter().partition::<Vec<_>, _>(|(_, known)| known.is_restoring);
         let numbers = replicas.iter().chain(&known).filter_map(|(of, known)| Some((known.number?, *of)));
         let numbers: HashMap<_, _, _> = numbers.collect();
@@ -81,9 +81,10 @@ impl Home {
     pub(super) fn review(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let entry = &self.streams[&of];
         let mode = if entry.number.is_some() { Mode::Clustered } else { Mode::Standalone };
+        let unconfirmed = self.assigned.get(&of).filter(|assigned| assigned.assignment.is_none());
         // Damage may have taken the record by which it has got a group.
-        let is_unconfirmed = self.assigned.get(&of).is_some_and(|assigned| assigned.assignment.is_none());
-        let is_in_doubt = is_unconfirmed && !entry.is_replica && context.store.was_damaged();
+        let is_in_doubt =
+            unconfirmed.is_some_and(|it| it.is_unlisted || !entry.is_replica && context.store.was_damaged());
         let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt;
         let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
         if entry.account == account {

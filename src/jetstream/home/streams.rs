@@ -130,6 +130,10 @@ impl Home {
                 Command::Assign { assignment, is_fresh, asker } => self.assign(context, assignment, is_fresh, asker),
                 Command::Withdraw { number, .. } => self.withdraw(context, number),
                 Command::Release { number, members_version, .. } => self.release(context, number, members_version),
+                Command::Unlist { number, .. } => {
+                    self.unlist(context, number);
+                    Pending::NONE
+                }
                 Command::HandOver { number, successor, .. } => {
                     self.hand_over(context, number, successor);
                     Pending::NONE
@@ -155,7 +159,11 @@ impl Home {
                 None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { asker, config, creation } => self.begin_restore(context, asker, config, creation),
-            Command::Assign { .. } | Command::Withdraw { .. } | Command::Release { .. } | Command::HandOver { .. } => {
+            Command::Assign { .. }
+            | Command::Withdraw { .. }
+            | Command::Release { .. }
+            | Command::Unlist { .. }
+            | Command::HandOver { .. } => {
                 unreachable!("they name no number of an account")
             }
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),

@@ -225,6 +225,9 @@ pub(crate) fn assemble(
     let mut logs = stores.into_iter().map(|(log, store)| SharedLog::new(log, store)).collect::<Vec<_>>();
     let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs));
     let recovered = recovered.transpose().map_err(CannotStart::OtherCluster)?;
+    if protocols.jetstream.is_some() {
+        logs.iter_mut().for_each(|log| jetstream::set_twins_aside(now, log));
+    }
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
     let channels = recovered.iter().flat_map(streaming::Recovered::channels);
     let known = channels.chain(streams.iter().map(|known| (known.key.as_str(), known.log)));

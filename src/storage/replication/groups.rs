@@ -90,6 +90,7 @@ impl Groups {
         for (of, replica) in store.streams().filter_map(|of| Some((of, store.replica(of)?))) {
             match State::decode(replica.state()) {
                 Some(state) => _ = dormant.insert(of, state),
+                None if replica.is_set_aside() => {}
                 None => tracing::error!("JetStream: log {}: the Raft state of stream {} is unknown", log.0, of.get()),
             }
         }
@@ -124,6 +125,28 @@ impl Groups {
             again: false,
             proposals: Vec::new(),
         }
+    }
+
+    /// Leaves each group one replica, before the start, and returns the others. A file that is put back brings replicas that
+    /// were created again meanwhile. The later one has the later votes, so it counts; unless it had nobody to be refilled by,
+    /// and is still empty.
+    pub(crate) fn set_twins_aside(&mut self, now: &Clock, store: &mut Store) -> Vec<Incarnation> {
+        assert!(self.me.is_none(), "no replica takes part yet");
+        self.by_id.clear();
+        let mut twins = Vec::new();
+        for (of, State { id, me, members, .. }) in &self.dormant {
+            let earlier = self.by_id.entry(*id).or_insert(*of);
+            if earlier != of {
+                let is_alone = members.all().eq([*me]) && members.version <= self.dormant[earlier].members.version;
+                let gives_way = is_alone && !store.has_stored(*of) && store.has_stored(*earlier);
+                twins.push(if gives_way { *of } else { std::mem::replace(earlier, *of) });
+            }
+        }
+        for of in &twins {
+            self.dormant.remove(of);
+            store.set_replica_aside(now, *of);
+        }
+        twins
     }
 
     /// Lets the replicas take part, as those of this server. Only the first call counts.

@@ -120,6 +120,13 @@ fn a_consumer_waits_for_a_damaged_message_and_misses_only_what_all_lack() {
     assert_each_replica_has(&cluster, "S", &[1, 2, 3, 5].map(text));
 }
 
+/// Returns the servers that the stream has then.
+fn scale(cluster: &Cluster, stream: &str, replicas: usize) -> Vec<usize> {
+    let mut caller = cluster.caller(cluster.await_leader(stream));
+    update(&mut caller, stream, &json!({"num_replicas": replicas}));
+    await_servers(&mut caller, stream, replicas)
+}
+
 /// Damages the files of a running leader, and leaves the stream to it alone.
 fn shrink_after(damage: impl FnOnce(&Cluster, usize)) {
     if skip_on_peer("it does not repair") {
@@ -128,9 +135,7 @@ fn shrink_after(damage: impl FnOnce(&Cluster, usize)) {
     let mut cluster = start(5);
     let leader = cluster.await_leader("S");
     damage(&cluster, leader);
-    let mut caller = cluster.caller(leader);
-    update(&mut caller, "S", &json!({"num_replicas": 1}));
-    assert_eq!(await_servers(&mut caller, "S", 1), [leader]);
+    assert_eq!(scale(&cluster, "S", 1), [leader]);
     cluster.kill(leader);
     cluster.restart(leader);
     assert_each_replica_has(&cluster, "S", &Vec::from_iter((1..=5).map(text)));
@@ -160,21 +165,26 @@ fn files_without_their_beginnings_are_replaced_before_a_stream_shrinks() {
     });
 }
 
-/// Three servers with small segments, and the first file of the one that has the stream `P` for itself.
+/// Three servers, the one that has the stream `P` for itself, and its first file.
 fn start_with_plain_stream() -> (Cluster, usize, PathBuf) {
-    let cluster = Cluster::start_with(&[1, 1, 1], |_, settings| {
-        settings.builder = settings.builder.clone().args(&["--segment_size", "1MiB"]);
-    });
+    let cluster = Cluster::start(&[1, 1, 1]);
     create(&mut cluster.caller(0), "P", &json!({"num_replicas": 1}));
     let home = cluster.await_leader("P");
     let first = segments(&cluster[home].dir().join("store")).into_iter().min().expect("a segment");
     (cluster, home, first)
 }
 
-/// Stores a little more than a segment takes.
-fn overflow(cluster: &Cluster, home: usize) -> Vec<String> {
-    let (mut caller, texts) = (cluster.caller(home), Vec::from_iter((1..=11).map(|seq| text(seq).repeat(4_500))));
-    texts.iter().for_each(|text| _ = caller.store("P", text));
+/// Stores messages until one is beyond the `first` file.
+fn overflow(cluster: &Cluster, home: usize, first: &Path) -> Vec<String> {
+    let (mut caller, mut texts) = (cluster.caller(home), Vec::new());
+    for text in (1..).map(|seq| text(seq).repeat(1_000)) {
+        caller.store("P", &text);
+        let is_beyond = memchr::memmem::find(&std::fs::read(first).expect("a segment"), text.as_bytes()).is_none();
+        texts.push(text);
+        if is_beyond {
+            break;
+        }
+    }
     texts
 }
 
@@ -187,10 +197,44 @@ fn nothing_is_stored_in_spare_files_that_were_removed() {
     for spare in segments(&cluster[home].dir().join("store")).into_iter().filter(|path| *path != first) {
         std::fs::remove_file(spare).expect("a segment");
     }
-    let texts = overflow(&cluster, home);
+    let texts = overflow(&cluster, home, &first);
     cluster.kill(home);
     cluster.restart(home);
     assert_each_replica_has(&cluster, "P", &texts);
+}
+
+fn await_unserved(cluster: &Cluster, server: usize, stream: &str) {
+    let mut caller = cluster.caller(server);
+    wait_until("nobody takes a publish", ELECTION, || {
+        caller.reply_to(stream, &[], "x", super::MOMENT).is_some_and(|reply| reply.text().is_empty())
+    });
+}
+
+#[test]
+fn a_deleted_stream_is_not_served_from_a_stale_file() {
+    if skip_on_peer("its files are others") {
+        return;
+    }
+    let mut cluster = Cluster::start(&[2, 2, 2]);
+    let mut caller = cluster.caller(0);
+    // The first log has the directory, and stays as it is.
+    let in_second_log = (0..64).map(|nth| format!("P{nth}")).find_map(|stream| {
+        create(&mut caller, &stream, &json!({"num_replicas": 1}));
+        let (home, text) = (cluster.await_leader(&stream), format!("<{stream}>"));
+        caller.store(&stream, &text);
+        let file = segments(&cluster[home].dir().join("store/log-001")).into_iter().min()?;
+        let content = std::fs::read(&file).expect("a segment");
+        memchr::memmem::find(&content, text.as_bytes()).map(|_| (stream, home, file, content))
+    });
+    let (stream, home, file, content) = in_second_log.expect("streams are spread over the logs");
+    caller.expect(&format!("STREAM.DELETE.{stream}"), &Value::Null);
+    create(&mut caller, "S", &json!({}));
+    cluster.await_healthy();
+    cluster.stop(home, libc::SIGINT);
+    std::fs::write(file, content).expect("a segment");
+    cluster.restart(home);
+    cluster[home].await_stderr("does not list it");
+    await_unserved(&cluster, home, &stream);
 }
 
 #[test]
@@ -199,17 +243,32 @@ fn a_file_that_is_put_back_after_a_refill_leaves_each_stream_once() {
         return;
     }
     let (mut cluster, home, first) = start_with_plain_stream();
-    create(&mut cluster.caller(home), "S", &json!({}));
-    cluster.caller(home).store("S", &text(1));
-    let texts = overflow(&cluster, home);
+    let mut caller = cluster.caller(home);
+    for stream in ["S", "SHRUNK"] {
+        create(&mut caller, stream, &json!({}));
+        caller.store(stream, &text(1));
+    }
+    cluster.make_leader("SHRUNK", home);
+    scale(&cluster, "SHRUNK", 1);
+    let texts = overflow(&cluster, home, &first);
     let away = cluster[home].dir().join("away");
-    for (from, to) in [(&first, &away), (&away, &first)] {
+    let [without, with] = [(&first, &away), (&away, &first)].map(|(from, to)| {
         cluster.kill(home);
         std::fs::rename(from, to).expect("a segment");
         cluster.restart(home);
         cluster.await_healthy();
-    }
-    cluster[home].await_stderr("'A > P' is there twice");
+        cluster[home].stderr()
+    });
+    // On a slow machine, the second file may have got a checkpoint before the kill.
+    assert_eq!(with.contains("'A > P' is there twice"), without.contains("its configuration is lost"), "{with}");
     assert_each_replica_has(&cluster, "P", &texts);
+    // The choice stands, whatever becomes of the twins that are served.
+    scale(&cluster, "SHRUNK", 2);
+    scale(&cluster, "SHRUNK", 1);
+    cluster.caller(home).expect("STREAM.DELETE.P", &Value::Null);
+    cluster.kill(home);
+    cluster.restart(home);
     assert_each_replica_has(&cluster, "S", &[text(1)]);
+    assert_each_replica_has(&cluster, "SHRUNK", &[text(1)]);
+    await_unserved(&cluster, home, "P");
 }

@@ -177,6 +177,12 @@ impl Replica {
         &self.state
     }
 
+    /// See [`Store::set_replica_aside`].
+    #[must_use]
+    pub fn is_set_aside(&self) -> bool {
+        self.state.is_empty()
+    }
+
     /// The last entry that the stream has gone through. That it was committed is recorded without a flush of its own, so
     /// a crash may set this back.
     #[must_use]
@@ -374,6 +380,19 @@ impl Store {
     pub fn save_replica_state(&mut self, now: &Clock, of: Incarnation, state: &[u8]) -> Pending {
         self.replica_mut(of).state = state.into();
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
+    }
+
+    /// Takes a replica out of its group for good. It keeps its messages.
+    pub fn set_replica_aside(&mut self, now: &Clock, of: Incarnation) {
+        self.save_replica_state(now, of, &[]);
+        self.forget_stranded(of);
+    }
+
+    /// Whether a stream has ever had a message, if only in an entry that is not applied.
+    #[must_use]
+    pub fn has_stored(&self, of: Incarnation) -> bool {
+        self.stream(of).is_some_and(|stream| stream.last_time().is_some())
+            || self.replica(of).is_some_and(|replica| replica.unapplied_runs().next().is_some())
     }
 
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those

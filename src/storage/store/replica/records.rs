@@ -5,7 +5,7 @@
 //! | form | content |
 //! |---|---|
 //! | 1 creation | Raft state with its length; configuration and the face's record, as in a `StreamMeta` |
-//! | 2 state | Raft state |
+//! | 2 state | Raft state; empty if the replica is set aside |
 //! | 3 entry | id, term of the entry before, the data up to its messages, which are the rest of the transaction |
 //! | 4 commit | id: the entries up to this one are applied |
 //! | 5 transfer | index, the last message so far: from here on messages and removals come as for a stream without a group |
