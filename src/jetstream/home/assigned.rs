@@ -224,7 +224,10 @@ impl Home {
     pub(super) fn unlist(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(of) = self.numbers.get(&number).copied() else { return };
         self.assigned.get_mut(&of).expect("a number stands for a stream").is_unlisted = true;
-        if self.streams.contains_key(&of) {
+        let Some(unlisted) = self.streams.get(&of) else { return };
+        let hidden =
+            self.streams.iter().filter(|(_, it)| it.account.is_none() && it.config.name == unlisted.config.name);
+        for of in Vec::from_iter(std::iter::once(of).chain(hidden.map(|(of, _)| *of))) {
             self.review(context, of);
         }
     }
