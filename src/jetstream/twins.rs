@@ -10,6 +10,7 @@ use crate::base::clock::Clock;
 use crate::storage::log::Incarnation;
 use crate::storage::shared::SharedLog;
 use crate::storage::store::Store;
+use crate::storage::stream::Config;
 
 /// Before the meta of such a stream, if it is no replica.
 const SET_ASIDE: &[u8] = b"jetstream twin\0";
@@ -32,7 +33,7 @@ pub(crate) fn set_twins_aside(now: &Clock, SharedLog { id, store, groups, .. }: 
             tracing::warn!("JetStream: '{account} > {name}' is there twice: stream {of} of log {log} is set aside");
         }
         if store.replica(of).is_none() {
-            let (config, meta) = (stream.config().clone(), [SET_ASIDE, meta].concat());
+            let (config, meta) = (Config { max_age: None, ..stream.config().clone() }, [SET_ASIDE, meta].concat());
             store.update_stream(now, of, config, &meta).expect("a stream without a group can be updated");
         }
     }

@@ -119,7 +119,7 @@ impl Store {
 
     fn replicated_streams(&self, from: Option<Incarnation>) -> impl Iterator<Item = &Stream> {
         let slots = from.map_or_else(|| self.streams.range(..), |from| self.streams.range(from..));
-        slots.filter(|(_, slot)| slot.replica.is_some()).map(|(_, slot)| &slot.stream)
+        slots.filter(|(_, slot)| slot.has_group()).map(|(_, slot)| &slot.stream)
     }
 
     /// The first segment from this one on in which a replica has messages.

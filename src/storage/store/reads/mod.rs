@@ -165,7 +165,7 @@ impl Store {
 
     /// Whether a copy from another replica could take the place of a message. One that is only held has no place.
     fn is_repairable(&self, of: Incarnation, seq: u64) -> bool {
-        self.slot(of).is_some_and(|slot| slot.replica.is_some() && slot.stream.place_of(seq).is_some())
+        self.slot(of).is_some_and(|slot| slot.has_group() && slot.stream.place_of(seq).is_some())
     }
 
     /// As [`Store::fetch_as`], for those who do not wait for a repair.

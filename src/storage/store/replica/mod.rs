@@ -276,6 +276,11 @@ impl StreamSlot {
         Some(Progress { applied: index, term, unapplied: replica.unapplied.len() as u64, incomplete })
     }
 
+    /// Whether other replicas may repair it.
+    pub(super) fn has_group(&self) -> bool {
+        self.replica.as_ref().is_some_and(|replica| !replica.is_set_aside())
+    }
+
     /// Whether its draft is of no use: it is a replica that neither leads nor gets a transfer.
     #[inline]
     pub(super) fn is_follower(&self) -> bool {
@@ -384,7 +389,18 @@ impl Store {
 
     /// Takes a replica out of its group for good. It keeps its messages.
     pub fn set_replica_aside(&mut self, now: &Clock, of: Incarnation) {
+        // Its last entries may be acknowledged, and would pin their segments for ever.
+        let replica = self.replica_mut(of);
+        let last = replica.applied.index + replica.unapplied.len() as u64;
         self.save_replica_state(now, of, &[]);
+        self.commit_entries(now, of, last);
+        // Those of an incomplete replica cannot be applied. Only a checkpoint records that they are dropped.
+        if !self.replica_mut(of).unapplied.is_empty() {
+            self.replicas.unapplied_bytes -= self.streams[&of].unapplied_bytes();
+            let dropped = std::mem::take(&mut self.replica_mut(of).unapplied);
+            self.discard(dropped);
+            self.log.request_checkpoint();
+        }
         self.forget_stranded(of);
     }
 
