@@ -4,12 +4,13 @@ use std::panic::RefUnwindSafe;
 
 use super::world::Fault::{self, *};
 use super::{shrink_damaged, simulate};
+use crate::sim::seeds::number;
 use crate::storage::rules::{Rule, break_rule};
 
 const SEEDS_MAX: u64 = 200;
 
 /// Breaks `rule` and looks for a seed that fails with this `symptom`. `first` is one that does now; a change of the engine
-/// makes the search longer.
+/// makes the search longer. `LEAT_SIM_SEEDS` widens it, to find a new one.
 fn is_caught(rule: Rule, faults: &[Fault], symptom: &str, first: u64) {
     is_caught_in(rule, |seed| _ = simulate(seed, faults), symptom, first);
 }
@@ -20,9 +21,10 @@ fn is_caught_in(rule: Rule, scenario: impl Fn(u64) + RefUnwindSafe, symptom: &st
         failure.is_some_and(|failure| failure.downcast_ref::<String>().is_some_and(|text| text.contains(symptom)))
     };
     break_rule(Some(rule));
-    let found = (first..first + SEEDS_MAX).find(shows);
+    let count = number("LEAT_SIM_SEEDS").unwrap_or(SEEDS_MAX);
+    let found = (first..first + count).find(shows);
     break_rule(None);
-    let seed = found.unwrap_or_else(|| panic!("{rule:?} was not noticed with {SEEDS_MAX} seeds"));
+    let seed = found.unwrap_or_else(|| panic!("{rule:?} was not noticed with {count} seeds"));
     println!("{rule:?}: seed {seed}");
 }
 
@@ -43,7 +45,7 @@ fn vote_for_worse_log() {
 
 #[test]
 fn read_without_quorum() {
-    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], "a stale read", 79);
+    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], "a stale read", 285);
 }
 
 #[test]
@@ -58,7 +60,7 @@ fn progress_outlives_restart() {
 
 #[test]
 fn replaced_runs_indexed() {
-    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 191);
+    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 423);
 }
 
 #[test]
@@ -73,7 +75,7 @@ fn unapplied_forgotten() {
 
 #[test]
 fn partial_transfer_trusted() {
-    is_caught(Rule::PartialTransferTrusted, &[Kill], "differs at", 57);
+    is_caught(Rule::PartialTransferTrusted, &[Kill], "differs at", 61);
 }
 
 #[test]
@@ -88,7 +90,7 @@ fn ids_not_transferred() {
 
 #[test]
 fn erasure_not_transferred() {
-    is_caught(Rule::ErasureNotTransferred, &[Kill], "erased messages", 106);
+    is_caught(Rule::ErasureNotTransferred, &[Kill], "erased messages", 115);
 }
 
 #[test]
@@ -98,5 +100,5 @@ fn damage_replicated() {
 
 #[test]
 fn shrunk_unverified() {
-    is_caught_in(Rule::ShrunkUnverified, shrink_damaged, "a write succeeds", 7);
+    is_caught_in(Rule::ShrunkUnverified, shrink_damaged, "a write succeeds", 32);
 }
