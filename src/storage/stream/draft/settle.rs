@@ -181,6 +181,8 @@ impl Decider<'_> {
             unknown_age = self.age(now, &mut budget, recorder);
             // A steady stream ages all the time, and that must not double its flushes.
             self.record_lazily(recorder);
+            // That may have relieved the subject that is to be read for next, or have emptied it.
+            self.enforce_subjects(&mut budget);
         }
         self.write_off();
         self.enforce_size(&mut budget);
