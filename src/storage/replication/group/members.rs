@@ -5,7 +5,8 @@
 //! unless a majority of the new voters keeps up.
 //!
 //! Fewer than three voters may all be of the minority whose disks are damaged. So for such a goal, each leader has its own
-//! replica [verified](crate::storage::store::Store::verify) and repaired before it removes a voter.
+//! replica [verified](crate::storage::store::Store::verify) and repaired before it removes a voter. That holds in memory
+//! too, as terms and votes are on disk.
 //!
 //! A change counts from its append on. It is proposed only when all earlier entries are committed: otherwise those could be
 //! committed by a voter that has yet to hear of its promotion, and whose log a replica in doubt therefore passes over. So
@@ -172,7 +173,6 @@ impl Group {
             .chain(promoted.map(|id| changed(id, Standing::Voter)))
             .chain(leaving.iter().filter(|id| **id != me).map(|id| changed(*id, Standing::Removed)));
         let may_remove = goal.voters.len() > MINORITY_MAX
-            || self.is_memory(cx)
             || goal.verification == Verification::Done
             || broken(Rule::ShrunkUnverified);
         match changes.find(|next| next.is_majority(keeps_up)) {
