@@ -286,6 +286,7 @@ impl Store {
             return;
         }
         work.phase = Phase::Done;
+        self.let_replicas_leave(work.segment);
         if self.is_occupied(work.segment) {
             // Something is left that could not be moved, such as a message that is damaged.
             if self.next_replicated_segment(work.segment) == Some(work.segment) {
@@ -302,6 +303,17 @@ impl Store {
         }
         // Nobody is going to look there.
         self.cache.forget(work.segment);
+    }
+
+    /// A replica that has ended before damage takes the moved runs behind that, which lack what was removed in between. When
+    /// it has removed those messages too, they still count in the segment. Only a stream without a group waits for such a
+    /// message to become readable again.
+    fn let_replicas_leave(&mut self, segment: SegmentNo) {
+        let replicas = self.streams.iter().filter(|(_, slot)| slot.has_group() && slot.stream.occupies(segment));
+        for of in Vec::from_iter(replicas.map(|(of, _)| *of)) {
+            let (stream, _, mut observer) = self.observe(of).expect("it was just listed");
+            stream.leave_if_unneeded(segment, &mut observer);
+        }
     }
 
     /// Has every segment cleaned, whatever that gains. Returns the newest of them.

@@ -126,6 +126,13 @@ impl Stream {
         }
     }
 
+    /// Gives up its share of a segment if no needed message lies there: one that a read has missed keeps it otherwise.
+    pub(crate) fn leave_if_unneeded(&mut self, segment: SegmentNo, observer: &mut impl Observer) {
+        if self.occupies(segment) && self.next_in(segment, 0).is_none() {
+            observer.dead(segment, self.space.take(segment, u64::MAX, 0));
+        }
+    }
+
     /// The first needed message from a number on that lies in a segment, or has a piece there.
     pub(crate) fn next_in(&self, segment: SegmentNo, from: u64) -> Option<u64> {
         if !self.occupies(segment) {
