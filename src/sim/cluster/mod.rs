@@ -66,9 +66,12 @@ fn simulate(seed: u64, faults: &[Fault]) -> u64 {
 }
 
 /// The `rare` seeds reach what only one in thousands does, as long as the timing of the engine stays the same.
+fn seeds_with(rare: &[u64]) -> impl Iterator<Item = u64> {
+    rare.iter().copied().filter(|_| are_fixed()).chain(seeds(3))
+}
+
 fn withstands(faults: &[&[Fault]], rare: &[u64]) {
-    let rare = rare.iter().copied().filter(|_| are_fixed());
-    rare.chain(seeds(3)).for_each(|seed| _ = simulate(seed, &faults.concat()));
+    seeds_with(rare).for_each(|seed| _ = simulate(seed, &faults.concat()));
 }
 
 #[test]
@@ -79,8 +82,9 @@ fn partitions() {
 
 #[test]
 fn crashes() {
-    // A file that is half filled with zeros; a transfer in memory that outlasts its history.
-    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_PROCESSES], &[1_001_668, 1_002_760]);
+    // A file that is half filled with zeros; a transfer in memory that outlasts its history; a subject with too many
+    // messages, all of which expire.
+    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_PROCESSES], &[1_001_668, 1_002_760, 8_008_081]);
 }
 
 #[test]
@@ -120,8 +124,8 @@ fn damage_on_a_majority() {
 
 #[test]
 fn replacing_damaged_files() {
-    // A segment that is compressed before its damage is found.
-    for mut world in are_fixed().then_some(7_000_070).into_iter().chain(seeds(3)).map(mostly_damaged) {
+    // A segment that is compressed before its damage is found; a moved run behind damage that lacks a message.
+    for mut world in seeds_with(&[7_000_070, 8_010_823]).map(mostly_damaged) {
         // Longer than any scrub pauses.
         world.run_for(25 * SECOND);
         world.await_that(30, "damaged files are replaced", |world| {
@@ -142,7 +146,8 @@ fn shrink_damaged(seed: u64) {
 
 #[test]
 fn shrinking_after_damage() {
-    seeds(3).for_each(shrink_damaged);
+    // A group in memory whose last voter has no sound checkpoint.
+    seeds_with(&[8_001_196]).for_each(shrink_damaged);
 }
 
 #[test]
