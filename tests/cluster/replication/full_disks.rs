@@ -6,7 +6,7 @@ use super::{MOMENT, assert_each_replica_has, create, info};
 use crate::support::cluster::{Caller, Cluster, ELECTION, number_of, preferring};
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::small_disk::{SmallDisk, long_subjects};
-use crate::support::{skip_on_peer, wait_for, wait_until};
+use crate::support::{PATIENCE, skip_on_peer, wait_for, wait_until};
 
 /// Three servers, of which the first `small` have small disks.
 fn start(small: usize) -> Option<(Cluster, Vec<SmallDisk>)> {
@@ -186,19 +186,28 @@ fn a_burst_of_updates_leaves_full_disks_the_room_for_a_purge() {
 
 #[test]
 fn a_restore_whose_consumers_fit_only_one_by_one_is_refused() {
-    // Consumers enough for larger disks take a debug build so long to pack that it loses the lead.
     let Some((cluster, _disks)) = start_on(3, || SmallDisk::of_mebibytes(12)) else { return };
     let mut caller = cluster.caller(0);
-    create(&mut caller, "S", &json!({"storage": "memory"}));
+    // One replica cannot lose the lead while it packs.
+    create(&mut caller, "S", &json!({"storage": "memory", "num_replicas": 1}));
     for number in 0..18 {
         assert_eq!(error_of(&create_large_consumer(&mut caller, number, 100_000)), 0);
     }
-    let mut api = JsApi::new(cluster[0].requester());
-    let (mut request, chunks) = api.backup("S");
-    api.expect("STREAM.DELETE.S", &Value::Null);
-    request["config"]["storage"] = json!("file");
-    let answer = api.try_restore("S", &request, &chunks);
-    assert_eq!(answer["error"]["description"], "restore failed: its consumers: insufficient resources");
+    let (mut request, chunks) = JsApi::new(cluster[0].requester()).backup("S");
+    caller.request("STREAM.DELETE.S", &Value::Null);
+    (request["config"]["storage"], request["config"]["num_replicas"]) = (json!("file"), json!(3));
+    // Unpacking takes a debug build so long that it may lose the lead, which ends the restore.
+    let why = wait_for("a restore comes to its end", 2 * ELECTION, || {
+        let subject = caller.request("STREAM.RESTORE.S", &request)["deliver_subject"].as_str()?.to_owned();
+        for chunk in &chunks {
+            caller
+                .client
+                .send([format!("PUB {subject} taken {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+        }
+        let why = caller.attempt(&subject, &[], "", PATIENCE)?["error"]["description"].take();
+        (why != "restore failed: it was cancelled").then_some(why)
+    });
+    assert_eq!(why, "restore failed: its consumers: insufficient resources");
     create(&mut caller, "U", &json!({}));
     await_room(&mut caller, "U");
     cluster.await_healthy();

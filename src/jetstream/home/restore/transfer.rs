@@ -237,7 +237,12 @@ impl Restores {
         let error = answers::failure(END_ANSWER_TYPE, &ApiError::restore(&why));
         restore.data = Err(why);
         for reply in restore.waiting.drain(..).chain(restore.end.take()) {
-            answers.push(context, of, Pending::NONE, account, &reply, &error);
+            if context.is_replica(of) {
+                // The deletion of the stream, or an election, would drop an answer that waits for the group.
+                post(context.out, account, &reply, 0, &error);
+            } else {
+                answers.push(context, of, Pending::NONE, account, &reply, &error);
+            }
         }
         if std::mem::replace(&mut restore.is_abandoned, true) {
             return;
