@@ -71,7 +71,7 @@
 //! **Durability.** A change to a store yields a [`storage::log::Pending`], under which its answer waits. Only a
 //! finished flush makes the [`storage::log::Durable`] that releases it, so whatever is acknowledged is on disk.
 //!
-//! **Replication.** In a cluster, a stream with its consumers is one Raft group ([`storage::replication`]). Its leader
+//! **Replication.** In a cluster or a super-cluster, a stream with its consumers is one Raft group ([`storage::replication`]). Its leader
 //! decides as a single server does, and its records are applied when a majority has flushed them. One more group says
 //! which streams there are, and on which servers (`jetstream/cluster`).
 //!

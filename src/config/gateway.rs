@@ -42,6 +42,11 @@ impl GatewayOptions {
         self.remotes.iter().filter(|remote| remote.name == cluster).flat_map(|remote| remote.urls.clone()).collect()
     }
 
+    /// Those of all clusters.
+    pub(crate) fn all_urls(&self) -> Vec<ServerUrl> {
+        self.remotes.iter().flat_map(|remote| remote.urls.clone()).collect()
+    }
+
     /// The rules that these options break; `cluster` is the name in the `cluster` block.
     pub(super) fn check(&self, cluster: Option<&str>) -> Vec<String> {
         let mut errors = self.link.check("gateway");

@@ -340,7 +340,7 @@ impl Default for Options {
 impl Options {
     /// Whether there are other servers to accept or to dial.
     pub(crate) fn has_links(&self) -> bool {
-        self.routing().is_some() || self.gateway.is_some() || self.leafnodes.is_on()
+        self.is_clustered() || self.leafnodes.is_on()
     }
 
     /// The monitoring address: its own or the clients'.
@@ -374,6 +374,18 @@ impl Options {
     pub(crate) fn cluster_name(&self) -> Option<&str> {
         let own = self.cluster.as_ref().and_then(|cluster| cluster.name.as_deref());
         own.or_else(|| self.gateway.as_ref().map(|gateway| gateway.name.as_str()))
+    }
+
+    /// Whether the server has routes or gateways.
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.routing().is_some() || self.gateway.is_some()
+    }
+
+    /// Whether the server dials others with which its JetStream may have to be one. Over a gateway that takes a name.
+    pub(crate) fn awaits_servers(&self) -> bool {
+        let has_remotes = |gateway: &GatewayOptions| gateway.remotes.iter().any(|remote| remote.name != gateway.name);
+        self.routing().is_some_and(|cluster| !cluster.routes.is_empty())
+            || self.server_name.is_some() && self.gateway.as_ref().is_some_and(has_remotes)
     }
 
     /// The options of the cluster, if the server accepts or dials routes.

@@ -39,6 +39,8 @@ pub(super) struct Passed<'a> {
     pub(super) reply: &'a [u8],
     /// For a request from another account, its [`ReturnPath`] as JSON; otherwise empty.
     pub(super) path: &'a [u8],
+    /// For a request for a new stream from behind a gateway, the name of that cluster; otherwise empty.
+    pub(super) cluster: &'a [u8],
     pub(super) headers: &'a [u8],
     pub(super) payload: &'a [u8],
 }
@@ -86,7 +88,7 @@ pub(super) enum RelayMessage<'a> {
     FenceRaised,
     /// To all: a route has opened, passed a fence or closed.
     Route(RouteProgress),
-    /// To all: other servers have taken up these requests from a hub.
+    /// To all: other servers have taken up these requests.
     Claims(Vec<Claim>),
 }
 
@@ -223,7 +225,7 @@ impl<'a> Passed<'a> {
     fn encode(&self, kind: u8, out: &mut Vec<u8>) {
         out.push(kind);
         out.extend_from_slice(&self.account.0.to_le_bytes());
-        for part in [self.subject, self.reply, self.path, self.headers] {
+        for part in [self.subject, self.reply, self.path, self.cluster, self.headers] {
             out.extend_from_slice(&(part.len() as u32).to_le_bytes());
             out.extend_from_slice(part);
         }
@@ -238,8 +240,16 @@ impl<'a> Passed<'a> {
             rest = behind;
             Some(part)
         };
-        let (subject, reply, path, headers) = (part()?, part()?, part()?, part()?);
-        Some(Self { account: AccountNo(u32::from_le_bytes(*account)), subject, reply, path, headers, payload: rest })
+        let (subject, reply, path, cluster, headers) = (part()?, part()?, part()?, part()?, part()?);
+        Some(Self {
+            account: AccountNo(u32::from_le_bytes(*account)),
+            subject,
+            reply,
+            path,
+            cluster,
+            headers,
+            payload: rest,
+        })
     }
 }
 
@@ -254,6 +264,7 @@ mod tests {
             subject: b"a.b",
             reply: b"",
             path: b"{}",
+            cluster: b"west",
             headers: b"NATS/1.0\r\n\r\n",
             payload: b"x",
         };

@@ -246,7 +246,9 @@ impl JetStream {
         let path = mail
             .return_path()
             .map(|path| serde_json::to_vec(&path).expect("plain strings and numbers always serialise"));
-        let passed = Passed { account, subject, reply, path: path.as_deref().unwrap_or_default(), headers, payload };
+        let (path, cluster) =
+            (path.as_deref().unwrap_or_default(), mail.client_cluster().unwrap_or_default().as_bytes());
+        let passed = Passed { account, subject, reply, path, cluster, headers, payload };
         if tag == REQUESTS || tag == cluster::TAG {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
             if let Some(call) = of_domain.filter(|call| BUCKETS.iter().any(|bucket| call.starts_with(bucket))) {
@@ -508,7 +510,7 @@ impl JetStream {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
         let fingerprint = Fingerprint::of(&self.server, source, &call, passed);
-        if fingerprint.is_some_and(|request| self.claims.take(now.tick(), request)) {
+        if fingerprint.is_some_and(|it| self.server.fences.is_route(source) && self.claims.take(now.tick(), it)) {
             return;
         }
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);

@@ -60,12 +60,10 @@ impl Node {
         wait_until(what, || self.told.iter().all(|told| is_so(&told.lock().unwrap())));
     }
 
-    fn await_roster(&self, all_routes_answered: bool, names: &[&str]) {
-        self.await_all(&format!("the roster says {all_routes_answered} and {names:?}"), |told| {
+    fn await_roster(&self, have_all_answered: bool, names: &[&str]) {
+        self.await_all(&format!("the roster says {have_all_answered} and {names:?}"), |told| {
             let has_peers = |roster: &Roster| roster.peers.iter().map(|peer| &peer.name).eq(names);
-            told.rosters
-                .last()
-                .is_some_and(|roster| roster.all_routes_answered == all_routes_answered && has_peers(roster))
+            told.rosters.last().is_some_and(|roster| roster.have_all_answered == have_all_answered && has_peers(roster))
         });
     }
 
@@ -107,7 +105,7 @@ fn routes_have_answered_once_each_has_led_to_a_member_or_to_the_server_itself() 
     let mut second = Node::start(options("second", 2, &routes));
     second.await_roster(false, &["first"]);
     second.await_all("no roster was complete", |told| {
-        told.rosters.iter().all(|it| it.is_routed && !it.all_routes_answered)
+        told.rosters.iter().all(|it| it.is_clustered && !it.have_all_answered)
     });
 
     routes.splice(1.., [second.route("localhost"), second.route("127.0.0.1")]);

@@ -322,7 +322,8 @@ fn jetstream_options(options: &Options) -> Option<jetstream::Options> {
         store_dir: jetstream.store_dir.or_else(|| options.store_dir.clone()),
         default_max_memory: options.default_max_memory_store(),
         default_max_storage: options.default_max_file_store(),
-        has_routes: options.routing().is_some_and(|cluster| !cluster.routes.is_empty()),
+        awaits_servers: options.awaits_servers(),
+        has_gateways: options.gateway.is_some(),
         ..jetstream
     })
 }

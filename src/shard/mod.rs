@@ -243,6 +243,8 @@ pub struct ServerState {
     connections: AtomicUsize,
     connections_by_shard: Box<[AtomicUsize]>,
     directory: Directory,
+    /// The id of JetStream's meta group, which other servers are told.
+    pub(crate) meta_group: tokio::sync::watch::Sender<Option<u32>>,
 }
 
 impl ServerState {
@@ -257,6 +259,7 @@ impl ServerState {
             connections: AtomicUsize::new(0),
             connections_by_shard: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
             directory: Directory::default(),
+            meta_group: Default::default(),
         }
     }
 

@@ -329,6 +329,7 @@ impl World {
                         headers,
                         payload,
                         awaited: None,
+                        replies: None,
                     };
                     instance.service.message(&self.clock, &mail, &mut out);
                 }

@@ -34,11 +34,13 @@ pub(super) struct Info {
     pub(super) jetstream: bool,
     /// It has streams of its own. Only Leat says so.
     pub(super) has_streams: bool,
-    /// It can replicate them. Only Leat says so, and only on routes.
+    /// It can replicate them. Only Leat says so, on routes and gateways.
     pub(super) replication: Option<Replication>,
-    /// It understands `PURPOSE`. Only Leat says so, and only on routes.
+    /// The [summaries](Info::summary) of all servers with JetStream in its cluster. Only Leat tells them, on gateways.
+    pub(super) jetstream_servers: Vec<Info>,
+    /// It understands `PURPOSE`. Only Leat says so, on routes and gateways.
     pub(super) has_purposes: bool,
-    /// The connection is no route, but part of a replication link.
+    /// The connection is no route or gateway, but part of a replication link.
     pub(super) link: Option<LinkRequest>,
     /// The cluster id of its NATS Streaming. Only Leat says so.
     pub(super) streaming_id: String,
@@ -97,6 +99,8 @@ pub(super) struct Replication {
     /// Its configuration has `server_name`, and the name of the cluster.
     pub(super) has_server_name: bool,
     pub(super) has_cluster_name: bool,
+    /// The id of the meta group, once it has founded or joined one.
+    pub(super) meta_group: Option<u32>,
 }
 
 /// The place of a connection in a replication link.
@@ -162,9 +166,16 @@ impl Info {
         }
     }
 
-    /// The same on routes, the only connections over which streams are replicated.
-    pub(super) fn on_routes(settings: &Settings) -> Self {
-        Self { replication: Replication::of(settings), ..Self::of(settings) }
+    /// The same on routes and gateways, over which streams are replicated.
+    pub(super) fn replicating(settings: &Settings, meta_group: Option<u32>) -> Self {
+        Self { replication: Replication::of(settings, meta_group), ..Self::of(settings) }
+    }
+
+    /// What another cluster needs to know of a server with JetStream.
+    pub(super) fn summary(&self) -> Self {
+        let Self { server_id, server_name, jetstream, has_streams, replication, domain, gateway_url, .. } =
+            self.clone();
+        Self { server_id, server_name, jetstream, has_streams, replication, domain, gateway_url, ..Self::default() }
     }
 
     /// Gossip of a cluster.
@@ -185,12 +196,13 @@ impl Info {
 
 impl Replication {
     /// `None` without JetStream.
-    pub(super) fn of(Settings { info, options, .. }: &Settings) -> Option<Self> {
+    pub(super) fn of(Settings { info, options, .. }: &Settings, meta_group: Option<u32>) -> Option<Self> {
         info.jetstream.then(|| Self {
             version: REPLICATION_VERSION,
             shards: u16::try_from(options.cores.len()).unwrap_or(u16::MAX),
             has_server_name: info.server_name != info.server_id,
             has_cluster_name: options.cluster_name().is_some(),
+            meta_group,
         })
     }
 }
@@ -225,7 +237,14 @@ impl Rules {
 /// A whole protocol line with a document, without the members that are empty, zero or false.
 pub(super) fn line(verb: &str, document: &impl Serialize) -> Vec<u8> {
     let mut document = serde_json::to_value(document).expect("documents are structures of texts and numbers");
-    if let Value::Object(members) = &mut document {
+    drop_defaults(&mut document);
+    format!("{verb} {document}\r\n").into_bytes()
+}
+
+/// Also of the documents in its lists.
+fn drop_defaults(document: &mut Value) {
+    if let Value::Object(members) = document {
+        members.values_mut().filter_map(Value::as_array_mut).flatten().for_each(drop_defaults);
         members.retain(|_, value| match value {
             Value::Null => false,
             Value::Bool(is_so) => *is_so,
@@ -235,5 +254,4 @@ pub(super) fn line(verb: &str, document: &impl Serialize) -> Vec<u8> {
             Value::Object(_) => true,
         });
     }
-    format!("{verb} {document}\r\n").into_bytes()
 }

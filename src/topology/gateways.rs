@@ -3,6 +3,9 @@
 //! This server has one *outbound* connection to some server of each other cluster, and sends messages there. It takes
 //! any number of *inbound* ones. A cluster is *explicit* if the configuration names it. It is *implicit* if it has
 //! connected here, or if another cluster or a member of this one has told of it.
+//!
+//! A Leat also tells which servers of its cluster have JetStream. Where those [are one](services::are_one) with the
+//! servers here, each is a candidate for a [replication link](super::links), which the one with the lower id dials.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,20 +18,22 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
 use super::dial::{self, Attempts, PAUSE};
-use super::documents::{Connect, GATEWAY_GOSSIP, Info};
+use super::documents::{GATEWAY_GOSSIP, Info, Replication};
 use super::greeting::{Failure, Greeting, Kind};
+use super::links::{Applicant, Candidate, Destination, Links, Reach};
 use super::listen::{Accepted, Listener};
 use super::login::{self, Login};
 use super::node::Node;
 use super::overview::{Overview, RemoteGateway};
+use super::port::Port;
 use super::services;
 use super::settings::Settings;
+use crate::base::server_id::ServerId;
 use crate::config::gateway::{GatewayOptions, gateway_url};
 use crate::config::host_and_port;
 use crate::config::links::{LinkOptions, ServerUrl};
 use crate::shard::neighbours::handover::{Event, Instruction, LinkSettings, Role};
 use crate::wire::errors::CloseReason;
-use crate::wire::tls::ClientContext;
 
 const GATEWAY: Kind = Kind { id: "gid", title: "Gateway", name: "gateway" };
 /// Longest time between pings.
@@ -40,6 +45,7 @@ const URLS_MAX: usize = 256;
 /// The gateways of this server.
 pub(super) struct Gateways {
     node: Rc<Node>,
+    links: Rc<Links>,
     /// As they were at the start. A reload changes nothing of them but TLS.
     options: GatewayOptions,
     remotes: RefCell<BTreeMap<String, Rc<Remote>>>,
@@ -53,6 +59,9 @@ struct Remote {
     configured: Vec<ServerUrl>,
     learnt: RefCell<Vec<ServerUrl>>,
     has_outbound: Cell<bool>,
+    has_had_outbound: Cell<bool>,
+    /// As the outbound connection has told them.
+    jetstream_servers: RefCell<Vec<Info>>,
     inbound_count: Cell<usize>,
     /// Ends the pause between two attempts.
     wake: Notify,
@@ -68,16 +77,28 @@ struct Agreed {
     made_by: Arc<Settings>,
 }
 
+/// What an accepted connection has turned out to be.
+enum Answered {
+    Gateway(Box<Agreed>, Rc<Remote>),
+    Link(Applicant),
+}
+
 impl Gateways {
     /// Begins to accept, and to dial the configured clusters.
-    pub(super) fn start(node: Rc<Node>, options: GatewayOptions, listener: Listener) -> Rc<Self> {
-        let gateways = Rc::new(Self { node, options, remotes: RefCell::default() });
+    pub(super) fn start(node: Rc<Node>, links: Rc<Links>, options: GatewayOptions, listener: Listener) -> Rc<Self> {
+        let gateways = Rc::new(Self { node, links, options, remotes: RefCell::default() });
         for remote in &gateways.options.remotes {
             gateways.remote(&remote.name);
         }
         gateways.publish();
         let accepting = gateways.clone();
         spawn_local(listener.serve(GATEWAY.name, move |accepted| accepting.clone().accept(accepted)));
+        let (following, mut changes) = (gateways.clone(), gateways.node.changes());
+        spawn_local(async move {
+            while changes.changed().await.is_ok() {
+                following.tell_links();
+            }
+        });
         gateways
     }
 
@@ -121,6 +142,30 @@ impl Gateways {
             |remote: &Remote| RemoteGateway { urls: remote.addresses(), is_connected: remote.has_outbound.get() };
         let gateways = self.remotes.borrow().iter().map(|(name, remote)| (name.clone(), shown(remote))).collect();
         self.node.update(|overview| overview.gateways = gateways);
+        self.tell_links();
+    }
+
+    fn tell_links(&self) {
+        let (settings, remotes) = (self.node.settings(), self.remotes.borrow());
+        let own = self.info(&settings);
+        let lists = Vec::from_iter(remotes.values().map(|remote| (remote, remote.jetstream_servers.borrow())));
+        let lists =
+            Vec::from_iter(lists.iter().filter(|(_, servers)| services::are_one(&own.jetstream_servers, servers)));
+        let candidate = |remote: &Remote, theirs: &Info| {
+            // Two servers of one name would take turns as one replica.
+            let mut others = lists.iter().filter(|(other, _)| other.name != remote.name);
+            if others.any(|(_, servers)| servers.iter().any(|other| other.server_name == theirs.server_name)) {
+                return None;
+            }
+            let url = gateway_url(&theirs.gateway_url).ok()?;
+            let dials = ServerId::of(&own.server_name) < ServerId::of(&theirs.server_name);
+            Candidate::of(&own, theirs, remote.port(), dials.then_some(Destination { url, address: None }))
+        };
+        let candidates =
+            lists.iter().flat_map(|(remote, servers)| servers.iter().filter_map(|it| candidate(remote, it)));
+        let have_all_answered =
+            settings.options.server_name.is_none() || remotes.values().all(|remote| remote.has_had_outbound.get());
+        self.links.follow_gateways(Reach { candidates: candidates.collect(), have_all_answered });
     }
 
     async fn accept(self: Rc<Self>, accepted: Accepted) {
@@ -129,15 +174,19 @@ impl Gateways {
             let tls = settings.certificates.gateways.accepting.as_ref();
             let mut greeting = Greeting::accept(&self.node, GATEWAY, (stream, peer), tls).await?;
             tracing::info!("{greeting} - Processing inbound gateway connection");
-            match self.answer(&mut greeting, settings).await {
-                Ok(outcome) => Some((greeting, outcome)),
+            match self.answer(&mut greeting, settings.clone()).await {
+                Ok(Answered::Gateway(agreed, remote)) => Some((greeting, *agreed, remote)),
+                Ok(Answered::Link(applicant)) => {
+                    self.links.accept(greeting, applicant, settings.clone()).await;
+                    None
+                }
                 Err(failure) => {
                     greeting.fail(failure).await;
                     None
                 }
             }
         };
-        let Some((greeting, (agreed, remote))) = pending.run(handshake).await.flatten() else { return };
+        let Some((greeting, agreed, remote)) = pending.run(handshake).await.flatten() else { return };
         let Info { gateway, server_id, .. } = &agreed.theirs;
         tracing::info!("{greeting} - Inbound gateway connection from {gateway:?} ({server_id}) registered");
         self.hear_of(&agreed.theirs);
@@ -146,14 +195,11 @@ impl Gateways {
         remote.inbound_count.update(|count| count - 1);
     }
 
-    async fn answer(
-        self: &Rc<Self>,
-        greeting: &mut Greeting,
-        settings: Arc<Settings>,
-    ) -> Result<(Agreed, Rc<Remote>), Failure> {
+    async fn answer(self: &Rc<Self>, greeting: &mut Greeting, settings: Arc<Settings>) -> Result<Answered, Failure> {
         let own = self.info(&settings);
         greeting.say(&own.line()).await?;
-        let (login, connect) = Login::read(&self.node, greeting, self.link(&settings), &self.known_urls()).await?;
+        let (login, connect) =
+            Login::read(&self.node, greeting, self.link(&settings), &self.options.all_urls()).await?;
         if connect.gateway.is_empty() {
             return Err(Failure::told("Incorrect Port", "attempted to connect to gateway port"));
         }
@@ -165,10 +211,14 @@ impl Gateways {
             return Err(rejected(&connect.gateway));
         }
         let theirs = greeting.read_info().await?;
+        if let Some(request) = theirs.link {
+            let (server_id, port) = (theirs.server_id, Port::Gateway(connect.gateway));
+            return Ok(Answered::Link(Applicant { server_id, port, request, login }));
+        }
         self.check_identity(&own, &theirs)?;
         let remote = (theirs.gateway == connect.gateway).then(|| self.remote(&theirs.gateway)).flatten();
         let remote = remote.ok_or_else(|| rejected(&theirs.gateway))?;
-        Ok((Agreed { own, theirs, login, is_outbound: false, made_by: settings }, remote))
+        Ok(Answered::Gateway(Box::new(Agreed { own, theirs, login, is_outbound: false, made_by: settings }), remote))
     }
 
     async fn keep_dialling(self: Rc<Self>, remote: Rc<Remote>) {
@@ -183,10 +233,12 @@ impl Gateways {
                     let Info { gateway, server_id, .. } = &agreed.theirs;
                     tracing::info!("{greeting} - Outbound gateway connection to {gateway:?} ({server_id}) registered");
                     remote.has_outbound.set(true);
+                    remote.has_had_outbound.set(true);
                     self.hear_from(&remote, &agreed.theirs);
                     let since = tokio::time::Instant::now();
                     self.attend(greeting, agreed, &remote).await;
                     remote.has_outbound.set(false);
+                    remote.jetstream_servers.take();
                     self.publish();
                     // Another server of that cluster can take over at once.
                     Some(PAUSE.saturating_sub(since.elapsed()))
@@ -220,7 +272,7 @@ impl Gateways {
             if attempts.is_reported(&settings.options) {
                 tracing::info!("Connecting to {whom}");
             }
-            let tls = remote.tls(&settings);
+            let tls = remote.port().tls(&settings);
             let dialled =
                 async { Greeting::dial(&self.node, GATEWAY, (&url.host, &addresses?), tls, &remote.urls()).await };
             match dialled.await {
@@ -272,8 +324,7 @@ impl Gateways {
         }
         let own = self.info(&settings);
         self.check_identity(&own, &theirs)?;
-        let connect = login::connect(&settings, greeting, self.link(&settings), url, &remote.configured);
-        let connect = Connect { gateway: here.clone(), ..connect }.line();
+        let connect = remote.port().connect(&self.node, &settings, greeting, url).line();
         greeting.conclude(&[connect, own.line()].concat()).await?;
         Ok(Agreed { own, theirs, login: Login::of_dialled(greeting), is_outbound: true, made_by: settings })
     }
@@ -290,7 +341,7 @@ impl Gateways {
     async fn attend(self: &Rc<Self>, greeting: Greeting, mut agreed: Agreed, remote: &Remote) {
         let node = &self.node;
         let (mut reloads, mut changes) = (node.reloads(), node.changes());
-        let mut link_settings = self.link_settings(&agreed);
+        let mut link_settings = self.link_settings(&agreed, remote);
         let (connection, mut events) =
             node.adopt(greeting.id, greeting.finish(), link_settings.clone(), node.next_shard());
         if !agreed.is_outbound {
@@ -300,17 +351,20 @@ impl Gateways {
             }
         }
         loop {
-            if let Some(reason) = self.review(&mut agreed, remote).await {
+            let before = std::mem::replace(&mut agreed.made_by, node.settings());
+            if let Some(reason) = remote.port().review(node, &agreed.login, &before, &agreed.made_by).await {
                 node.instruct(connection, Instruction::Close(reason));
             }
-            let (own, now) = (self.info(&agreed.made_by), self.link_settings(&agreed));
-            if !agreed.is_outbound && own.gateway_urls != agreed.own.gateway_urls {
+            let own = self.info(&agreed.made_by);
+            if !agreed.is_outbound && own != agreed.own {
                 node.instruct(connection, Instruction::Say(own.line()));
             }
+            agreed.own = own;
+            let now = self.link_settings(&agreed, remote);
             if now != link_settings {
                 node.instruct(connection, Instruction::Renew(Box::new(now.clone())));
             }
-            (agreed.own, link_settings) = (own, now);
+            link_settings = now;
             tokio::select! {
                 event = events.recv() => match event {
                     Some(Event::Info(document)) if agreed.is_outbound => {
@@ -328,19 +382,6 @@ impl Gateways {
         }
     }
 
-    /// Why a connection cannot stay, if a reload has changed who is trusted.
-    async fn review(&self, agreed: &mut Agreed, remote: &Remote) -> Option<CloseReason> {
-        let before = std::mem::replace(&mut agreed.made_by, self.node.settings());
-        let settings = &agreed.made_by;
-        if before.options.gateway == settings.options.gateway {
-            return None;
-        }
-        let tls =
-            if agreed.is_outbound { remote.tls(settings) } else { settings.certificates.gateways.dialling.as_ref() };
-        let pinned = tls.map_or(&[][..], |context| &context.pinned);
-        agreed.login.review(&self.node, self.link(settings), &self.known_urls(), pinned).await
-    }
-
     /// Acts on an INFO of the outbound connection. A cluster knows best which servers it has.
     fn hear_from(self: &Rc<Self>, remote: &Remote, info: &Info) {
         if info.gateway == remote.name {
@@ -348,6 +389,7 @@ impl Gateways {
                 remote.learnt.take();
                 remote.learn(&info.gateway_urls);
             }
+            remote.jetstream_servers.replace(info.jetstream_servers.iter().take(URLS_MAX).map(Info::summary).collect());
             self.publish();
         } else if info.gateway_cmd == GATEWAY_GOSSIP {
             self.hear_of(info);
@@ -361,7 +403,7 @@ impl Gateways {
         let overview = self.node.overview();
         let url = overview.own.gateway.clone().unwrap_or_default();
         let (host, port) = gateway_url(&url).map(|url| (url.host, url.port)).unwrap_or_default();
-        Info {
+        let own = Info {
             host,
             port,
             gateway: self.options.name.clone(),
@@ -369,16 +411,24 @@ impl Gateways {
             gateway_url: url,
             gateway_nrp: true,
             gateway_iom: true,
+            replication: Replication::of(settings, overview.meta_group),
+            has_purposes: true,
             ..login::info(settings, self.link(settings))
-        }
+        };
+        let jetstream_servers =
+            services::stores(&own).then(|| own.summary()).into_iter().chain(overview.jetstream_members);
+        Info { jetstream_servers: jetstream_servers.collect(), ..own }
     }
 
-    fn link_settings(&self, agreed: &Agreed) -> LinkSettings {
+    fn link_settings(&self, agreed: &Agreed, remote: &Remote) -> LinkSettings {
         let Agreed { own, theirs, is_outbound, made_by, .. } = agreed;
         let (link, options, cluster) = (&self.options.link, &made_by.options, theirs.gateway.clone());
         let (role, kept_here) = if *is_outbound {
             let served = self.node.overview().served.into_iter().chain(services::subjects(own));
-            (Role::OutboundGateway { cluster, is_interest_only: theirs.gateway_iom }, services::denied(served))
+            let kept_here =
+                services::kept_in_cluster(served, &own.jetstream_servers, &remote.jetstream_servers.borrow());
+            let (is_interest_only, has_purposes) = (theirs.gateway_iom, theirs.has_purposes);
+            (Role::OutboundGateway { cluster, is_interest_only, has_purposes }, kept_here)
         } else {
             (Role::InboundGateway { cluster }, None)
         };
@@ -402,10 +452,6 @@ impl Gateways {
     /// With the TLS of these settings.
     fn link<'a>(&'a self, settings: &'a Settings) -> &'a LinkOptions {
         &settings.options.gateway.as_ref().unwrap_or(&self.options).link
-    }
-
-    fn known_urls(&self) -> Vec<ServerUrl> {
-        self.options.remotes.iter().flat_map(|remote| remote.urls.clone()).collect()
     }
 }
 
@@ -437,9 +483,8 @@ impl Remote {
         learnt.drain(..excess);
     }
 
-    fn tls<'a>(&self, settings: &'a Settings) -> Option<&'a ClientContext> {
-        let certificates = &settings.certificates;
-        certificates.remote_gateways.get(&self.name).or(certificates.gateways.dialling.as_ref())
+    fn port(&self) -> Port {
+        Port::Gateway(self.name.clone())
     }
 }
 

@@ -29,6 +29,10 @@ impl Login {
         Self { tls: greeting.connection.tls().cloned(), given: None }
     }
 
+    pub(super) fn is_of_dialled(&self) -> bool {
+        self.given.is_none()
+    }
+
     /// Reads and judges the CONNECT of a server that has dialled. `known` are the configured URLs.
     pub(super) async fn read(
         node: &Node,

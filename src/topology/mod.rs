@@ -16,11 +16,13 @@ mod documents;
 mod gateways;
 mod greeting;
 mod leafnodes;
+mod links;
 mod listen;
 mod login;
 mod node;
 mod outer;
 mod overview;
+mod port;
 mod routes;
 mod services;
 mod settings;
@@ -42,6 +44,7 @@ pub(crate) use overview::Overview;
 pub(crate) use settings::{Certificates, Settings};
 
 use gateways::Gateways;
+use links::Links;
 use node::Node;
 use routes::Routes;
 
@@ -68,7 +71,7 @@ impl Topology {
         gateways::announce(&settings, &overview);
         services::announce(&settings);
         shards.tell_clients(overview.notice());
-        if overview.roster.is_routed {
+        if overview.roster.is_clustered {
             shards.tell_services(&overview.roster);
         }
         let (settings, overview) = (watch::Sender::new(Arc::new(settings)), watch::Sender::new(overview));
@@ -133,8 +136,10 @@ impl Topology {
 }
 
 fn spawn_kinds(node: &Rc<Node>, listeners: Listeners) {
+    let links = Links::new(node.clone());
+    node.follow_meta_group();
     let gateways = node.settings().options.gateway.clone().zip(listeners.gateways);
-    let gateways = gateways.map(|(options, listener)| Gateways::start(node.clone(), options, listener));
+    let gateways = gateways.map(|(options, listener)| Gateways::start(node.clone(), links.clone(), options, listener));
     leafnodes::spawn(node, listeners.leafnodes);
-    spawn_local(Routes::run(node.clone(), listeners.routes, gateways));
+    spawn_local(Routes::run(node.clone(), links, listeners.routes, gateways));
 }

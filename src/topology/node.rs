@@ -1,10 +1,12 @@
 //! What all kinds of connections share on the thread, and their way to the shards.
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::spawn_local;
 
 use super::overview::Overview;
 use super::settings::Settings;
@@ -82,6 +84,18 @@ impl Node {
     /// Changes the overview. If that makes a difference, those who follow it hear of it, and so do clients.
     pub(super) fn update(&self, change: impl FnOnce(&mut Overview)) {
         update(&self.overview, &self.shards, change);
+    }
+
+    /// Keeps the id of JetStream's meta group in the overview, from now on.
+    pub(super) fn follow_meta_group(self: &Rc<Self>) {
+        let (node, mut ids) = (self.clone(), self.shards.state.meta_group.subscribe());
+        let take = move |id| node.update(|overview| overview.meta_group = id);
+        take(*ids.borrow_and_update());
+        spawn_local(async move {
+            while ids.changed().await.is_ok() {
+                take(*ids.borrow_and_update());
+            }
+        });
     }
 
     /// The id of a new connection.

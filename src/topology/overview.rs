@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::documents::Info;
 use super::listen::{Listener, Listeners, reachable};
 use super::settings::Settings;
 use crate::shard::neighbours::handover::ClusterNotice;
@@ -25,6 +26,10 @@ pub(crate) struct Overview {
     pub(super) member_names: BTreeSet<String>,
     /// Subjects of the services that they have, or have had: requests for those stay in this cluster.
     pub(super) served: BTreeSet<String>,
+    /// Those of them that have JetStream, as [other clusters are told](Info::summary).
+    pub(super) jetstream_members: Vec<Info>,
+    /// The id of the meta group of which this server has a replica.
+    pub(super) meta_group: Option<u32>,
     /// The other clusters by name, configured or learnt of.
     pub(crate) gateways: BTreeMap<String, RemoteGateway>,
     /// Why configured routes and gateways are refused for a service that this server has too, by what is dialled. The
@@ -73,10 +78,10 @@ impl Overview {
             overview.own.leafnode = reachable(link.advertise.as_deref(), link.host(), port).into_iter().next();
         }
         overview.follow(settings);
-        if let Some(cluster) = options.routing() {
-            let (cluster_name, all_routes_answered) =
-                (overview.cluster_name.clone().unwrap_or_default(), cluster.routes.is_empty());
-            overview.roster = Roster { cluster_name, is_routed: true, all_routes_answered, peers: Vec::new() };
+        if options.is_clustered() {
+            let (cluster_name, have_all_answered) =
+                (overview.cluster_name.clone().unwrap_or_default(), !options.awaits_servers());
+            overview.roster = Roster { cluster_name, is_clustered: true, have_all_answered, peers: Vec::new() };
         }
         overview
     }

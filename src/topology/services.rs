@@ -1,8 +1,9 @@
 //! JetStream and NATS Streaming among several servers: who replicates with whom, and who is refused.
 //!
-//! The Leats of one cluster that have JetStream of the same domain form one system. Any other two servers with the same
-//! service would both answer a request, so they are not connected.
+//! The Leats that have JetStream of the same domain form one system, in a cluster and across gateways. Any other two
+//! servers with the same service would both answer a request, so they are not connected.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use super::documents::Info;
@@ -14,6 +15,8 @@ use crate::config::values::SHARDS_MAX;
 
 /// Requests to JetStream that name no domain.
 const JETSTREAM_API: &str = "$JS.API.>";
+/// Acknowledgements, and answers to flow control.
+const JETSTREAM_REPLIES: [&str; 2] = ["$JS.ACK.>", "$JS.FC.>"];
 
 /// In the refusals of [`check`], by which the other server recognises them too.
 const BOTH_HAVE: &str = "both have";
@@ -21,7 +24,7 @@ const BOTH_HAVE: &str = "both have";
 /// Says at the start what this server serves to the clients of others.
 pub(super) fn announce(settings: &Settings) {
     let Settings { options, info, .. } = settings;
-    if options.routing().is_none() && options.gateway.is_none() {
+    if !options.is_clustered() {
         if let Some(domain) = &info.domain {
             tracing::info!("JetStream has the domain {domain:?}");
         }
@@ -29,12 +32,9 @@ pub(super) fn announce(settings: &Settings) {
     }
     if info.jetstream {
         let domain = info.domain.as_ref().map(|domain| format!(" (domain {domain:?})")).unwrap_or_default();
-        let replicas = if options.routing().is_some() {
-            "together with the other Leats of this cluster that have it"
-        } else {
-            "from this one; streams are not replicated over gateways"
-        };
-        tracing::info!("JetStream{domain} serves the clients of all servers {replicas}");
+        tracing::info!(
+            "JetStream{domain} serves the clients of all servers together with the other Leats that have it"
+        );
     }
     if let Some(streaming) = &options.streaming {
         let id = &streaming.cluster_id;
@@ -69,7 +69,9 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
 /// Refuses a server whose services could not be told from those of this one, or of another member of its cluster.
 pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
     let both = format!("Servers {:?} and {:?} {BOTH_HAVE}", own.server_name, theirs.server_name);
-    let obstacle = obstacle(own, theirs).filter(|_| both_answer(own, theirs) && own.domain == theirs.domain);
+    let obstacle =
+        obstacle(own, theirs).or_else(|| obstacle_of_clusters(&own.jetstream_servers, &theirs.jetstream_servers));
+    let obstacle = obstacle.filter(|_| both_answer(own, theirs) && own.domain == theirs.domain);
     let text = if let Some(obstacle) = obstacle {
         format!(
             "{both} JetStream, and {obstacle}; to keep them apart, switch it off on one, or give each its own domain with \
@@ -90,9 +92,6 @@ pub(super) fn replicate(one: &Info, other: &Info) -> bool {
 
 /// Why two servers with JetStream of one domain cannot replicate, if they cannot.
 fn obstacle(one: &Info, other: &Info) -> Option<&'static str> {
-    if !one.gateway.is_empty() || !other.gateway.is_empty() {
-        return Some("streams are not replicated over gateways");
-    }
     match one.replication.zip(other.replication) {
         None if one.jetstream || other.jetstream => Some("streams are not replicated between Leat and nats-server"),
         Some((one, other))
@@ -108,6 +107,52 @@ fn obstacle(one: &Info, other: &Info) -> Option<&'static str> {
         }
         _ => Some("streams are not replicated between their versions of Leat"),
     }
+}
+
+/// Whether the servers with JetStream of two clusters form one system, or are going to.
+pub(super) fn are_one(here: &[Info], there: &[Info]) -> bool {
+    !here.is_empty() && !there.is_empty() && obstacle_of_clusters(here, there).is_none()
+}
+
+/// Why the servers with JetStream of two clusters cannot form one system, if they cannot.
+fn obstacle_of_clusters(here: &[Info], there: &[Info]) -> Option<&'static str> {
+    let (first, all) = (here.first()?, here.iter().chain(there));
+    let has_meta_group = |servers: &[Info]| servers.iter().any(|server| meta_group(server).is_some());
+    // A gateway may end at any server of a cluster, which would answer a request that names no domain itself.
+    if all.clone().any(|server| server.domain != first.domain) {
+        Some("a cluster with several domains shares none over gateways")
+    } else if here.iter().any(|one| there.iter().any(|other| one.server_name == other.server_name)) {
+        Some("their clusters have servers of the same name")
+    } else if has_meta_group(here) && has_meta_group(there) && !share_meta_group(here, there) {
+        Some("their clusters were founded apart, and never merge")
+    } else {
+        all.clone().find_map(|server| obstacle(first, server))
+    }
+}
+
+fn meta_group(server: &Info) -> Option<u32> {
+    server.replication?.meta_group
+}
+
+fn share_meta_group(here: &[Info], there: &[Info]) -> bool {
+    here.iter().filter_map(meta_group).any(|id| there.iter().any(|other| meta_group(other) == Some(id)))
+}
+
+/// What does not leave by a gateway: the subjects that are `served` in this cluster. Requests to JetStream do once both
+/// clusters are in one meta group.
+pub(super) fn kept_in_cluster(
+    served: impl IntoIterator<Item = String>,
+    here: &[Info],
+    there: &[Info],
+) -> Option<SubjectRules> {
+    if are_one(here, there) && share_meta_group(here, there) {
+        return denied(served.into_iter().filter(|subject| subject != JETSTREAM_API));
+    }
+    // Nothing tells two systems of one domain apart, so both would take these.
+    let twins = here.iter().filter(|one| there.iter().any(|other| one.domain == other.domain));
+    let of_domain = |domain: &str| (!domain.is_empty()).then(|| format!("$JS.{domain}.API.>"));
+    let ambiguous = twins.flat_map(|it| JETSTREAM_REPLIES.map(str::to_owned).into_iter().chain(of_domain(&it.domain)));
+    denied(BTreeSet::from_iter(served.into_iter().chain(ambiguous)))
 }
 
 /// Makes this server not ready if the handshake with the configured `peer` has failed, on either side, because of a
@@ -162,6 +207,6 @@ fn both_answer(one: &Info, other: &Info) -> bool {
     stores(one) && stores(other) && (one.has_streams || other.has_streams)
 }
 
-fn stores(server: &Info) -> bool {
+pub(super) fn stores(server: &Info) -> bool {
     server.jetstream || server.has_streams
 }

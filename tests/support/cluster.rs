@@ -34,6 +34,9 @@ pub(crate) struct Settings {
     pub(crate) jetstream: Option<String>,
     /// More keys of the block `cluster`; none for a server that is in no cluster.
     pub(crate) cluster: Option<String>,
+    pub(crate) cluster_name: &'static str,
+    /// The keys of the block `gateway`, if the server has one.
+    pub(crate) gateway: Option<String>,
     /// Where the server listens for routes.
     pub(crate) route_port: u16,
     /// At first the URLs of all servers, its own too.
@@ -79,6 +82,8 @@ impl Cluster {
                 top: ACCOUNTS.to_owned(),
                 jetstream: Some(String::new()),
                 cluster: Some(String::new()),
+                cluster_name: "C",
+                gateway: None,
                 route_port,
                 routes: ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect(),
             },
@@ -246,14 +251,18 @@ impl Index<usize> for Cluster {
 
 impl Settings {
     fn text(&self, number: usize) -> String {
-        let Self { top, route_port, routes, .. } = self;
+        let Self { top, cluster_name, route_port, routes, .. } = self;
         let mut text = format!("server_name: n{number}\n{top}\n");
         if let Some(keys) = &self.jetstream {
             text += &format!("jetstream {{\nstore_dir: store\n{keys}\n}}\n");
         }
         if let Some(keys) = &self.cluster {
-            text +=
-                &format!("cluster {{\nname: C\nlisten: \"127.0.0.1:{route_port}\"\nroutes: {routes:?}\n{keys}\n}}\n");
+            text += &format!(
+                "cluster {{\nname: {cluster_name}\nlisten: \"127.0.0.1:{route_port}\"\nroutes: {routes:?}\n{keys}\n}}\n"
+            );
+        }
+        if let Some(keys) = &self.gateway {
+            text += &format!("gateway {{\n{keys}\n}}\n");
         }
         text
     }

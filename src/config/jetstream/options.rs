@@ -42,7 +42,9 @@ pub struct Options {
     /// Most replicated streams that are placed on this server.
     pub(crate) max_ha_assets: Option<i64>,
     /// The server is configured to dial others, which may have JetStream too.
-    pub(crate) has_routes: bool,
+    pub(crate) awaits_servers: bool,
+    /// Its JetStream may span several clusters.
+    pub(crate) has_gateways: bool,
     /// The block says that there is nothing to be served.
     pub(crate) is_disabled: bool,
     /// The server only takes imported streams: it stores no publish, copies nothing, fires no schedule, deletes no idle

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::directory::StreamRecord;
+use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::api::answers::Alternate;
 use crate::jetstream::catalog::CATALOG;
@@ -17,6 +18,8 @@ pub(in crate::jetstream) struct Mirror {
     account: String,
     origin: String,
     name: String,
+    /// One of its servers, which tells its cluster.
+    server: Option<ServerId>,
 }
 
 /// All of them.
@@ -31,11 +34,12 @@ impl Mirror {
             account: assignment.account.clone(),
             origin: origin.name.clone(),
             name: assignment.config.name.clone(),
+            server: assignment.voters().first().copied(),
         })
     }
 }
 
-/// Tells all shards if a change of the directory makes or ends a mirror.
+/// Tells all shards if a change of the directory makes, moves or ends a mirror.
 pub(super) fn follow(old: Option<&StreamRecord>, new: Option<&StreamRecord>, out: &mut Outbox) {
     let change = [old, new].map(|record| record.and_then(Mirror::of));
     if change[0] != change[1] {
@@ -54,11 +58,16 @@ impl Alternates {
 impl Server {
     /// A stream and its mirrors; nothing if it has none.
     pub(in crate::jetstream) fn alternates_of<'a>(&'a self, account: &str, stream: &'a str) -> Vec<Alternate<'a>> {
-        let first = Mirror { account: account.to_owned(), origin: stream.to_owned(), name: String::new() };
+        let first =
+            Mirror { account: account.to_owned(), origin: stream.to_owned(), name: String::new(), server: None };
         let mirrors = self.alternates.0.range(first..).take_while(|it| it.account == account && it.origin == stream);
-        let mut names = mirrors.map(|mirror| &*mirror.name).peekable();
-        let own = names.peek().map(|_| stream);
-        let (domain, cluster) = (self.options.domain.as_deref(), &*self.membership.cluster_name);
-        own.into_iter().chain(names).map(|name| Alternate { name, domain, cluster }).collect()
+        let mut names = mirrors.map(|mirror| (&*mirror.name, mirror.server)).peekable();
+        let own = names.peek().map(|_| (stream, None));
+        let (domain, membership) = (self.options.domain.as_deref(), &self.membership);
+        let cluster = |server: Option<_>| server.map_or(&*membership.cluster_name, |it| membership.cluster_of(it));
+        own.into_iter()
+            .chain(names)
+            .map(|(name, server)| Alternate { name, domain, cluster: cluster(server) })
+            .collect()
     }
 }

@@ -1,10 +1,11 @@
-//! Keeps two servers from acting on their copies of one request from a hub.
+//! Keeps two servers from acting on their copies of one request that has come by way of other servers.
 //!
-//! A [fence](super::fences) sees only the last hop, and a copy may be held up between the servers of the hub. So whoever
-//! takes up a change from a hub *claims* it with the other servers, which drop their copy when that comes later. A request
-//! is known by its content, and each claim drops one copy. A claim that comes after its copy stays open, and could drop a later
-//! request with the same content at a new leader: that is safe, and clients use a reply subject once. Each server passes a
-//! claim on once, in case a link has stalled, and tells the latest to one that was away.
+//! A [fence](super::fences) sees only the last hop. A copy may be held up between the servers of a hub, or on a gateway that
+//! ends at another server of this cluster. So whoever takes up a change from a hub, or any change where JetStream spans
+//! clusters, *claims* it with the other servers, which drop their copy when that comes later. A request is known by its
+//! content, and each claim drops one copy. A claim that comes after its copy stays open, and could drop a later request with the
+//! same content at a new leader: that is safe, and clients use a reply subject once. Each server passes a claim on once, in
+//! case a link has stalled, and tells the latest to one that was away.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -42,7 +43,8 @@ impl Fingerprint {
         passed: Passed<'_>,
     ) -> Option<Self> {
         let is_clustered = server.membership.mode == Mode::Clustered;
-        if !is_clustered || !call.is_change() || !server.fences.is_hub(source) {
+        let may_be_held_up = || server.membership.spans_clusters() || server.fences.is_hub(source);
+        if !is_clustered || !call.is_change() || !may_be_held_up() {
             return None;
         }
         let account = server.accounts.get(passed.account)?.name.as_bytes();

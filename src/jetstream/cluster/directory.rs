@@ -52,6 +52,8 @@ impl Key {
 #[serde(default)]
 pub(super) struct ServerRecord {
     pub(super) name: String,
+    /// The name of its cluster, if it has gateways.
+    pub(super) cluster: String,
     /// In lower case.
     pub(super) tags: Vec<String>,
     /// On disk, and in memory.

@@ -3,7 +3,7 @@
 //! Each request reaches all servers, and a route may be far behind the links that carry elections. A purge could thus
 //! come to a new leader long after the former one has carried it out, or the meta leader has refused it. So could a
 //! publish or an acknowledgement that a subscriber has drawn to this server. A hub, too, sends each server of a cluster
-//! its own copy, so the connection to one counts as a route here.
+//! its own copy, so the connection to one counts as a route here, and so does an inbound gateway.
 //!
 //! A server that begins to lead, or to take further subjects, therefore raises a *fence*: it takes a number, and each route
 //! is sent a PING. What comes on a route before the PONG may be older than the fence, and changes nothing. The PING
@@ -90,6 +90,11 @@ impl Fences {
 
     fn route(&self, shard: u16, cid: u64) -> Option<&RouteProgress> {
         self.routes.iter().find(|route| (route.shard, route.cid) == (shard, cid))
+    }
+
+    /// Whether a message has come from another server.
+    pub(in crate::jetstream) fn is_route(&self, source: Source) -> bool {
+        source.purpose().is_none() && self.route(source.shard, source.cid).is_some()
     }
 
     pub(super) fn is_hub(&self, source: Source) -> bool {

@@ -3,8 +3,8 @@
 //! Servers tell each other their [`Standing`] whenever it changes, and each acts on the latest that it has heard.
 //!
 //! - A server that meets a member of a cluster joins that cluster.
-//! - Otherwise the server with the lowest id proposes one, once all its configured routes have answered. Each of the
-//!   others promises to it, if its own routes have answered too and it sees the same servers. With all promises the
+//! - Otherwise the server with the lowest id proposes one, once all its routes and gateways have answered. Each of the
+//!   others promises to it, if its own have answered too and it sees the same servers. With all promises the
 //!   founder creates the meta group.
 //! - A promise is flushed before it is told, and holds until the founder has given up. So no server helps to found two
 //!   clusters.
@@ -79,7 +79,7 @@ pub(super) struct Founding {
     standing: Standing,
     /// The other servers of the roster.
     others: Vec<ServerId>,
-    all_routes_answered: bool,
+    have_all_answered: bool,
     has_met_others: bool,
     /// When the roster will have been unchanged for long enough.
     settles: Option<Tick>,
@@ -105,7 +105,7 @@ impl Founding {
             unflushed: Pending::NONE,
             standing,
             others: Vec::new(),
-            all_routes_answered: false,
+            have_all_answered: false,
             has_met_others: false,
             settles: None,
         }
@@ -113,12 +113,12 @@ impl Founding {
 
     pub(super) fn roster_changed(&mut self, now: &Clock, roster: &Roster) {
         self.others = roster.peers.iter().map(|peer| peer.id).collect();
-        self.all_routes_answered = roster.all_routes_answered;
+        self.have_all_answered = roster.have_all_answered;
         self.has_met_others |= !self.others.is_empty();
         self.settles = Some(now.tick() + SETTLE_NS);
     }
 
-    /// The other servers with JetStream to which there is a route.
+    /// The other servers with JetStream to which there is a route or a gateway.
     pub(super) fn others(&self) -> &[ServerId] {
         &self.others
     }
@@ -157,7 +157,7 @@ impl Founding {
     ) {
         self.settles.take_if(|settles| *settles <= now.tick());
         let Standing::Outside { may_serve_alone, .. } = self.standing else { return };
-        let is_ready = self.all_routes_answered && self.settles.is_none();
+        let is_ready = self.have_all_answered && self.settles.is_none();
         let entry = self.join(peers, boot).or_else(|| self.found(peers, boot));
         if let Some((entry, founders)) = entry {
             self.standing = Standing::Member { cluster: entry.cluster, founders };

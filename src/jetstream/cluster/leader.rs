@@ -10,7 +10,7 @@ use super::directory::{Directory, Key, ServerRecord, StreamRecord};
 use super::errands::{Errand, Purpose, unreachable};
 use super::messages::Offer;
 use super::peers::Peers;
-use super::placement::{self, Candidate};
+use super::placement::{self, Candidate, Site};
 use super::{Assignment, Desk, Origin};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -98,7 +98,7 @@ impl Leader {
         desk: &'a mut Desk<'b>,
         peers: &'a Peers,
     ) -> (&'a mut Catalog, Session<'a, 'b>) {
-        (&mut self.catalog, Session { draft: &mut self.draft, desk, peers })
+        (&mut self.catalog, Session { draft: &mut self.draft, desk, peers, client_cluster: None })
     }
 
     /// Leadership is lost. What has waited may still be committed, so its clients are told to ask again.
@@ -187,6 +187,8 @@ pub(super) struct Session<'a, 'b> {
     pub(super) draft: &'a mut Draft,
     pub(super) desk: &'a mut Desk<'b>,
     pub(super) peers: &'a Peers,
+    /// Of the request at hand, if that has come from behind a gateway.
+    pub(super) client_cluster: Option<&'a str>,
 }
 
 impl Session<'_, '_> {
@@ -280,6 +282,12 @@ impl Session<'_, '_> {
         }
     }
 
+    /// The directory may be ahead of the membership.
+    pub(super) fn cluster_of(&self, server: ServerId) -> &str {
+        let recorded = self.draft.directory.servers.get(&server).map(|record| &*record.cluster);
+        recorded.filter(|name| !name.is_empty()).unwrap_or(&self.desk.server.membership.cluster_name)
+    }
+
     pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
         let candidate = |(id, record): (&ServerId, _)| {
             let (id, peer) = (*id, self.peers.member(*id));
@@ -288,7 +296,8 @@ impl Session<'_, '_> {
             let is_online = hello.is_some_and(|hello| !hello.is_leaving);
             let is_full = hello.is_some_and(|hello| hello.is_full);
             let held = peer.map(|peer| peer.held).unwrap_or_default();
-            Candidate { id, record, load: self.draft.directory.load(id), held, is_online, is_full }
+            let cluster = self.cluster_of(id);
+            Candidate { id, record, cluster, load: self.draft.directory.load(id), held, is_online, is_full }
         };
         self.draft.directory.members().map(candidate).collect()
     }
@@ -318,21 +327,21 @@ impl Session<'_, '_> {
     pub(super) fn place(
         &self,
         config: &StreamConfig,
+        site: Site<'_>,
         kept: &[ServerId],
         room: u64,
         eligible: impl Fn(&Candidate<'_>) -> bool,
     ) -> Result<Vec<ServerId>, ApiError> {
-        let Server { membership, options, .. } = self.desk.server;
-        let cluster = config.placement.as_ref().map(|placement| &*placement.cluster).unwrap_or_default();
         let mut candidates = self.candidates();
         candidates.iter_mut().for_each(|it| it.is_full |= self.lacks_room(it.id, room));
-        candidates.retain(|it| (cluster.is_empty() || cluster == membership.cluster_name) && eligible(it));
+        candidates.retain(eligible);
         fastrand::shuffle(&mut candidates);
-        placement::place(config, candidates, kept, options.unique_tag.as_deref())
+        placement::place(config, &candidates, site, kept, self.desk.server.options.unique_tag.as_deref())
     }
 
     fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
-        let servers = self.place(&config, &[], room, |_| true)?;
+        let site = Site::Preferred(self.client_cluster.unwrap_or(&self.desk.server.membership.cluster_name));
+        let servers = self.place(&config, site, &[], room, |_| true)?;
         let (account, created) = (self.account_name(&asker), self.desk.now.time());
         let number = self.assign(Assignment::new(account, config, created, servers, origin));
         self.draft.unborn.insert(number);

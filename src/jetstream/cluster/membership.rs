@@ -27,12 +27,24 @@ pub(crate) struct Membership {
     pub(crate) cluster_name: String,
     /// This server too.
     pub(super) names: Vec<(ServerId, String)>,
+    /// The servers of other clusters, each with the name of that.
+    pub(super) elsewhere: Vec<(ServerId, String)>,
 }
 
 impl Membership {
     /// The name of a server that is or was a member.
     pub(crate) fn name_of(&self, server: ServerId) -> Option<&str> {
         self.names.iter().find(|(id, _)| *id == server).map(|(_, name)| &**name)
+    }
+
+    /// The name of the cluster that a server is in.
+    pub(super) fn cluster_of(&self, server: ServerId) -> &str {
+        self.elsewhere.iter().find(|(id, _)| *id == server).map_or(&self.cluster_name, |(_, cluster)| cluster)
+    }
+
+    /// Whether some servers are behind gateways.
+    pub(super) fn spans_clusters(&self) -> bool {
+        !self.elsewhere.is_empty()
     }
 
     /// The leader and the other members of a group, as its replica here knows them.
@@ -54,7 +66,8 @@ impl Membership {
         let mut replicas: Vec<_> = relocation.to.iter().map(peer).collect();
         replicas.sort_unstable_by_key(|peer| peer.name);
         let origin = DesiredOrigin { replicas: relocation.num_replicas, placement: relocation.placement.clone() };
-        Desired { created: WireTime(Some(relocation.began)), name: &self.cluster_name, replicas, origin }
+        let name = relocation.to.first().map_or(&*self.cluster_name, |server| self.cluster_of(*server));
+        Desired { created: WireTime(Some(relocation.began)), name, replicas, origin }
     }
 
     pub(crate) fn peer_info(&self, status: &Status, member: &MemberStatus) -> PeerInfo {

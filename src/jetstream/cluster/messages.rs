@@ -34,7 +34,7 @@ pub(super) enum Message {
     Leads { is_complete: bool, gained: Vec<u64>, lost: Vec<u64> },
     /// To all: the bytes that the sender holds on disk and in memory, and accounts whose figures have changed.
     Usage { held: [i64; 2], accounts: Vec<(String, Figures)> },
-    /// To all: the sender has taken up a request from a hub.
+    /// To all: the sender has taken up a request of which others may yet get a copy.
     Claim(Claim),
     /// To all: the sender has heard of these. They go no further, or forgotten ones would circle.
     Claims(Vec<Claim>),

@@ -190,7 +190,7 @@ impl Desk<'_> {
 pub(super) struct Cluster {
     /// Random, and new at each start.
     boot: u64,
-    /// Whether the server has a cluster block, or a replica of the meta group. Otherwise nothing happens here.
+    /// Whether the server has routes or gateways, or a replica of the meta group. Otherwise nothing happens here.
     is_active: bool,
     tags: Vec<String>,
     /// As the shards were last told.
@@ -207,6 +207,8 @@ pub(super) struct Cluster {
     briefed: Vec<ServerId>,
     /// Of the meta group.
     replica: Option<Incarnation>,
+    /// The shard has been told the id of that.
+    is_announced: bool,
     /// What is committed, and the index up to which that is; `None` until it is read.
     directory: Directory,
     applied: Option<u64>,
@@ -232,18 +234,18 @@ impl Cluster {
     pub(super) fn open<'a>(
         log: &SharedLog,
         streams: impl Iterator<Item = &'a KnownStream> + Clone,
-        has_routes: bool,
+        awaits_servers: bool,
     ) -> Self {
         let meta = log.store.streams().find_map(|of| Some((of, log.groups.group_of(of)?.cluster_of_meta()?)));
         let (replica, cluster) = meta.unzip();
         let offers: Vec<_> = streams.clone().filter_map(offer_of).collect();
-        let founding = Founding::open(&log.store, cluster, !has_routes || !offers.is_empty());
+        let founding = Founding::open(&log.store, cluster, !awaits_servers || !offers.is_empty());
         let name = |stream: &KnownStream| (stream.account.clone(), stream.config.name.clone());
         let found = streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect();
         let trust = if log.store.was_damaged() { Trust::None } else { Trust::Found };
         Self {
             boot: fastrand::u64(1..),
-            is_active: has_routes || replica.is_some(),
+            is_active: awaits_servers || replica.is_some(),
             tags: Vec::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
@@ -253,6 +255,7 @@ impl Cluster {
             owed: Vec::new(),
             briefed: Vec::new(),
             replica,
+            is_announced: false,
             directory: Directory::default(),
             applied: None,
             listens_to_system: false,
@@ -284,7 +287,9 @@ impl Cluster {
                 tracing::info!("Starting JetStream cluster");
             }
             if self.membership.mode == Mode::Undecided {
-                tracing::info!("JetStream cluster bootstrapping: nothing is served until all routes have answered");
+                tracing::info!(
+                    "JetStream cluster bootstrapping: nothing is served until all routes and gateways have answered"
+                );
             }
         }
         self.tags = tags.to_vec();
@@ -336,7 +341,8 @@ impl Cluster {
                 Some(leader) if leader == self.peers.me => self.fence = desk.server.fences.raise(desk.out),
                 Some(leader) => {
                     let name = self.membership.name_of(leader).map_or_else(|| leader.to_string(), str::to_owned);
-                    tracing::info!("JetStream cluster new metadata leader: {name}/{}", self.membership.cluster_name);
+                    let cluster = self.membership.cluster_of(leader);
+                    tracing::info!("JetStream cluster new metadata leader: {name}/{cluster}");
                 }
             },
             Event::QuorumLost(_) => tracing::warn!("JetStream cluster metadata has NO quorum, stalled"),
@@ -657,6 +663,9 @@ impl Cluster {
                 tracing::info!("Starting JetStream cluster");
             }
         }
+        if let Some(cluster) = self.peers.cluster.filter(|_| !std::mem::replace(&mut self.is_announced, true)) {
+            desk.out.announce_meta_group(cluster);
+        }
         let me = self.peers.me;
         let mode = self.founding.mode(self.peers.hellos().filter(|(id, _)| *id != me).map(|(_, it)| &it.standing));
         let names = self.directory.servers.iter().map(|(id, record)| (*id, record.name.clone())).collect();
@@ -688,7 +697,15 @@ impl Cluster {
     /// Tells the shards of the mode and of further names, if anything is new.
     fn tell_shards(&mut self, desk: &mut Desk<'_>, mode: Mode, cluster_name: &str, names: Vec<(ServerId, String)>) {
         let names: BTreeMap<_, _> = self.membership.names.iter().cloned().chain(names).collect();
-        let membership = Membership { mode, cluster_name: cluster_name.to_owned(), names: names.into_iter().collect() };
+        let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
+        let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
+        let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
+        let membership = Membership {
+            mode,
+            cluster_name: cluster_name.to_owned(),
+            names: names.into_iter().collect(),
+            elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
+        };
         match (self.membership.mode, mode) {
             (Mode::Undecided, Mode::Standalone) => tracing::info!("JetStream serves alone: no other server has it"),
             (Mode::Standalone, Mode::Undecided) => {
@@ -712,7 +729,10 @@ impl Cluster {
             Limit { total: options.max_memory, single: options.default_max_memory },
         ];
         let (name, tags) = (desk.server.name.clone(), self.tags.clone());
-        let record = ServerRecord { name, tags, limits, max_ha_assets: options.max_ha_assets, removed_boot: None };
+        // Without gateways, reloads may be renaming the cluster one server after the other.
+        let cluster = if options.has_gateways { self.membership.cluster_name.clone() } else { String::new() };
+        let max_ha_assets = options.max_ha_assets;
+        let record = ServerRecord { name, cluster, tags, limits, max_ha_assets, removed_boot: None };
         let is_meta_leader = self.leader.is_some();
         let has_left = self.is_removed() && !is_meta_leader && self.directory.load(self.peers.me).streams == 0;
         if has_left && self.hello.as_ref().is_none_or(|told| !told.has_left) {

@@ -12,11 +12,12 @@ const EXCLUDED: &str = "!jetstream";
 /// Of a stream's placement. Every server keeps every stream's configuration in memory.
 const TAG_BYTES_MAX: usize = 4096;
 
-/// A server of the cluster.
+/// A server of the meta group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
     pub(super) id: ServerId,
     pub(super) record: &'a ServerRecord,
+    pub(super) cluster: &'a str,
     pub(super) load: Load,
     /// Bytes on disk and in memory, as last reported.
     pub(super) held: [i64; 2],
@@ -76,9 +77,46 @@ impl Reasons<'_> {
     }
 }
 
+/// The cluster that is to have all replicas of a stream, unless its placement names one.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Site<'a> {
+    Only(&'a str),
+    /// Any other will do if the stream does not fit there: first those with the fewest replicas on each server.
+    Preferred(&'a str),
+}
+
+/// As [`place_among`] the candidates of one cluster. A refusal tells why the stream does not fit where it should be.
+pub(super) fn place(
+    config: &StreamConfig,
+    candidates: &[Candidate<'_>],
+    site: Site<'_>,
+    kept: &[ServerId],
+    unique_tag: Option<&str>,
+) -> Result<Vec<ServerId>, ApiError> {
+    let members = |cluster: &str| Vec::from_iter(candidates.iter().copied().filter(|it| it.cluster == cluster));
+    let place_in = |cluster: &str| place_among(config, members(cluster), kept, unique_tag);
+    let named = config.placement.as_ref().map(|placement| &*placement.cluster).filter(|name| !name.is_empty());
+    match named.map_or(site, Site::Only) {
+        Site::Only(cluster) => place_in(cluster),
+        Site::Preferred(cluster) => place_in(cluster).or_else(|refusal| {
+            let others = BTreeSet::from_iter(candidates.iter().map(|it| it.cluster).filter(|other| *other != cluster));
+            let mut others = Vec::from_iter(others);
+            others.sort_by_cached_key(|other| {
+                let members = members(other);
+                members.iter().map(|it| it.load.streams).sum::<i64>() / members.len() as i64
+            });
+            // A client's cluster may have no JetStream at all, which explains nothing.
+            let mut refusal = Some(refusal).filter(|_| others.is_empty() || !members(cluster).is_empty());
+            let servers =
+                others.into_iter().find_map(|it| place_in(it).map_err(|why| _ = refusal.get_or_insert(why)).ok());
+            servers.ok_or_else(|| refusal.expect("one cluster has been tried"))
+        }),
+    }
+}
+
 /// The servers for a stream, its first leader first. A minority of them may be offline. Among equal `candidates` the
 /// earlier ones are taken. Those that hold a replica are `kept` if they fit, the earlier ones first.
-pub(super) fn place(
+fn place_among(
     config: &StreamConfig,
     mut candidates: Vec<Candidate<'_>>,
     kept: &[ServerId],
@@ -152,13 +190,14 @@ mod tests {
         let candidates = records.iter().zip(servers).map(|(record, (name, _, is_online))| Candidate {
             id: ServerId::of(name),
             record,
+            cluster: "",
             load: Load::default(),
             held: [0; 2],
             is_online: *is_online,
             is_full: false,
         });
         let name = |id: &ServerId| servers.iter().find(|(name, ..)| ServerId::of(name) == *id).unwrap().0;
-        match place(&serde_json::from_str(config).unwrap(), candidates.collect(), &[], unique_tag) {
+        match place_among(&serde_json::from_str(config).unwrap(), candidates.collect(), &[], unique_tag) {
             Ok(ids) => ids.iter().map(name).collect(),
             Err(error) => error.description.replace("no suitable peers for placement", "none"),
         }

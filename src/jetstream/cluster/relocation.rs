@@ -8,6 +8,7 @@ use super::assignment::Relocation;
 use super::directory::StreamRecord;
 use super::errands::{Purpose, unreachable};
 use super::leader::Session;
+use super::placement::Site;
 use super::{Arrival, Assignment, Origin};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done};
@@ -67,25 +68,42 @@ impl Session<'_, '_> {
             (false, false) => Ok(assignment.destination().to_vec()),
             (true, true) => Err(errors::MOVE_AND_SCALE),
             _ if assignment.origin == Origin::Restoring => Err(errors::STREAM_NOT_FOUND),
-            _ => {
+            (_, is_moved) => {
+                let home = self.home_of(assignment);
+                let site = if is_moved { Site::Preferred(home) } else { Site::Only(home) };
                 let holders = assignment.destination().iter().chain(&assignment.servers).copied();
                 let kept = Vec::from_iter(self.peers.leaders(assignment).chain(holders));
-                self.place(config, &kept, room, |it| {
+                self.place(config, site, &kept, room, |it| {
                     kept.contains(&it.id) || !it.is_online || self.peers.serves(it.id, assignment)
                 })
             }
         }
     }
 
-    /// The servers of a stream with one that can serve it in place of `leaving`.
+    /// The cluster that a stream is in, or is moving to.
+    fn home_of(&self, assignment: &Assignment) -> &str {
+        self.cluster_of(*assignment.destination().first().expect("a stream has a server"))
+    }
+
+    /// The servers of a stream with one of its cluster that can serve it in place of `leaving`.
     pub(super) fn replacing(
         &self,
         assignment: &Assignment,
         config: &StreamConfig,
         leaving: Option<ServerId>,
     ) -> Result<Vec<ServerId>, ApiError> {
+        self.replacing_at(Site::Only(self.home_of(assignment)), assignment, config, leaving)
+    }
+
+    fn replacing_at(
+        &self,
+        site: Site<'_>,
+        assignment: &Assignment,
+        config: &StreamConfig,
+        leaving: Option<ServerId>,
+    ) -> Result<Vec<ServerId>, ApiError> {
         let kept = assignment.destination();
-        self.place(config, kept, 0, |it| {
+        self.place(config, site, kept, 0, |it| {
             Some(it.id) != leaving && (kept.contains(&it.id) || it.is_online && self.peers.serves(it.id, assignment))
         })
     }
@@ -150,7 +168,7 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// The system account moves one replica of a stream. The tags of its request count for this move only.
+    /// The system account moves one replica of a stream, or all if only another cluster has a server for it. The tags of its request count for this move only.
     pub(super) fn move_replica(&mut self, stream: (&str, &str), asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
         let is_strict = !self.desk.server.options.is_lenient;
         let request: MoveRequest = document::read(body, &requests::MOVE, is_strict).map_err(ApiError::json)?;
@@ -163,7 +181,7 @@ impl Session<'_, '_> {
         };
         let (number, mut config) = (assignment.number, assignment.config.clone());
         config.placement.get_or_insert_default().tags.extend(request.tags);
-        let servers = self.replacing(assignment, &config, leaving)?;
+        let servers = self.replacing_at(Site::Preferred(self.home_of(assignment)), assignment, &config, leaving)?;
         self.revise(number, None, servers);
         self.ask(number, Purpose::Move(asker.clone()));
         Ok(())

@@ -144,6 +144,7 @@ impl Cluster {
             return desk.refuse(&asker, &errors::TOO_MANY_REQUESTS);
         }
         let (catalog, mut session) = leader.split(desk, &self.peers);
+        session.client_cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         match call {
             _ if call.at_home_of().is_some() => session.refuse(&asker, &errors::STREAM_NOT_FOUND),
             Call::Peers { action, stream } => {

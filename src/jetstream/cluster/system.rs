@@ -94,7 +94,7 @@ pub(super) fn announce_removal(desk: &mut Desk<'_>, account: AccountNo, id: Serv
         "timestamp": WireTime(Some(desk.now.time())),
         "server": name,
         "server_id": id.to_string(),
-        "cluster": desk.server.membership.cluster_name,
+        "cluster": desk.server.membership.cluster_of(id),
     });
     publish(desk, account, REMOVED, &removed);
 }
@@ -182,10 +182,11 @@ impl Cluster {
         if !preferred.is_empty() && !self.peers.is_online(ServerId::of(preferred)) {
             return Err(ApiError::placement(format!("preferred server {preferred:?} not known")));
         }
-        let is_here = cluster.is_empty() || *cluster == desk.server.membership.cluster_name;
         let mut fitting = self.peers.hellos().filter(|(id, hello)| {
+            let is_in_cluster = cluster.is_empty() || cluster == desk.server.membership.cluster_of(*id);
             let has_tags = tags.iter().all(|tag| hello.record.tags.contains(&tag.to_lowercase()));
-            let is_wanted = if preferred.is_empty() { is_here && has_tags } else { hello.record.name == *preferred };
+            let is_wanted =
+                if preferred.is_empty() { is_in_cluster && has_tags } else { hello.record.name == *preferred };
             *id != me && self.peers.is_online(*id) && is_wanted
         });
         fitting.next().map(|(id, _)| id).ok_or(ApiError::placement("no replacement peer connected"))

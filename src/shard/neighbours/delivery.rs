@@ -183,7 +183,7 @@ impl Shard {
             self.tell_news(account);
         }
         let may_need_prefix = self.config.gateway.is_some() && message.reply_bytes != 0 && message.to.is_empty();
-        let prefix = if may_need_prefix { self.prefix_for(account, message.reply()) } else { None };
+        let prefix = if may_need_prefix { self.prefix_for(account, message) } else { None };
         let (slot, local, name) = (address.slot(), &mut self.local, self.accounts[account.index()].name.as_bytes());
         let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == address.id() && conn.closing.is_none());
         // An account has no name on a shard that is yet to get the configuration with it.

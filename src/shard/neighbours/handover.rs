@@ -67,6 +67,8 @@ pub(crate) enum Role {
         cluster: String,
         /// It tells all of its interest unasked (`gateway_iom`).
         is_interest_only: bool,
+        /// As [of a route](RouteSettings::has_purposes).
+        has_purposes: bool,
     },
     /// From another cluster: messages come from there, interest goes there.
     InboundGateway { cluster: String },

@@ -70,7 +70,7 @@ pub(crate) struct Neighbours {
     slots: BTreeMap<u64, ConnSlot>,
     /// Who is told what is wanted here, by account.
     audiences: Vec<Vec<Audience>>,
-    replies: Replies,
+    pub(super) replies: Replies,
 }
 
 impl Neighbours {
@@ -164,7 +164,8 @@ fn dialect(role: &Role) -> Dialect {
             has_purposes: route.has_purposes,
             ..Dialect::GATEWAY
         },
-        Role::OutboundGateway { .. } | Role::InboundGateway { .. } => Dialect::GATEWAY,
+        Role::OutboundGateway { has_purposes, .. } => Dialect { has_purposes: *has_purposes, ..Dialect::GATEWAY },
+        Role::InboundGateway { .. } => Dialect::GATEWAY,
         Role::Leafnode(leaf) => {
             Dialect { payload_max: leaf.max_payload.unwrap_or(Dialect::LEAF.payload_max), ..Dialect::LEAF }
         }

@@ -1,5 +1,5 @@
-//! PINGs that a service has asked for, to learn when a route has brought all that was sent before. The connection to a
-//! hub counts as a route: on both, other servers of this cluster may get the same message.
+//! PINGs that a service has asked for, to learn when a route has brought all that was sent before. An inbound gateway
+//! and the connection to a hub count as routes: on all of them, other servers may get the same message.
 
 use std::collections::VecDeque;
 
@@ -30,9 +30,9 @@ impl Unanswered {
 
 fn brings_copies(role: &Role) -> bool {
     match role {
-        Role::Route(_) => true,
+        Role::Route(_) | Role::InboundGateway { .. } => true,
         Role::Leafnode(leaf) => leaf.is_spoke,
-        Role::OutboundGateway { .. } | Role::InboundGateway { .. } => false,
+        Role::OutboundGateway { .. } => false,
     }
 }
 

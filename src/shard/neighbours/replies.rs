@@ -5,6 +5,8 @@
 //! `_GR_.<cluster>.<server>.<reply>`. Clients there see the reply subject without the prefix; for a while it stands in the
 //! indexes as interest of the gateway that leads back, and what is published to it goes there with the prefix, and
 //! nowhere else. The server that the prefix names publishes it as its own.
+//!
+//! A request for a new stream always has the prefix, which tells JetStream the cluster of its client.
 
 use std::collections::VecDeque;
 use std::hash::Hash;
@@ -23,6 +25,7 @@ use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::rules::{Rule, broken};
+use crate::shard::service::purpose::places_stream;
 use crate::shard::slots::ConnSlot;
 use crate::wire::message::Message;
 
@@ -89,7 +92,7 @@ type Place = (AccountNo, Arc<[u8]>);
 
 /// What one shard remembers for answers between clusters.
 #[derive(Debug, Default)]
-pub(super) struct Replies {
+pub(crate) struct Replies {
     /// The prefix that names this server; made when it is first needed.
     own_prefix: Option<[u8; PREFIX_BYTES]>,
     subscriptions: Young<Place, ()>,
@@ -148,6 +151,15 @@ impl<K: Clone + Eq + Hash, V> Young<K, V> {
 }
 
 impl Replies {
+    /// The other cluster from which a request with this reply subject has just come, with a prefix.
+    pub(crate) fn cluster_of(&self, account: AccountNo, reply: &[u8]) -> Option<&str> {
+        let (holder, _) = self.ways_back.values.get(&(account, Arc::from(reply)))?;
+        match &holder.card.settings.role {
+            Role::OutboundGateway { cluster, .. } => Some(cluster),
+            _ => None,
+        }
+    }
+
     /// Somebody in this cluster has subscribed.
     pub(super) fn note_subscription(&mut self, account: AccountNo, pattern: &[u8], now: u64) {
         if self.subscriptions.put((account, pattern.into()), (), now).is_none() {
@@ -182,11 +194,11 @@ impl Shard {
         }))
     }
 
-    /// The prefix that a reply subject needs on its way to another cluster, if it needs one.
-    pub(super) fn prefix_for(&mut self, account: AccountNo, reply: &[u8]) -> Option<[u8; PREFIX_BYTES]> {
-        let mut is_young = false;
-        self.neighbours.replies.index.visit(reply, |of| is_young |= of == account);
-        self.own_prefix().filter(|_| is_young && !broken(Rule::NoReplyPrefix))
+    /// The prefix that the reply subject of a message needs on its way to another cluster, if it needs one.
+    pub(super) fn prefix_for(&mut self, account: AccountNo, message: &Message<'_>) -> Option<[u8; PREFIX_BYTES]> {
+        let mut is_needed = places_stream(message.subject);
+        self.neighbours.replies.index.visit(message.reply(), |of| is_needed |= of == account);
+        self.own_prefix().filter(|_| is_needed && !broken(Rule::NoReplyPrefix))
     }
 
     fn find_card(&mut self, is_it: impl Fn(&Card) -> bool) -> Option<Arc<Card>> {

@@ -1,7 +1,7 @@
 //! Replication links: how the service of a shard exchanges frames with those of other servers.
 //!
 //! A *peer* is a server with which this one replicates streams. The *link* to it consists of as many connections as the
-//! larger of the two has shards, made by `topology/routes/links.rs`. Connection `n` belongs to shard `n % shards` at
+//! larger of the two has shards, made by `topology/links.rs`. Connection `n` belongs to shard `n % shards` at
 //! each end. A shard reads all that it has and writes to the first, so with equal numbers of shards frames go from core
 //! to core. A link ends as a whole: when one connection fails, every shard at both ends is told that the link is down,
 //! and none has to wonder whether frames were lost.

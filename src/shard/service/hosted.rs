@@ -25,6 +25,7 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::replies::Replies;
 use crate::shard::peers::Peers;
 use crate::shard::reload::know_account;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
@@ -66,9 +67,9 @@ pub(crate) struct Hosted {
 
 impl Hosted {
     /// Tells it everything that has come, unless it is being stopped.
-    fn hear(&mut self, awaited: &Awaited) {
+    fn hear(&mut self, awaited: &Awaited, replies: &Replies) {
         let (service, outbox, now) = (&mut self.service, &mut self.outbox, &self.clock);
-        for item in self.mail.items(awaited).filter(|_| !self.is_stopping) {
+        for item in self.mail.items(awaited, replies).filter(|_| !self.is_stopping) {
             match item {
                 ServiceInput::Message(mail) => service.message(now, &mail, outbox),
                 ServiceInput::Relay { from, source, said } => service.relayed(now, from, source, said, outbox),
@@ -314,7 +315,7 @@ impl Shard {
     /// Tells the service what waits. Nothing leaves before all that follows from it is in the open batches.
     fn tell<I: Io>(&mut self, io: &mut I, hosted: &mut Hosted) {
         self.local.intake.swap(&mut hosted.mail);
-        hosted.hear(&self.awaited);
+        hosted.hear(&self.awaited, &self.neighbours.replies);
         let withheld = std::mem::replace(&mut self.withholds, true);
         self.carry_out(io, hosted);
         self.withholds = withheld;
@@ -380,6 +381,7 @@ impl Shard {
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
                 ServiceAction::PingRoutes(number) => self.ping_routes(number),
+                ServiceAction::AnnounceMetaGroup(id) => _ = self.shared.meta_group.send_replace(Some(id)),
                 ServiceAction::Stall { source, millis } if source.shard == self.id() => {
                     self.local.stall(source.conn, source.cid, millis);
                 }

@@ -8,6 +8,7 @@ use foldhash::fast::RandomState;
 use super::{LagState, RouteEvent, ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
+use crate::shard::neighbours::replies::Replies;
 use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::SubSlot;
 use crate::wire::message::Message;
@@ -158,7 +159,11 @@ impl Intake {
 
 impl Waiting {
     /// All of it, in order.
-    pub(crate) fn items<'a>(&'a self, awaited: &'a Awaited) -> impl Iterator<Item = ServiceInput<'a>> {
+    pub(crate) fn items<'a>(
+        &'a self,
+        awaited: &'a Awaited,
+        replies: &'a Replies,
+    ) -> impl Iterator<Item = ServiceInput<'a>> {
         let mut rest = &self.bytes[..];
         let mut part = move |bytes| {
             let (part, after) = rest.split_at(bytes);
@@ -181,6 +186,7 @@ impl Waiting {
                     headers,
                     payload,
                     awaited: Some(awaited),
+                    replies: Some(replies),
                 })
             }
             Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },

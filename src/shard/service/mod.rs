@@ -68,6 +68,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::shard::Config;
 use crate::shard::memory::Figures;
+use crate::shard::neighbours::replies::Replies;
 use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
@@ -113,12 +114,20 @@ pub struct ServiceMessage<'a> {
     pub payload: &'a [u8],
     /// The requests that this shard has passed through imports.
     pub(crate) awaited: Option<&'a Awaited>,
+    /// The ways back to other clusters that this shard has noted.
+    pub(crate) replies: Option<&'a Replies>,
 }
 
 impl ServiceMessage<'_> {
     /// Where replies end, if the message has come from a connection of this shard through service imports.
     pub(crate) fn return_path(&self) -> Option<ReturnPath> {
         self.awaited?.return_path(self.account, self.reply)
+    }
+
+    /// Of a request that [places a stream](purpose::places_stream), and that a connection of this shard has brought: the
+    /// cluster of its client, if that is another one.
+    pub(crate) fn client_cluster(&self) -> Option<&str> {
+        self.replies.filter(|_| purpose::places_stream(self.subject))?.cluster_of(self.account, self.reply)
     }
 }
 
@@ -196,12 +205,12 @@ pub enum LagState {
     Closed,
 }
 
-/// What happens to a route, or to the connection to a hub.
+/// What happens to a route, an inbound gateway, or the connection to a hub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteEvent {
     /// Comes before its first message.
     Opened {
-        /// It is no route proper.
+        /// It leads to a hub.
         is_hub: bool,
     },
     /// It has answered the [PING](Outbox::ping_routes) with this number: what it brings from now on was sent after that.

@@ -25,6 +25,7 @@ enum RecordedAction {
     Relay { to: Option<u16>, source: Source, said_bytes: u32 },
     Frame { to: ServerId, frame_bytes: u32 },
     PingRoutes(u64),
+    AnnounceMetaGroup(u32),
     Stall { source: Source, millis: u8 },
     SetSuspended { source: Source, is_on: bool },
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
@@ -68,6 +69,8 @@ pub(crate) enum ServiceAction<'a> {
     Frame { to: ServerId, frame: &'a [u8] },
     /// Send a PING on each route of this shard.
     PingRoutes(u64),
+    /// Tell other servers that this one is in the meta group with this id.
+    AnnounceMetaGroup(u32),
     /// Read a connection more slowly.
     Stall {
         /// Which.
@@ -235,6 +238,11 @@ impl Outbox {
         self.entries.push(RecordedAction::PingRoutes(number));
     }
 
+    /// Has other servers told that this one is in the meta group with this id: only then do requests cross gateways.
+    pub(crate) fn announce_meta_group(&mut self, id: u32) {
+        self.entries.push(RecordedAction::AnnounceMetaGroup(id));
+    }
+
     /// Has a connection read more slowly.
     pub(crate) fn stall(&mut self, source: Source, millis: u8) {
         self.entries.push(RecordedAction::Stall { source, millis });
@@ -347,6 +355,7 @@ impl Outbox {
             }
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
             RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
+            RecordedAction::AnnounceMetaGroup(id) => ServiceAction::AnnounceMetaGroup(id),
             RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
             RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {

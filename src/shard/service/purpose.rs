@@ -2,8 +2,8 @@
 //!
 //! Users choose reply subjects, delivery subjects and destinations of republishing, and no publish permission covers
 //! them. So each message of the server carries its [`Purpose`], and services act only on those that are meant for them.
-//! Leats tell each other the purpose on their routes. Gateways, leafnodes and routes to other servers have no such
-//! mark: there, the subject decides ([`ApiSubject`]).
+//! Leats tell each other the purpose on their routes and gateways. Leafnodes and connections to other servers have no
+//! such mark: there, the subject decides ([`ApiSubject`]).
 
 use super::Source;
 use crate::shard::neighbours::replies::without_prefix;
@@ -66,7 +66,7 @@ impl Source {
         Purpose::of(self.conn)
     }
 
-    /// The same for this server and the other Leats of its cluster.
+    /// The same for this server and the Leats behind its routes and gateways.
     #[inline]
     pub(crate) fn purpose_in_cluster(self) -> Option<Purpose> {
         Purpose::ALL.into_iter().find(|purpose| purpose.slot() == self.conn || purpose.routed_slot() == self.conn)
@@ -106,6 +106,15 @@ impl ApiSubject {
             _ => None,
         }
     }
+}
+
+/// Whether a subject asks JetStream for a new stream, which goes to the cluster of its client.
+#[inline]
+pub(crate) fn places_stream(subject: &[u8]) -> bool {
+    let Some(rest) = subject.strip_prefix(b"$JS.") else { return false };
+    let behind_domain = || rest[memchr::memchr(b'.', rest)?..].strip_prefix(b".API.STREAM.");
+    let call = rest.strip_prefix(b"API.STREAM.").or_else(behind_domain);
+    call.is_some_and(|call| call.starts_with(b"CREATE.") || call.starts_with(b"RESTORE."))
 }
 
 /// Whether a message may go to another server: neither it nor the reply to it would pass there as a request that

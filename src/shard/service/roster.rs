@@ -2,18 +2,18 @@
 
 use crate::base::server_id::ServerId;
 
-/// The Leats with JetStream of this server's cluster and domain.
+/// The Leats with JetStream of this server's domain, in its cluster and behind its gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     /// Empty without a cluster.
     pub cluster_name: String,
-    /// This server has a cluster block.
-    pub is_routed: bool,
+    /// This server has routes or gateways.
+    pub is_clustered: bool,
     /// Every configured route has been connected at least once since the start, or leads to this server itself and
-    /// another one has been connected. The server behind a route that has answered is among the peers by then, if it is
-    /// one.
-    pub all_routes_answered: bool,
-    /// Those to which there is a route or a link now, ordered by id, without this server. The link follows the route.
+    /// another one has been connected. So has a gateway to every cluster that is known, if this server has a name. The
+    /// servers behind what has answered are among the peers by then, if they are any.
+    pub have_all_answered: bool,
+    /// Those to which there is a route, a gateway or a link now, ordered by id, without this server. The link follows.
     pub peers: Vec<Peer>,
 }
 

@@ -145,7 +145,7 @@ impl Server {
         };
         let of_route = Dialect { has_origins: true, has_origins_in_unsub: true, ..Dialect::GATEWAY };
         let of_dedicated = Dialect { names_accounts: false, ..of_route };
-        let outbound = Role::OutboundGateway { cluster: "G".into(), is_interest_only: false };
+        let outbound = Role::OutboundGateway { cluster: "G".into(), is_interest_only: false, has_purposes: false };
         vec![
             self.adopt(0, "route", route(RouteAccounts::All), of_route),
             self.adopt(1, "dedicated", route(RouteAccounts::Dedicated("A".into())), of_dedicated),

@@ -90,7 +90,11 @@ impl Layout {
     }
 
     fn add_gateway(&mut self, from: usize, to: usize) {
-        let outbound = Role::OutboundGateway { cluster: self.nodes[to].cluster.clone(), is_interest_only: true };
+        let outbound = Role::OutboundGateway {
+            cluster: self.nodes[to].cluster.clone(),
+            is_interest_only: true,
+            has_purposes: false,
+        };
         let inbound = Role::InboundGateway { cluster: self.nodes[from].cluster.clone() };
         self.connections.push([(from, outbound), (to, inbound)]);
     }

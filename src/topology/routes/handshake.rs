@@ -26,10 +26,12 @@ use super::{InForce, ROUTE, Routes, Slot};
 use crate::config::cluster::POOL_SIZE_MAX;
 use crate::config::compression::Agreement;
 use crate::config::links::ServerUrl;
-use crate::topology::documents::{Connect, Info, LinkRequest};
+use crate::topology::documents::Info;
 use crate::topology::greeting::{Failure, Greeting};
+use crate::topology::links::Applicant;
 use crate::topology::listen::Accepted;
-use crate::topology::login::{self, Login};
+use crate::topology::login::Login;
+use crate::topology::port::Port;
 use crate::topology::services;
 
 /// The outcome of a handshake.
@@ -45,8 +47,7 @@ pub(super) struct Agreed {
 /// What an accepted connection has turned out to be.
 enum Answered {
     Route(Box<Agreed>),
-    /// Part of a replication link of the server with this id.
-    Link(String, LinkRequest, Login),
+    Link(Applicant),
 }
 
 /// A slot that no other dialler takes, as long as this lives.
@@ -72,7 +73,7 @@ impl Routes {
         tracing::info!("{greeting} - Route connection created");
         match self.answer(&mut greeting, &in_force).await {
             Ok(Answered::Route(agreed)) => self.admit(greeting, *agreed, in_force, None),
-            Ok(Answered::Link(id, request, login)) => self.accept_link(greeting, (&id, request), login, in_force).await,
+            Ok(Answered::Link(applicant)) => self.links.accept(greeting, applicant, in_force.settings.clone()).await,
             Err(failure) => greeting.fail(failure).await,
         }
     }
@@ -91,7 +92,7 @@ impl Routes {
         self.check_name(&connect.cluster, connect.cluster_dynamic)?;
         let mut theirs = greeting.read_info().await?;
         if let Some(request) = theirs.link {
-            return Ok(Answered::Link(theirs.server_id, request, login));
+            return Ok(Answered::Link(Applicant { server_id: theirs.server_id, port: Port::Routes, request, login }));
         }
         let compression = cluster.compression.agree(&theirs.compression, greeting.elapsed());
         let compression = compression.map_err(Failure::violation)?;
@@ -121,10 +122,7 @@ impl Routes {
         url: &ServerUrl,
         sought: Option<&str>,
     ) -> Result<Info, Failure> {
-        let InForce { settings, cluster } = in_force;
-        let connect = login::connect(settings, greeting, &cluster.link, url, &cluster.routes);
-        let Info { cluster, cluster_dynamic, lnoc, lnocu, .. } = self.info(in_force);
-        let connect = Connect { echo: true, cluster, cluster_dynamic, lnoc, lnocu, ..connect }.line();
+        let connect = Port::Routes.connect(&self.node, &in_force.settings, greeting, url).line();
         if sought.is_none() {
             greeting.say(&connect).await?;
         }
@@ -153,7 +151,7 @@ impl Routes {
         }
         let compression = cluster.compression.agree(&theirs.compression, greeting.elapsed());
         let compression = compression.map_err(Failure::violation)?;
-        self.check_identity(&Info::on_routes(settings), &theirs)?;
+        self.check_identity(&Info::replicating(settings, None), &theirs)?;
         let own = self.info(in_force);
 
         let id = theirs.server_id.clone();

@@ -9,7 +9,6 @@ use tokio::task::spawn_local;
 
 use super::dialler::Dialler;
 use super::handshake::Agreed;
-use super::links::{Destination, Gathered};
 use super::{InForce, Routes, Slot, url};
 use crate::config::access::permissions::SubjectRules;
 use crate::config::cluster::PING_INTERVAL_MAX;
@@ -17,9 +16,11 @@ use crate::config::compression::{Agreement, Compression, Mode};
 use crate::shard::neighbours::handover::{Event, Instruction, LinkSettings, Role, RouteAccounts, RouteSettings};
 use crate::topology::documents::{Info, Rules};
 use crate::topology::greeting::Greeting;
+use crate::topology::links::{Candidate, Destination, Reach};
 use crate::topology::login::Login;
 use crate::topology::node::{Adopted, Node};
 use crate::topology::overview::Urls;
+use crate::topology::port::Port;
 use crate::topology::services;
 use crate::wire::errors::CloseReason;
 
@@ -36,8 +37,6 @@ pub(super) struct Member {
     /// The other clusters that it has been told of, with their URLs.
     pub(super) told_gateways: BTreeMap<String, Vec<String>>,
     pub(super) is_leaving: bool,
-    /// The connections of a replication link that it is opening.
-    pub(super) gathered: Gathered,
     ip: IpAddr,
     /// The shard of its first route. The others follow.
     first_shard: usize,
@@ -114,7 +113,6 @@ impl Routes {
         let mut members = self.members.borrow_mut();
         if !members.contains_key(&id) {
             services::announce_member(&own, &theirs, members.values().map(|member| &member.info));
-            self.link_to(&own, &theirs);
             if own.has_streams {
                 self.hurry_unanswered();
             }
@@ -125,7 +123,6 @@ impl Routes {
             asked: BTreeSet::new(),
             told_gateways: BTreeMap::new(),
             is_leaving: false,
-            gathered: Gathered::default(),
             ip,
             first_shard: self.node.next_shard(),
         });
@@ -140,7 +137,7 @@ impl Routes {
             }
         };
         let (pool_size, wanted_compression) = (made_by.cluster.pool_size, made_by.cluster.compression.clone());
-        let dialled = dialler.map(|it| Destination { url: it.url.borrow().clone(), address: greeting.address });
+        let dialled = dialler.map(|it| Destination { url: it.url.borrow().clone(), address: Some(greeting.address) });
         let basis = Basis { theirs, dialled, compression, pool_size, wanted_compression };
         let link_settings = self.link_settings(&slot, &basis, &member.asked);
         let shard = member.first_shard + place;
@@ -160,7 +157,8 @@ impl Routes {
         login: Login,
         made_by: Rc<InForce>,
     ) {
-        let (mut revoked, mut is_revoked) = (std::pin::pin!(self.until_revoked(&login, made_by)), false);
+        let revoked = Port::Routes.until_revoked(&self.node, &login, made_by.settings.clone());
+        let (mut revoked, mut is_revoked) = (std::pin::pin!(revoked), false);
         loop {
             tokio::select! {
                 event = events.recv() => match event {
@@ -190,21 +188,6 @@ impl Routes {
         self.reconcile();
     }
 
-    /// Waits for a reload after which a login, accepted under `judged_by`, no longer holds.
-    pub(super) async fn until_revoked(&self, login: &Login, mut judged_by: Rc<InForce>) -> CloseReason {
-        loop {
-            self.until(|| !Rc::ptr_eq(&judged_by, &self.in_force())).await;
-            let before = std::mem::replace(&mut judged_by, self.in_force());
-            let cluster = &judged_by.cluster;
-            let pinned = cluster.link.tls.as_ref().map_or(&[][..], |tls| &tls.pinned_certs);
-            if *cluster != before.cluster
-                && let Some(reason) = login.review(&self.node, &cluster.link, &cluster.routes, pinned).await
-            {
-                return reason;
-            }
-        }
-    }
-
     pub(super) fn close_all(&self, id: &str, reason: CloseReason) {
         if let Some(member) = self.members.borrow_mut().get_mut(id) {
             member.routes.values_mut().for_each(|route| route.close(&self.node, reason));
@@ -215,7 +198,6 @@ impl Routes {
     pub(super) fn reconcile(&self) {
         let (in_force, overview) = (self.in_force(), self.node.overview());
         let own = self.info(&in_force);
-        let roster = self.roster(&own);
         let mut members = self.members.borrow_mut();
         for member in members.values_mut() {
             for (place, (slot, route)) in member.routes.iter_mut().enumerate() {
@@ -233,14 +215,18 @@ impl Routes {
         self.node.update(|overview| {
             let urls = |member: &Member| member.urls(in_force.cluster.no_advertise);
             overview.members = members.iter().map(|(id, member)| (id.clone(), urls(member))).collect();
-            overview.roster = roster;
             overview.has_had_members |= !members.is_empty();
             overview.member_names = members.values().map(|member| member.info.server_name.clone()).collect();
             if overview.served.len() > SERVED_MAX {
                 overview.served.clear();
             }
             overview.served.extend(members.values().flat_map(|member| services::subjects(&member.info)));
+            let infos = members.values().map(|member| &member.info);
+            overview.jetstream_members = infos.filter(|info| services::stores(info)).map(Info::summary).collect();
         });
+        let candidate = |member: &Member| Candidate::of(&own, &member.info, Port::Routes, member.destination());
+        let candidates = members.values().filter_map(candidate).collect();
+        self.links.follow_routes(Reach { candidates, have_all_answered: self.have_all_answered(&in_force, &members) });
         self.changed.notify_waiters();
     }
 
@@ -269,7 +255,7 @@ impl Routes {
             }
             Slot::Account(name) => RouteAccounts::Dedicated(name.clone()),
         };
-        let apart = services::kept_apart(&Info::on_routes(settings), theirs);
+        let apart = services::kept_apart(&Info::replicating(settings, None), theirs);
         let rules = |own: &SubjectRules, announced: &Option<Rules>| {
             let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
             all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()
@@ -306,7 +292,7 @@ impl Member {
     }
 
     /// Where this server has dialled the first route, if it is the one that has. Both servers see the same first route.
-    pub(super) fn destination(&self) -> Option<Destination> {
+    fn destination(&self) -> Option<Destination> {
         let first = self.routes.get(&Slot::Single).or_else(|| self.routes.get(&Slot::Pool(0)))?;
         first.basis.dialled.clone()
     }

@@ -3,12 +3,10 @@
 //! Two servers have a route for each [`Slot`]. The `handshake` decides which slot a connection takes, `members` keeps
 //! who is connected by which, and a `dialler` for each address fills those that are empty. Whatever changes, be it by a
 //! reload, an INFO or a connection that ends, [`Routes::reconcile`] works out what follows and tells the differences.
-//! Between members that replicate streams, `links` adds connections that are no routes.
 
 mod dialler;
 mod gossip;
 mod handshake;
-mod links;
 mod members;
 
 use std::cell::RefCell;
@@ -22,16 +20,15 @@ use tokio::task::spawn_local;
 use super::documents::{Info, Replication, Rules};
 use super::gateways::Gateways;
 use super::greeting::Kind;
+use super::links::Links;
 use super::listen::{Listener, advertised};
 use super::login;
 use super::node::Node;
 use super::overview::Overview;
 use super::settings::Settings;
-use crate::base::server_id::ServerId;
 use crate::config::cluster::ClusterOptions;
 use crate::config::host_and_port;
 use dialler::Dialler;
-use links::Link;
 use members::Member;
 
 const ROUTE: Kind = Kind { id: "rid", title: "Router", name: "route" };
@@ -39,6 +36,7 @@ const ROUTE: Kind = Kind { id: "rid", title: "Router", name: "route" };
 /// The routes of this server.
 pub(super) struct Routes {
     node: Rc<Node>,
+    links: Rc<Links>,
     gateways: Option<Rc<Gateways>>,
     in_force: RefCell<Rc<InForce>>,
     /// The other servers by id.
@@ -51,10 +49,7 @@ pub(super) struct Routes {
     diallers: RefCell<BTreeMap<String, Rc<Dialler>>>,
     /// The configured addresses that have led to a member, or to this server itself, since the start.
     answered: RefCell<BTreeSet<String>>,
-    /// Replication links, and the ids of the members for which a task keeps one.
-    links: RefCell<BTreeMap<ServerId, Link>>,
-    linking: RefCell<BTreeSet<String>>,
-    /// Members, claims or links have changed.
+    /// Members or claims have changed.
     changed: Notify,
 }
 
@@ -77,11 +72,17 @@ enum Slot {
 
 impl Routes {
     /// Accepts and dials routes, and follows settings and overview, as long as the thread runs.
-    pub(super) async fn run(node: Rc<Node>, listener: Option<Listener>, gateways: Option<Rc<Gateways>>) {
+    pub(super) async fn run(
+        node: Rc<Node>,
+        links: Rc<Links>,
+        listener: Option<Listener>,
+        gateways: Option<Rc<Gateways>>,
+    ) {
         let (mut reloads, mut changes) = (node.reloads(), node.changes());
         let in_force = InForce::of(node.settings());
         let routes = Rc::new(Self {
             node,
+            links,
             gateways,
             dedicated: RefCell::new(in_force.dedicated()),
             in_force: RefCell::new(in_force),
@@ -89,8 +90,6 @@ impl Routes {
             claims: RefCell::default(),
             diallers: RefCell::default(),
             answered: RefCell::default(),
-            links: RefCell::default(),
-            linking: RefCell::default(),
             changed: Notify::new(),
         });
         if let Some(listener) = listener {
@@ -122,7 +121,7 @@ impl Routes {
         self.reconcile();
     }
 
-    /// Waits until members, claims and links are so.
+    /// Waits until members and claims are so.
     async fn until(&self, is_so: impl Fn() -> bool) {
         while !is_so() {
             self.changed.notified().await;
@@ -150,7 +149,7 @@ impl Routes {
             compression: cluster.compression.mode.name().to_owned(),
             import: Rules::of(&cluster.permissions.publish),
             export: Rules::of(&cluster.permissions.subscribe),
-            replication: Replication::of(settings),
+            replication: Replication::of(settings, overview.meta_group),
             has_purposes: true,
             lnoc: true,
             lnocu: true,

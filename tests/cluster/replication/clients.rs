@@ -11,6 +11,7 @@ use async_nats::jetstream::{self, Context, stream};
 use futures_util::StreamExt as _;
 use serde_json::json;
 
+use super::superclusters::Layout;
 use super::{assert_each_replica_has, texts};
 use crate::node_scripts::node_script;
 use crate::python_scripts::python_script;
@@ -43,6 +44,14 @@ fn play(script: impl Fn(&str) -> Command) {
 #[test]
 fn python() {
     play(|urls| python_script("jetstream.py", "failover", urls));
+}
+
+/// The stream fits only into the cluster that the client is not connected to.
+#[test]
+fn python_behind_a_gateway() {
+    let mut cluster = Layout::new(&[("E", &[2, 1, 2]), ("W", &[1])]).start();
+    run_case_with(&mut python_script("jetstream.py", "failover", &cluster[3].url()), |it| obey(&mut cluster, it));
+    assert_all_is_stored(cluster);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod catalog;
 mod clients;
+mod edges;
 mod features;
 mod founding;
 mod full_disks;
@@ -17,6 +18,7 @@ mod quorum;
 mod recovery;
 mod relocation;
 mod repair;
+mod superclusters;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

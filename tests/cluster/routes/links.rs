@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-use crate::gateways::gateway;
 use crate::nodes::Kind::{Leat, Reference};
 use crate::sites::{Site, cluster, tls};
 use crate::support::tls::Authority;
@@ -107,14 +106,12 @@ fn only_a_member_that_replicates_gets_a_link() {
 
 #[test]
 fn servers_that_cannot_replicate_are_refused_with_the_reason() {
-    side_by_side(["nats-server", "cluster name", "gateway"], |case| {
-        let block = if case == "gateway" { gateway("E", "", &[]) } else { cluster("", &[]) };
-        let first = Site::start(Leat(1), &named("one", &block));
+    side_by_side(["nats-server", "cluster name"], |case| {
+        let first = Site::start(Leat(1), &named("one", &cluster("", &[])));
         let route = cluster("", &[first.route]);
         let (kind, block, reason) = match case {
             "nats-server" => (Reference, route, "streams are not replicated between Leat and nats-server"),
-            "cluster name" => (Leat(1), route.replace("name: C,", ""), "a jetstream cluster requires `cluster.name`"),
-            _ => (Leat(1), gateway("W", "", &[("E", &first)]), "streams are not replicated over gateways"),
+            _ => (Leat(1), route.replace("name: C,", ""), "a jetstream cluster requires `cluster.name`"),
         };
         let second = Site::start(kind, &named("two", &block));
         let refusing = if kind == Reference { &first } else { &second };

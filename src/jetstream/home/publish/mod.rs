@@ -111,7 +111,18 @@ impl WaitingPublish {
     /// The same as it came to the service.
     pub(super) fn mail(&self) -> ServiceMessage<'_> {
         let Publish { account, source, subject, reply, headers, payload } = self.publish();
-        ServiceMessage { account, tag: 0, source, subject, shown: None, reply, headers, payload, awaited: None }
+        ServiceMessage {
+            account,
+            tag: 0,
+            source,
+            subject,
+            shown: None,
+            reply,
+            headers,
+            payload,
+            awaited: None,
+            replies: None,
+        }
     }
 
     fn publish(&self) -> Publish<'_> {
