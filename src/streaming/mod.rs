@@ -35,6 +35,8 @@
 //!   because it joins its consumer only then (`home`).
 //! - Where the clients are those of another server, deliveries and heartbeats wait while there is no connection to it
 //!   (`reach`).
+//! - Where servers divide the channels ([`partition`]), a request may be ahead of its client's connect
+//!   (`early_requests`).
 //!
 //! # What is kept
 //!
@@ -44,7 +46,9 @@
 //! what was sent, or acknowledged by subscribers, in the last tenth of a second may have to be done again.
 
 mod clients;
+mod early_requests;
 mod home;
+pub(crate) mod partition;
 pub(crate) mod protocol;
 mod reach;
 mod records;

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::clients::{ClientManager, FROM_SERVICE};
+use super::early_requests::{EarlyRequests, Request};
 use super::home;
 use super::home::{Home, HomeContext, SharedCounters, Text, Traffic, respond};
+use super::partition;
 use super::protocol::errors;
 use super::protocol::pb::{
     CloseRequest, CloseResponse, Ping, PingResponse, SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest,
@@ -42,8 +44,9 @@ const CLOSE_SUBSCRIPTION: u64 = 3;
 const CLOSE: u64 = 4;
 const CONNECT: u64 = 5;
 const PING: u64 = 6;
+const PARTITION: u64 = 7;
 /// From here on: the subjects for acknowledgements of each of the instance's logs.
-const ACKS: u64 = 7;
+const ACKS: u64 = 8;
 
 /// One shard's instance.
 #[derive(Debug)]
@@ -54,6 +57,7 @@ pub(crate) struct Streaming {
     shard: u16,
     budget: Arc<Budget>,
     registry: Registry,
+    early: EarlyRequests,
     /// The logs of this shard.
     homes: Vec<Home>,
     /// On one shard.
@@ -107,6 +111,7 @@ impl Streaming {
             places,
             shard,
             registry: Registry::default(),
+            early: EarlyRequests::default(),
             homes,
             clients: None,
             traffic: Traffic::default(),
@@ -149,8 +154,43 @@ impl Streaming {
         self.homes.iter().position(|home| home.log() == log)
     }
 
-    /// Carries out a message from another instance, or from this one.
+    /// Takes a message from another instance, or from this one.
     fn hear(&mut self, now: &Clock, logs: &mut [SharedLog], source: Source, relay: RelayMessage<'_>, out: &mut Outbox) {
+        let client = self.options.partitioning.then(|| self.unknown_client(&relay)).flatten();
+        if !client.is_some_and(|client| self.early.hold(now.tick(), &client, source, &relay)) {
+            self.carry_out(now, logs, source, relay, out);
+        }
+    }
+
+    /// The id in a publish or a subscription, unless it is that of a registered client.
+    fn unknown_client(&self, relay: &RelayMessage<'_>) -> Option<Vec<u8>> {
+        match *relay {
+            RelayMessage::Publish { request, .. } => {
+                let PubMsg { client_id, conn_id, .. } = PubMsg::decode(request)?;
+                (!self.registry.may_publish(client_id, conn_id)).then(|| client_id.into())
+            }
+            RelayMessage::Subscribe { request, .. } => {
+                let id = SubscriptionRequest::decode(request).ok()?.client_id;
+                (!self.registry.is_known(&id)).then(|| id.into())
+            }
+            _ => None,
+        }
+    }
+
+    fn carry_out_early(&mut self, now: &Clock, logs: &mut [SharedLog], requests: Vec<Request>, out: &mut Outbox) {
+        for (source, request) in requests {
+            self.carry_out(now, logs, source, RelayMessage::decode(&request).expect("it was encoded here"), out);
+        }
+    }
+
+    fn carry_out(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        source: Source,
+        relay: RelayMessage<'_>,
+        out: &mut Outbox,
+    ) {
         match relay {
             RelayMessage::Publish { reply, request } => {
                 let Some(message) = PubMsg::decode(request) else { return };
@@ -187,7 +227,11 @@ impl Streaming {
                     clients.pinged(now.tick(), id);
                 }
             }
-            RelayMessage::Up(record) => self.registry.up(&record),
+            RelayMessage::Up(record) => {
+                self.registry.up(&record);
+                let early = self.early.take(record.id.as_bytes());
+                self.carry_out_early(now, logs, early, out);
+            }
             RelayMessage::Down { id } => {
                 self.registry.down(id);
                 for (home, log) in self.homes.iter_mut().zip(logs) {
@@ -250,7 +294,10 @@ impl Streaming {
             return;
         }
         let (shard, log) = self.places.of(message.channel);
-        if shard == self.shard {
+        if self.options.partitioning && !self.registry.may_publish(message.client_id, message.conn_id) {
+            let relay = RelayMessage::Publish { reply: mail.reply, request: mail.payload };
+            self.pass_on(now, logs, mail.source, message.channel, relay, out);
+        } else if shard == self.shard {
             self.count(mail.payload);
             if let Some((home, log)) = at_home(&mut self.homes, logs, log) {
                 home.publish(context!(self, now, log, out), mail.source, mail.reply, &message);
@@ -382,6 +429,7 @@ impl Streaming {
             own(format!("{discover_prefix}.{id}.pings"), PING),
         ];
         if self.options.partitioning {
+            all.push(own(partition::subject(&self.options), PARTITION));
             // A publish elsewhere is to find nobody here.
             let patterns = self.options.limits.overrides.patterns();
             let patterns = patterns.filter(|pattern| crate::base::subject::is_valid_subscription(pattern.as_bytes()));
@@ -432,6 +480,11 @@ impl Streaming {
                 out.relay(Some(CLIENT_MANAGER), mail.source, |bytes| relay.encode(bytes));
             }
             PING => self.take_ping(mail, out),
+            PARTITION => {
+                if let Some(answer) = partition::answer(&self.options, mail.payload) {
+                    respond(out, mail.reply, &answer);
+                }
+            }
             tag => self.take_ack(now, logs, (tag - ACKS) as usize, mail, out),
         }
     }
@@ -472,6 +525,10 @@ impl Streaming {
         if let Some((reach, home)) = self.reach.as_mut().zip(self.homes.first()) {
             reach.send_marker(now.tick(), || home.marker_subject(), out);
         }
+        if !stops {
+            let overdue = self.early.take_overdue(now.tick());
+            self.carry_out_early(now, logs, overdue, out);
+        }
         let mut deadline = None;
         if !stops
             && self.reaches_clients()
@@ -485,7 +542,7 @@ impl Streaming {
             let admission = home.admit_newcomers(context!(self, now, log, out), interest);
             deadline = [deadline, next, admission].into_iter().flatten().min();
         }
-        deadline
+        deadline.into_iter().chain(self.early.deadline().filter(|_| !stops)).min()
     }
 
     /// Channels that have come and gone in the log at that place.

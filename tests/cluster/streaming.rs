@@ -29,14 +29,14 @@ fn reference(text: &str) -> (Server, Config) {
     (server(Kind::Reference, &config), config)
 }
 
-fn in_node(case: &str, urls: &str, service: &Server) -> Command {
+pub(crate) fn in_node(case: &str, urls: &str, service: &Server) -> Command {
     let mut command = node_script("streaming.mjs", case, urls);
     command.arg(service.monitor_url()).arg(r#"["orders.0", "orders.1", "orders.2", "orders.3"]"#);
     command
 }
 
 /// Waits until a request to the service, an invalid one, finds it from there.
-fn await_service(at: &Server) {
+pub(crate) fn await_service(at: &Server) {
     let mut client = at.requester();
     client.subscribe("_INBOX.ready", "1");
     wait_until("the service answers", PATIENCE, || {
@@ -45,7 +45,7 @@ fn await_service(at: &Server) {
     });
 }
 
-fn assert_refused(settings: ServerBuilder, cause: &str) {
+pub(crate) fn assert_refused(settings: ServerBuilder, cause: &str) {
     let ended = settings.start_in_vain();
     assert!(ended.code == Some(1) && ended.stderr.contains(cause), "{cause}: {}", ended.stderr);
     assert!(!ended.stderr.contains("s3cr3t"), "{}", ended.stderr);
@@ -134,6 +134,18 @@ fn a_second_service_of_the_same_name_is_refused() {
     assert_refused(service(1, &outer.url()), "discovered another streaming server with cluster ID \"test-cluster\"");
     service(1, &outer.url()).args(&["-cid", "another"]).start();
     await_service(&outer);
+}
+
+#[test]
+fn partitions_beside_one_server_may_not_share_a_channel() {
+    let (outer, _config) = reference("");
+    let configs = ["orders.*", "audit.>", "*.new"].map(|channel| {
+        Config::new(&format!("streaming {{ partitioning: true, store_limits {{ channels {{ {channel:?}: {{}} }} }} }}"))
+    });
+    let partition = |at: usize| service(2, &outer.url()).args(&["-c", configs[at].path()]);
+    let (orders, _audit) = (partition(0).start(), partition(1).start());
+    assert_refused(partition(2), "channel \"*.new\" causes conflict with channels on another server");
+    run_case_with(&mut in_node("durable_queue", &outer.url(), &orders), |_| ());
 }
 
 /// Starts the service with each URL, settings of its block and flags. It is ready, or refused with that cause.

@@ -1,8 +1,7 @@
 //! What the streaming service promises its clients, seen with requests made by hand, and in `node` and `c` with the
 //! clients for these languages.
 //!
-//! Left out is what needs several servers with routes between them: that two with the same cluster id find each other,
-//! that they divide the channels, and that replicas survive the loss of their leader.
+//! What needs several servers is tested in `cluster`.
 
 mod bridge;
 mod c;

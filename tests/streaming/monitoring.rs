@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use crate::stan::{CLUSTER, Stan, Subscription, await_pending, channels, sequences, streaming, streaming_on_files};
+use crate::support::config::Config;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::wire::PubAck;
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     the_documents_have_their_fields,
@@ -161,6 +163,28 @@ fn header(document: &Value) -> Value {
 fn ids(document: &Value) -> Vec<&str> {
     let clients = document["clients"].as_array().expect("a list");
     clients.iter().map(|client| client["id"].as_str().expect("an id")).collect()
+}
+
+/// Another partition may answer the connect first, and the client goes on at once.
+#[test]
+fn a_partition_waits_for_the_connect_of_a_client() {
+    let config = Config::new("streaming { partitioning: true, store_limits { channels { \"orders.*\": {} } } }");
+    let server = streaming(2).args(&["-c", config.path()]).start();
+    let [mut early, mut stranger] = ["early", "stranger"].map(|id| Stan::open(&server, server.requester(), id));
+    let publish = |stan: &mut Stan, channel: &str| {
+        let message = prost::Message::encode_to_vec(&stan.message(channel, "x"));
+        stan.ask(&format!("_STAN.pub.{CLUSTER}.{channel}"), &message)
+    };
+    let error = |stan: &mut Stan, reply: &str| {
+        <PubAck as prost::Message>::decode(&stan.answer(reply)[..]).expect("an acknowledgement").error
+    };
+    let refusal = publish(&mut stranger, "orders.0");
+    let replies: Vec<_> = channels(2).iter().map(|channel| publish(&mut early, channel)).collect();
+    assert_eq!(early.register().error, "");
+    for reply in replies {
+        assert_eq!(error(&mut early, &reply), "");
+    }
+    assert_eq!(error(&mut stranger, &refusal), "stan: invalid publish request");
 }
 
 /// A server that has a part of the channels leaves the rest to others: there a publish finds nobody, and a subscription

@@ -167,6 +167,17 @@ pub(crate) struct PingResponse {
     pub(crate) error: String,
 }
 
+/// One server says something to others.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub(crate) struct CtrlMsg {
+    /// What it is about.
+    #[prost(int32, tag = "1")]
+    pub(crate) msg_type: i32,
+    /// What is said.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) data: Bytes,
+}
+
 /// A client subscribes to a channel.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub(crate) struct SubscriptionRequest {

@@ -19,6 +19,7 @@ use crate::config::options::DEFAULT_PORT;
 use crate::config::streaming::outer::{OuterOptions, OuterUrl};
 use crate::config::{Options, Secret, streaming};
 use crate::io::net::tls::handshakes::describe;
+use crate::streaming::partition;
 use crate::topology::credentials::Signer;
 use crate::topology::dial;
 use crate::wire::cluster::line;
@@ -176,7 +177,7 @@ impl Login {
     pub(super) async fn ensure_alone(&self, session: &mut Session) -> io::Result<()> {
         let streaming::Options { cluster_id, discover_prefix, partitioning, .. } = &self.service;
         if *partitioning {
-            return Ok(());
+            return self.ensure_disjoint(session).await;
         }
         // An empty request is refused, and so leaves no client behind.
         let inbox = format!("_INBOX.{:x}", fastrand::u128(..));
@@ -188,6 +189,28 @@ impl Login {
         answer?;
         Err(io::Error::other(format!("discovered another streaming server with cluster ID {cluster_id:?}")))
     }
+
+    /// Fails if another partition has one of the channels of this one.
+    async fn ensure_disjoint(&self, session: &mut Session) -> io::Result<()> {
+        let (subject, inbox) = (partition::subject(&self.service), format!("_INBOX.{:x}", fastrand::u128(..)));
+        session.send(format!("SUB {inbox} 0\r\n").as_bytes()).await?;
+        for list in partition::requests(&self.service, session.info.max_payload) {
+            session
+                .send(&[format!("PUB {subject} {inbox} {}\r\n", list.len()).as_bytes(), &list, b"\r\n"].concat())
+                .await?;
+        }
+        let objection = async {
+            loop {
+                if let Some(channel) = partition::conflict(&session.skip_to(b"MSG").await?) {
+                    return io::Result::Ok(channel);
+                }
+            }
+        };
+        let Ok(channel) = timeout(DISCOVERY_TIME, objection).await else {
+            return session.send(b"UNSUB 0\r\n").await;
+        };
+        Err(io::Error::other(format!("channel {:?} causes conflict with channels on another server", channel?)))
+    }
 }
 
 impl Session {
@@ -196,12 +219,12 @@ impl Session {
         self.stream.stream.flush().await
     }
 
-    /// Waits for a command with this verb.
-    async fn skip_to(&mut self, wanted: &[u8]) -> io::Result<()> {
+    /// Waits for a command with this verb, and gives its payload.
+    async fn skip_to(&mut self, wanted: &[u8]) -> io::Result<Vec<u8>> {
         loop {
             let command = self.stream.next().await?;
             match command.verb {
-                verb if verb == wanted => return Ok(()),
+                verb if verb == wanted => return Ok(command.body.strip_suffix(b"\r\n").unwrap_or_default().into()),
                 b"PING" => self.send(b"PONG\r\n").await?,
                 b"INFO" => self.info = serde_json::from_slice(command.arguments)?,
                 b"-ERR" => return Err(refusal(command.arguments)),

@@ -110,7 +110,7 @@ pub(super) struct Command<'a> {
     pub(super) verb: &'a [u8],
     pub(super) arguments: &'a [u8],
     /// The payload of a message, with the line end behind it.
-    body: &'a [u8],
+    pub(super) body: &'a [u8],
 }
 
 impl<S: AsyncRead + Unpin> Commands<S> {
