@@ -512,6 +512,9 @@ impl Options {
             errors.push("TLS cert and key required for HTTPS".to_owned());
         }
         errors.extend(self.check_streaming_elsewhere());
+        if self.is_in_ft_group() && self.jetstream.is_some() {
+            errors.push("streaming: ft_group cannot be used with JetStream, which would share its store".to_owned());
+        }
         errors.extend(self.streaming.iter().flat_map(streaming::Options::check));
         errors.extend(self.unenforced());
         errors.extend(self.access.check_system_account().err());

@@ -5,6 +5,7 @@
 //! moment (`Spin`).
 #![expect(unsafe_code, reason = "system calls without a safe wrapper")]
 
+use std::fmt;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -66,6 +67,8 @@ pub(crate) enum Order {
     AdoptLink(Vec<Link>, Box<EstablishedLink>),
     /// Close the replication link that has this id.
     CloseLink(u64),
+    /// Take a service in; answered when it is subscribed.
+    Host(Box<ServicePlan>, Sender<()>),
     /// Tell the service of its peers.
     SetRoster(Arc<Roster>),
     /// Answered with 1 while the service hands work over to peers, else with 0.
@@ -139,6 +142,23 @@ pub struct ServicePlan {
     pub directory: Option<Arc<StoreDirectory>>,
 }
 
+impl fmt::Debug for ServicePlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServicePlan").field("logs", &self.logs).finish_non_exhaustive()
+    }
+}
+
+impl ServicePlan {
+    /// Puts the service into a shard. Gives the store, which has to be kept.
+    fn install(self, shard: &mut Shard, sockets: &mut Sockets) -> std::io::Result<Option<Arc<StoreDirectory>>> {
+        sockets.keep_files(self.logs)?;
+        shard.install(self.service, self.clock);
+        // Whoever asks from now on finds the service, from every shard.
+        shard.turn(sockets, &mut Vec::new());
+        Ok(self.directory)
+    }
+}
+
 /// Longest wait for a service to stop.
 const SERVICE_STOP_TIME: Duration = Duration::from_secs(10);
 /// Connections accepted before the shard takes its next turn: a storm of them leaves room for those that are there.
@@ -162,14 +182,7 @@ pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
         Some((listeners, upgrades)) => Some((watched(listeners)?, upgrades)),
         None => None,
     };
-    let mut directory = None;
-    if let Some(plan) = service {
-        sockets.keep_files(plan.logs)?;
-        shard.install(plan.service, plan.clock);
-        directory = plan.directory;
-        // Whoever connects after the start finds the service, from every shard.
-        shard.turn(&mut sockets, &mut Vec::new());
-    }
+    let directory = service.map(|plan| plan.install(&mut shard, &mut sockets)).transpose()?.flatten();
     started();
     let mut driver = Driver {
         shard,
@@ -323,6 +336,10 @@ impl Driver {
             Order::SetCluster(cluster) => shard.set_cluster(cluster),
             Order::AdoptLink(connections, established) => adopt_link(shard, sockets, connections, *established),
             Order::CloseLink(id) => shard.close_link(sockets, id),
+            Order::Host(plan, done) => {
+                self._directory = plan.install(shard, sockets)?;
+                let _ = done.send(());
+            }
             Order::SetRoster(roster) => shard.set_roster(sockets, &roster),
             Order::CountHandovers(answer) => {
                 let _ = answer.send(usize::from(shard.is_service_handing_over()));

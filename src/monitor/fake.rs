@@ -110,6 +110,7 @@ pub(super) fn facts() -> Facts {
         readiness: Readiness::Accepting,
         store_dir: None,
         stores: false,
+        is_standby: false,
     }
 }
 

@@ -85,6 +85,8 @@ pub struct Facts {
     pub(crate) store_dir: Option<PathBuf>,
     /// Whether anything is stored, so that [`Source::faults`] may know something.
     pub(crate) stores: bool,
+    /// Whether another member of its fault-tolerance group serves NATS Streaming.
+    pub(crate) is_standby: bool,
 }
 
 impl Facts {

@@ -65,8 +65,10 @@ pub struct Server {
     bells: Arc<[Doorbell]>,
     handshakes: Option<Handshakes>,
     upgrades: Option<Upgrades>,
-    /// Some shards have a service inside.
+    /// Some shards have a service inside, or will have.
     has_services: bool,
+    /// They get it when this server becomes the active one of its fault-tolerance group.
+    is_standby: bool,
     budget: Arc<Budget>,
     websocket_addresses: Vec<SocketAddr>,
     threads: Vec<JoinHandle<io::Result<()>>>,
@@ -139,13 +141,7 @@ impl Server {
         if let Some(outer) = &self.outer {
             outer.reload(options);
         }
-        self.topology.reload(Settings {
-            options: options.clone(),
-            access: self.access.clone(),
-            info: self.info.clone(),
-            websocket_port: self.websocket_addresses.first().map(SocketAddr::port),
-            certificates: self.certificates.clone(),
-        });
+        self.topology.reload(self.settings(options));
         let count: usize = left.iter().map(|(_, count)| count).sum();
         let excess = count.saturating_sub(options.max_connections);
         let mut quotas = vec![0; self.orders.len()];
@@ -285,6 +281,17 @@ impl Server {
                 Ok(Err(error)) => tracing::error!("a shard ended with an error: {error}"),
                 Err(_) => tracing::error!("a shard's thread panicked"),
             }
+        }
+    }
+
+    fn settings(&self, options: &Options) -> Settings {
+        Settings {
+            options: options.clone(),
+            access: self.access.clone(),
+            info: self.info.clone(),
+            websocket_port: self.websocket_addresses.first().map(SocketAddr::port),
+            certificates: self.certificates.clone(),
+            is_standby: self.is_standby,
         }
     }
 

@@ -101,16 +101,27 @@ impl Server {
         if let Some(limit) = options.memory_limit() {
             bound_allocator(limit, options.cores.len());
         }
-        let jetstream = jetstream_options(options);
-        let protocols = Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() };
-        let services = if protocols.streaming.is_some() || protocols.jetstream.is_some() {
-            let shards = u16::try_from(options.cores.len()).unwrap_or(u16::MAX);
-            let started = start::start(protocols, store_options(options), shards);
-            started.map_err(|error| StartError::Persistence(protocols.label(), error))?
-        } else {
-            Vec::new()
-        };
-        Self::start_with(options, services.into_iter().map(Some).collect())
+        Self::start_with(options, start_services(options)?.into_iter().map(Some).collect())
+    }
+
+    /// As [`Server::start`], for the standby of a fault-tolerance group: the store stays closed until
+    /// [`Server::activate`].
+    pub(crate) fn start_as_standby(options: &Options) -> Result<Self, StartError> {
+        if let Some(limit) = options.memory_limit() {
+            bound_allocator(limit, options.cores.len());
+        }
+        Self::start_with(options, Vec::new())
+    }
+
+    /// Opens the store of a standby, and gives each shard its service.
+    pub(crate) fn activate(&mut self, options: &Options) -> Result<(), StartError> {
+        let (mut services, (done, all)) = (start_services(options)?.into_iter(), bounded(self.orders.len()));
+        self.order_all(|| Order::Host(Box::new(services.next().expect("each shard has an instance")), done.clone()));
+        drop(done);
+        all.iter().for_each(drop);
+        self.is_standby = false;
+        self.topology.reload(self.settings(options));
+        Ok(())
     }
 
     /// As [`Server::start`], with a service in each shard for which `services` has one, by index.
@@ -118,7 +129,8 @@ impl Server {
     /// # Errors
     /// See [`StartError`]; nothing is left running.
     pub fn start_with(options: &Options, services: Vec<Option<ServicePlan>>) -> Result<Self, StartError> {
-        let has_services = services.iter().any(Option::is_some);
+        let is_standby = options.is_in_ft_group() && services.is_empty();
+        let has_services = is_standby || services.iter().any(Option::is_some);
         let shards = options.cores.len();
         let websocket = options.websocket.as_ref().filter(|websocket| websocket.port.is_some());
         let websocket = websocket.map(|options| listen_for_websocket(options, shards)).transpose()?;
@@ -158,6 +170,7 @@ impl Server {
             info: info.clone(),
             websocket_port: websocket_addresses.first().map(SocketAddr::port),
             certificates: certificates.clone(),
+            is_standby,
         };
         let all_shards = Shards { state: shared.clone(), orders: orders.clone(), bells: bells.clone() };
         let mut server = Self {
@@ -167,6 +180,7 @@ impl Server {
             handshakes,
             upgrades,
             has_services,
+            is_standby,
             budget: Arc::new(Budget::new(options.memory_limit())),
             websocket_addresses,
             threads: Vec::with_capacity(shards),
@@ -186,7 +200,7 @@ impl Server {
         });
         server.start_shards(options, parts.collect())?;
         let unserved = |error| StartError::Persistence("STREAM", CannotStart::Io(error));
-        server.outer = Outer::start(options, all_shards).map_err(unserved)?;
+        server.outer = Outer::start(options, all_shards, is_standby).map_err(unserved)?;
         Ok(server)
     }
 
@@ -276,6 +290,18 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// Opens the store, and makes a service for each shard; none if nothing is to be stored.
+fn start_services(options: &Options) -> Result<Vec<ServicePlan>, StartError> {
+    let jetstream = jetstream_options(options);
+    let protocols = Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() };
+    if protocols.streaming.is_none() && protocols.jetstream.is_none() {
+        return Ok(Vec::new());
+    }
+    let shards = u16::try_from(options.cores.len()).unwrap_or(u16::MAX);
+    let started = start::start(protocols, store_options(options), shards);
+    started.map_err(|error| StartError::Persistence(protocols.label(), error))
 }
 
 /// Does the work of a shard on the calling thread, with an executor if its I/O needs one.

@@ -115,10 +115,6 @@ impl<K: SlotKey, T> Slots<K, T> {
         self.slab.iter().map(|(index, value)| (K::at(index), value))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.slab.is_empty()
-    }
-
     /// Slots that there is memory for: no value has one above them.
     pub(crate) fn capacity(&self) -> usize {
         self.slab.capacity()

@@ -11,6 +11,8 @@ use crate::config::access::permissions::{self, Direction, SubjectRule, SubjectRu
 const PROTOCOL: i32 = 2;
 /// See [`Replication::version`].
 const REPLICATION_VERSION: u32 = 1;
+/// Keeps INFO below the longest line that other servers read.
+const CHANNELS_BYTES_MAX: usize = 16 << 10;
 /// The `gateway_cmd` of an INFO that tells of another cluster.
 pub(super) const GATEWAY_GOSSIP: u8 = 1;
 
@@ -44,6 +46,8 @@ pub(super) struct Info {
     pub(super) link: Option<LinkRequest>,
     /// The cluster id of its NATS Streaming. Only Leat says so.
     pub(super) streaming_id: String,
+    /// Its part in NATS Streaming. Only Leat says so, on routes.
+    pub(super) streaming: Option<StreamingRole>,
     /// The domain of its streams.
     pub(super) domain: String,
     /// Where it is reached: `nats-route://host:port/` for routes, `host:port` for leafnodes.
@@ -166,9 +170,10 @@ impl Info {
         }
     }
 
-    /// The same on routes and gateways, over which streams are replicated.
+    /// The same with what it tells of its services on routes.
     pub(super) fn replicating(settings: &Settings, meta_group: Option<u32>) -> Self {
-        Self { replication: Replication::of(settings, meta_group), ..Self::of(settings) }
+        let (replication, streaming) = (Replication::of(settings, meta_group), StreamingRole::of(settings));
+        Self { replication, streaming, ..Self::of(settings) }
     }
 
     /// What another cluster needs to know of a server with JetStream.
@@ -191,6 +196,35 @@ impl Info {
 
     pub(super) fn line(&self) -> Vec<u8> {
         line("INFO", self)
+    }
+}
+
+/// Which channels a server serves, or would.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct StreamingRole {
+    pub(super) cluster_id: String,
+    /// Patterns; those of a partition up to [`CHANNELS_BYTES_MAX`].
+    pub(super) channels: Vec<String>,
+    pub(super) ft_group: Option<String>,
+    pub(super) is_standby: bool,
+}
+
+impl StreamingRole {
+    /// `None` without NATS Streaming.
+    pub(super) fn of(settings: &Settings) -> Option<Self> {
+        let options = settings.options.streaming.as_ref()?;
+        let mut bytes = 0;
+        let listed = options.limits.overrides.patterns().map(str::to_owned).take_while(|pattern| {
+            bytes += pattern.len() + "\"\",".len();
+            bytes <= CHANNELS_BYTES_MAX
+        });
+        Some(Self {
+            cluster_id: options.cluster_id.clone(),
+            channels: if options.partitioning { listed.collect() } else { vec![">".to_owned()] },
+            ft_group: options.ft_group.clone(),
+            is_standby: settings.is_standby,
+        })
     }
 }
 

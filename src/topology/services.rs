@@ -12,6 +12,7 @@ use super::node::Node;
 use super::settings::Settings;
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::values::SHARDS_MAX;
+use crate::streaming::partition;
 
 /// Requests to JetStream that name no domain.
 const JETSTREAM_API: &str = "$JS.API.>";
@@ -36,7 +37,7 @@ pub(super) fn announce(settings: &Settings) {
             "JetStream{domain} serves the clients of all servers together with the other Leats that have it"
         );
     }
-    if let Some(streaming) = &options.streaming {
+    if let Some(streaming) = options.streaming.as_ref().filter(|_| !settings.is_standby) {
         let id = &streaming.cluster_id;
         tracing::info!("STREAM: {id:?} serves the clients of all servers from this one; channels are not replicated");
     }
@@ -45,7 +46,7 @@ pub(super) fn announce(settings: &Settings) {
 /// Says what a server that has joined the cluster serves. `others` are those that were there.
 pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl Iterator<Item = &'a Info>) {
     let name = &joined.server_name;
-    if !joined.streaming_id.is_empty() {
+    if !joined.streaming_id.is_empty() && !joined.streaming.as_ref().is_some_and(|role| role.is_standby) {
         tracing::info!("NATS Streaming {:?} is served by {name:?}", joined.streaming_id);
     }
     if !stores(joined) {
@@ -77,12 +78,31 @@ pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
             "{both} JetStream, and {obstacle}; to keep them apart, switch it off on one, or give each its own domain with \
              jetstream {{ domain: ... }}"
         )
-    } else if !own.streaming_id.is_empty() && own.streaming_id == theirs.streaming_id {
-        format!("{both} NATS Streaming {:?}: switch it off on one, or give each its own cluster id", own.streaming_id)
+    } else if let Some(conflict) = streaming_conflict(own, theirs) {
+        format!("{both} NATS Streaming {conflict}")
     } else {
         return Ok(());
     };
     Err(Failure::violation(text))
+}
+
+/// The cluster id, and the remedy, if two servers would answer for the same channel.
+fn streaming_conflict(own: &Info, theirs: &Info) -> Option<String> {
+    let is_twin = !own.streaming_id.is_empty() && own.streaming_id == theirs.streaming_id;
+    let twins =
+        is_twin.then(|| format!("{:?}: switch it off on one, or give each its own cluster id", own.streaming_id));
+    let Some((one, other)) = own.streaming.as_ref().zip(theirs.streaming.as_ref()) else { return twins };
+    let id = &one.cluster_id;
+    if *id != other.cluster_id {
+        return None;
+    }
+    let [ours, others] = [one, other].map(|role| role.channels.iter().map(String::as_str));
+    let channel = partition::first_overlap(ours, others)?;
+    if one.ft_group.is_some() && one.ft_group == other.ft_group {
+        let are_active = !one.is_standby && !other.is_standby;
+        return are_active.then(|| format!("{id:?} and are active: the members of a group need one shared directory"));
+    }
+    twins.or_else(|| Some(format!("{id:?}: channel {channel:?} causes conflict with the channels of the other")))
 }
 
 /// Whether these two form one JetStream.

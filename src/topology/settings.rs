@@ -19,6 +19,8 @@ pub(crate) struct Settings {
     /// The port that the listener for WebSocket has got.
     pub(crate) websocket_port: Option<u16>,
     pub(crate) certificates: Arc<Certificates>,
+    /// Another member of its fault-tolerance group serves NATS Streaming.
+    pub(crate) is_standby: bool,
 }
 
 /// The certificates of connections to other servers.

@@ -5,6 +5,7 @@ mod c_programs;
 mod certificate_policies;
 mod copies;
 mod failures;
+mod ft_groups;
 mod gateways;
 mod jetstream;
 mod leafnodes;

@@ -324,6 +324,42 @@ const cases = {
     }
   },
 
+  // A durable subscription and a durable group have work under way when the test replaces the server.
+  async failover() {
+    const patient = { ackTimeout: 1000, stanMaxPingOut: 100 };
+    const [first, second] = [await connected("a", patient), await connected("b", patient)];
+    const wanted = () => options().setDeliverAllAvailable().setManualAckMode(true).setAckWait(1000).setDurableName("d");
+    const readers = [];
+    for (const channel of channels) {
+      for (const [client, group] of [[first], [second, "g"]]) {
+        readers.push({ client, channel, group, subscription: await subscribed(client, channel, wanted(), group) });
+      }
+      await publishNumbers(first, channel, 1, 3);
+    }
+    for (const { subscription } of readers) {
+      await subscription.take(3);
+    }
+    await ask("outage");
+    for (const client of [first, second]) {
+      await until("the service answers", () => publish(client, "probe", "x").then(() => true, () => false));
+    }
+    for (const { subscription } of readers) {
+      const missing = new Set([1, 2, 3]);
+      while (missing.size > 0) {
+        const [message] = await subscription.take(1);
+        message.ack();
+        missing.delete(message.getSequence());
+      }
+      await subscription.close();
+    }
+    for (const channel of channels) {
+      await publishNumbers(first, channel, 4, 4);
+    }
+    for (const { client, channel, group } of readers) {
+      assert.deepEqual(sequences(await (await subscribed(client, channel, wanted(), group)).take(1)), [4]);
+    }
+  },
+
   async large_replay() {
     const client = await connected("c1");
     await Promise.all(numbers(100).map(() => publish(client, channels[0], Buffer.alloc(64 << 10))));

@@ -195,7 +195,7 @@ pub(super) const GENERAL: &[Key<Options>] = &[
     text!(
         &["ft_group", "ft_group_name"],
         "\"\"",
-        "Group of servers of which one serves; in this version it must be empty",
+        "Fault-tolerance group: servers that share the directory, of which one serves at a time",
         ft_group,
         some
     )

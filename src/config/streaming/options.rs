@@ -178,11 +178,8 @@ impl Options {
         let keeps = self.store == StoreType::File;
         rule(keeps || !is_clustered, "stan: clustering mode not supported with MEMORY store type");
         rule(!self.hb_interval.is_zero() && !self.hb_timeout.is_zero(), "streaming: heartbeats need some time");
-        for (what, is_asked) in
-            [("clustering", is_clustered), ("a group for fault tolerance (ft_group)", self.ft_group.is_some())]
-        {
-            rule(!is_asked, &format!("streaming: {what} is not available in this version"));
-        }
+        rule(keeps || self.ft_group.is_none(), "ft: only FILE or SQL stores supported in FT mode");
+        rule(!is_clustered, "streaming: clustering is not available in this version");
         for (what, text) in [("cluster ID", &self.cluster_id), ("discover prefix", &self.discover_prefix)] {
             let is_usable = subject::is_valid_literal(text.as_bytes());
             rule(is_usable, &format!("streaming: {what} \"{}\" cannot be part of a subject", text.escape_debug()));
@@ -267,9 +264,10 @@ mod tests {
             (|o| o.hb_timeout = Duration::ZERO, &["streaming: heartbeats need some time"]),
             (|o| o.hb_fail_count = 0, &[]),
             (|o| o.encrypt = true, &[]),
+            (|o| o.ft_group = Some("g".into()), &[]),
             (
-                |o| o.ft_group = Some("g".into()),
-                &["streaming: a group for fault tolerance (ft_group) is not available in this version"],
+                |o| (o.store, o.ft_group) = (StoreType::Memory, Some("g".into())),
+                &["ft: only FILE or SQL stores supported in FT mode"],
             ),
             (|o| o.cluster_id = "a b".into(), &["streaming: cluster ID \"a b\" cannot be part of a subject"]),
             (|o| o.cluster_id = "a.b".into(), &[]),

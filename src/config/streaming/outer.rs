@@ -55,6 +55,11 @@ pub(super) fn urls(text: &str) -> Result<Vec<OuterUrl>, String> {
 }
 
 impl Options {
+    /// Whether NATS Streaming is served by whichever of several servers has the store.
+    pub(crate) fn is_in_ft_group(&self) -> bool {
+        self.streaming.as_ref().is_some_and(|service| service.ft_group.is_some())
+    }
+
     /// NATS Streaming, if it serves the clients of another server. This one has none then.
     pub(crate) fn streaming_elsewhere(&self) -> Option<&streaming::Options> {
         self.streaming.as_ref().filter(|service| !service.outer.urls.is_empty())

@@ -236,6 +236,21 @@ pub(crate) fn lock(file: File, how: Use) -> io::Result<Result<Lock, Option<u32>>
     Ok(Err(holder.trim().parse().ok()))
 }
 
+/// Locks a file for this process alone, as soon as nobody else has it locked.
+///
+/// # Errors
+/// When the file cannot be locked.
+pub(crate) fn lock_when_free(file: File) -> io::Result<Lock> {
+    // SAFETY: no pointers are passed, and the descriptor is that of an open file.
+    while unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX) } != 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
+        }
+    }
+    Ok(Lock(file))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;

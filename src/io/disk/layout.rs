@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! lock                        whoever has this file locked uses the store; it holds the number of that process
+//! ft.lock                     whoever has this file locked is the active member of a fault-tolerance group
 //! store.json                  which store this is, and how many logs it has
 //! store.key                   the encrypted key of an encrypted store
 //! store.import                digests of the other server's files in this directory, if the store was made from them
@@ -17,6 +18,7 @@
 use crate::storage::log::{LogId, Slot};
 
 pub(crate) const LOCK: &str = "lock";
+pub(crate) const LEASE: &str = "ft.lock";
 pub(crate) const IDENTITY: &str = "store.json";
 /// The key of the blocks of an encrypted store.
 pub(crate) const KEY: &str = "store.key";
@@ -33,7 +35,7 @@ pub(crate) const ON_ITS_WAY: &str = ".new";
 
 /// Whether a file of this name may be beside the logs.
 pub(crate) fn is_in_store(name: &str) -> bool {
-    name == LOCK || [IDENTITY, KEY, IMPORTED].contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+    [LOCK, LEASE].contains(&name) || [IDENTITY, KEY, IMPORTED].contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
 }
 
 /// Whether a file of this name may be beside the segments of a log.

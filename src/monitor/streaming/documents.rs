@@ -191,11 +191,12 @@ struct Subscription<'a> {
 
 impl<'a> Service<'a> {
     /// `None` unless every shard has told its part: of what is missing it could be said only that it does not exist.
+    /// A standby has no parts.
     pub(super) fn new(facts: &'a Facts, shards: &'a [ShardSnapshot], now: Moment) -> Option<Self> {
         let part = |shard: &'a ShardSnapshot| ServiceReport::of(shard)?.streaming.as_ref();
-        let parts: Vec<_> = shards.iter().filter_map(part).collect();
+        let parts: Vec<_> = shards.iter().filter(|_| !facts.is_standby).filter_map(part).collect();
         let options = facts.options.streaming.as_ref()?;
-        (parts.len() == facts.options.cores.len()).then_some(Self { facts, options, parts, now })
+        (facts.is_standby || parts.len() == facts.options.cores.len()).then_some(Self { facts, options, parts, now })
     }
 
     pub(super) fn serverz(&self, descriptors: &Descriptors) -> Serverz<'a> {
@@ -204,7 +205,11 @@ impl<'a> Service<'a> {
             whose: self.whose(),
             version: VERSION,
             go: "rust",
-            state: "STANDALONE",
+            state: match self.options.ft_group {
+                None => "STANDALONE",
+                Some(_) if self.facts.is_standby => "FT_STANDBY",
+                Some(_) => "FT_ACTIVE",
+            },
             now: timestamp(self.now.label),
             start_time: timestamp(self.facts.start.label),
             uptime: elapsed(self.now, self.facts.start),

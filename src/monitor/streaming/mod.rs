@@ -33,7 +33,7 @@ pub(super) fn routes(router: Router<Arc<Shared>>, at: impl Fn(&str) -> String) -
         .route(&at("/streaming/storez"), any(get_storez))
         .route(&at("/streaming/clientsz"), any(get_clientsz))
         .route(&at("/streaming/channelsz"), any(get_channelsz))
-        .route(&at("/streaming/isFTActive"), any(async || is_ft_active()))
+        .route(&at("/streaming/isFTActive"), any(is_ft_active))
 }
 
 async fn get_index() -> Response {
@@ -76,9 +76,10 @@ async fn get_channelsz(shared: SharedState, query: RawQuery) -> Response {
     .await
 }
 
-/// Whether this server is the active one of a group. It is in none, and serves alone.
-fn is_ft_active() -> Response {
-    StatusCode::NO_CONTENT.into_response()
+/// Whether this server is the active one of a fault-tolerance group.
+async fn is_ft_active(State(shared): SharedState) -> StatusCode {
+    let facts = shared.reporter.source.facts();
+    if facts.options.is_in_ft_group() && !facts.is_standby { StatusCode::OK } else { StatusCode::NO_CONTENT }
 }
 
 /// Makes a document of what all shards say; a call of the function `callback` around it if there is that parameter.

@@ -12,6 +12,7 @@
 //! that hears of one it does not know yet makes room for it. Clients are looked at one by one: each remembers why it is
 //! what it is ([`crate::auth::Basis`]), and nobody has to log in again.
 
+mod ft_group;
 pub(crate) mod lame_duck;
 pub(crate) mod reload;
 pub(crate) mod signals;
@@ -44,6 +45,7 @@ use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::topology::{Outer, Overview};
 use crate::wire::info::ServerInfo;
 use crate::wire::tls::{Context, Current, HandshakeFirst};
+use ft_group::Role;
 use signals::ControlEvent;
 use system::{ReloadRequest, Steering};
 
@@ -76,10 +78,7 @@ pub(crate) fn run(
 ) -> Result<(), String> {
     let (sender, events) = bounded(EVENTS_QUEUED);
     let outcome = match start(options, prepared, warnings, plan_import, sender, events.clone()) {
-        Ok(running) => {
-            running.wait(logging, read_again);
-            Ok(())
-        }
+        Ok(running) => running.wait(logging, read_again, plan_import),
         Err(reason) if patience::is_lost() => {
             // The signal has been announced, and may still be on its way.
             if let Some(event) = events.iter().find(|event| event.is_last()) {
@@ -136,7 +135,10 @@ fn start(
         tracing::warn!("{problem}");
     }
     let monitoring = Monitoring::bind(&options)?;
-    if let Some(import) = plan_import(&options)? {
+    let role = Role::at_start(&options)?;
+    if !role.is_standby()
+        && let Some(import) = plan_import(&options)?
+    {
         let meanwhile = monitoring.as_ref().map(|monitoring| monitoring.serve_while_importing(&options)).transpose()?;
         import()?;
         if let Some(meanwhile) = meanwhile {
@@ -144,7 +146,8 @@ fn start(
         }
     }
     options.machine.disk = super::store_directory(&options).and_then(|path| space_for_store(&path));
-    let mut server = Server::start(&options).map_err(|error| error.to_string())?;
+    let server = if role.is_standby() { Server::start_as_standby(&options) } else { Server::start(&options) };
+    let mut server = server.map_err(|error| error.to_string())?;
     let options = Arc::new(options);
     let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started().label)));
     let monitoring_tls = monitoring.as_ref().and_then(|monitoring| monitoring.tls.clone());
@@ -193,10 +196,10 @@ fn start(
     let urls = Urls { clients: server.addresses().concat(), routes, monitoring: monitoring_at, websocket };
     let ports_file = urls.write(&options)?;
     tracing::info!("Server is ready");
-    if options.streaming.is_some() {
+    if options.streaming.is_some() && !role.is_standby() {
         tracing::info!("STREAM: Streaming Server is ready");
     }
-    Ok(Running { server, options, in_force, monitor, monitoring_tls, system, reloads, events, urls, ports_file })
+    Ok(Running { server, role, options, in_force, monitor, monitoring_tls, system, reloads, events, urls, ports_file })
 }
 
 /// Where clients connect: hosts as they are configured, with the ports that have become of theirs.
@@ -289,6 +292,8 @@ fn monitoring_context(options: &Options) -> Result<Option<Context>, String> {
 /// A started server and what belongs to it.
 struct Running {
     server: Server,
+    /// Behind the server, because the lease is given back when the store is closed.
+    role: Role,
     options: Arc<Options>,
     /// The same for monitoring.
     in_force: Arc<Mutex<InForce>>,
@@ -303,13 +308,25 @@ struct Running {
 }
 
 impl Running {
-    /// Acts on signals until one of them ends the server.
-    fn wait(mut self, logging: &Logging, read_again: ReadAgain<'_>) {
-        while let Some(event) = self.next_event(logging, read_again) {
+    /// Acts on signals until one of them ends the server, or a standby fails to take over.
+    fn wait(mut self, logging: &Logging, read_again: ReadAgain<'_>, plan_import: PlanImport) -> Result<(), String> {
+        let mut outcome = Ok(());
+        loop {
+            let event = match self.next_event(logging, read_again, plan_import) {
+                Ok(Some(event)) => event,
+                Ok(None) => break,
+                // The signal that has ended the takeover is on its way.
+                Err(_) if patience::is_lost() => continue,
+                Err(error) => {
+                    outcome = Err(error);
+                    break;
+                }
+            };
             tracing::info!("Trapped {:?} signal", event.signal_name());
             if event.is_last() {
                 // Whoever asks for a reload from now on finds nobody there.
                 self.reloads = never();
+                self.role.stop_waiting();
             }
             match event {
                 ControlEvent::Reopen => logging.reopen(),
@@ -336,6 +353,7 @@ impl Running {
         }
         self.server.stop();
         tracing::info!("Server Exiting..");
+        outcome
     }
 }
 
@@ -343,9 +361,14 @@ impl Running {
 const CLOCK_TRUST: Duration = Duration::from_secs(60);
 
 impl Running {
-    /// The next signal; `None` at the end. Meanwhile accounts come and go as their tokens say, and the system account
-    /// gets the reloads that it asks for.
-    fn next_event(&mut self, logging: &Logging, read_again: ReadAgain<'_>) -> Option<ControlEvent> {
+    /// The next signal; `None` at the end. Meanwhile accounts come and go as their tokens say, the system account
+    /// gets the reloads that it asks for, and a standby takes over.
+    fn next_event(
+        &mut self,
+        logging: &Logging,
+        read_again: ReadAgain<'_>,
+        plan_import: PlanImport,
+    ) -> Result<Option<ControlEvent>, String> {
         loop {
             let left = self.server.next_change().map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
             if left == Some(Duration::ZERO) {
@@ -356,7 +379,11 @@ impl Running {
                 continue;
             }
             select! {
-                recv(self.events) -> event => return event.ok(),
+                recv(self.events) -> event => return Ok(event.ok()),
+                recv(self.role.takeover()) -> lease => {
+                    self.role.stop_waiting();
+                    self.take_over(lease.map_err(|error| error.to_string())??, plan_import)?;
+                }
                 recv(self.reloads) -> request => match request {
                     Ok(outcome) => _ = outcome.send(self.reload(logging, read_again)),
                     Err(_) => self.reloads = never(),
@@ -376,6 +403,7 @@ struct InForce {
     /// The TLS of clients.
     tls: Option<Current>,
     since: SystemTime,
+    is_standby: bool,
 }
 
 impl InForce {
@@ -386,6 +414,7 @@ impl InForce {
             access: server.access.clone(),
             tls: server.tls(options),
             since,
+            is_standby: server.is_standby,
         }
     }
 }
@@ -413,7 +442,7 @@ impl BrokerSource {
 
 impl Source for BrokerSource {
     fn facts(&self) -> Facts {
-        let InForce { options, info, access, tls, since } = self.now();
+        let InForce { options, info, access, tls, since, is_standby } = self.now();
         let lame_duck = self.shared.lame_duck.load(Ordering::Relaxed);
         let store_dir = super::store_directory(&options);
         Facts {
@@ -439,6 +468,7 @@ impl Source for BrokerSource {
             },
             store_dir,
             stores: self.shards.has_services(),
+            is_standby,
         }
     }
 

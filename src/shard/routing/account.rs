@@ -151,8 +151,8 @@ pub(crate) struct Account {
     untold: Vec<SubSlot>,
     /// What the service takes beside what its subscriptions say.
     joined: Option<Joined>,
-    /// Slots below this one are the service's.
-    service_end: SubSlot,
+    /// The subscriptions of the service that take those subjects, in ascending order.
+    service_slots: Box<[SubSlot]>,
     /// Subjects that the service wants to know the interest in; `None` where it never has.
     watched: Option<Box<Watched>>,
     /// Subscriptions that get some of the [`ACKS`] and not others, but for those that `by_stream` counts.
@@ -221,7 +221,7 @@ impl Account {
             journal: Vec::new(),
             untold: Vec::new(),
             joined: None,
-            service_end: SubSlot(0),
+            service_slots: Box::default(),
             watched: None,
             choosy: 0,
             by_stream: 0,
@@ -376,7 +376,9 @@ impl Account {
         self.index.matches(subject, &mut self.matches);
         for target in &self.matches.plain {
             match *target {
-                Target::Sub(slot) if slot < self.service_end && !destinations.plain.contains(&slot) => {
+                Target::Sub(slot)
+                    if self.service_slots.binary_search(&slot).is_ok() && !destinations.plain.contains(&slot) =>
+                {
                     destinations.plain.push(slot)
                 }
                 Target::Sub(_) | Target::Neighbour { .. } => {}
@@ -385,9 +387,10 @@ impl Account {
         }
     }
 
-    /// A service with the subscriptions below `end` also takes subjects that are `joined`.
-    pub(crate) fn join(&mut self, joined: Joined, end: SubSlot) {
-        (self.joined, self.service_end) = (Some(joined), end);
+    /// A service with these subscriptions also takes subjects that are `joined`.
+    pub(crate) fn join(&mut self, joined: Joined, mut slots: Box<[SubSlot]>) {
+        slots.sort_unstable();
+        (self.joined, self.service_slots) = (Some(joined), slots);
         self.generation += 1;
     }
 

@@ -105,18 +105,16 @@ impl Hosted {
 }
 
 impl Shard {
-    /// Puts a service into the shard before the first connection. It stays to the end. `clock` is the one that it has
-    /// known until now.
+    /// Puts a service into the shard. It stays to the end, and gets what other instances have relayed before.
+    /// `clock` is the one that it has known until now.
     ///
     /// # Panics
-    /// If there is a service already, or a subscription.
+    /// If there is a service already.
     pub(crate) fn install(&mut self, service: Box<dyn Service>, clock: Clock) {
-        assert!(self.service.is_none() && self.local.subs.is_empty(), "services come before clients");
-        for subscription in service.subscriptions() {
-            self.listen(&subscription);
-        }
+        assert!(self.service.is_none(), "a shard has one service");
+        let slots = service.subscriptions().iter().map(|subscription| self.listen(subscription)).collect();
         if let Some(joined) = service.joined() {
-            self.accounts[AccountNo::DEFAULT.index()].join(joined, self.local.subs.next());
+            self.accounts[AccountNo::DEFAULT.index()].join(joined, slots);
         }
         self.local.hosts_service = true;
         self.service = Some(Box::new(Hosted {

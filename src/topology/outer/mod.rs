@@ -42,13 +42,14 @@ impl Outer {
     ///
     /// # Errors
     /// No server takes the login, or the service is there already.
-    pub(crate) fn start(options: &Options, shards: Shards) -> io::Result<Option<Self>> {
+    pub(crate) fn start(options: &Options, shards: Shards, is_standby: bool) -> io::Result<Option<Self>> {
         let Some(service) = options.streaming_elsewhere() else { return Ok(None) };
         let (started, outcome) = crossbeam_channel::bounded(1);
         let login = Login::new(service, options);
         let (sender, options) = watch::channel(Arc::new(options.clone()));
         let is_connected = Arc::new(AtomicBool::new(false));
-        let bridge = Bridge { login, options, shards, is_connected: is_connected.clone(), started: Some(started) };
+        let bridge =
+            Bridge { login, options, shards, is_connected: is_connected.clone(), is_standby, started: Some(started) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         // Nobody waits for its end: it holds nothing, and may be waiting for a name server.
         thread::Builder::new().name("leat-outer".into()).spawn(move || runtime.block_on(bridge.run()))?;
@@ -79,6 +80,8 @@ struct Bridge {
     options: watch::Receiver<Arc<Options>>,
     shards: Shards,
     is_connected: Arc<AtomicBool>,
+    /// At the start, another member of its fault-tolerance group served.
+    is_standby: bool,
     /// Waits for the outcome of the first connection.
     started: Option<crossbeam_channel::Sender<io::Result<()>>>,
 }
@@ -111,7 +114,7 @@ impl Bridge {
     /// One connection, from the dial to the reason of its end.
     async fn serve(&mut self) -> io::Result<std::convert::Infallible> {
         let mut session = self.login.connect().await?;
-        if self.started.is_some() {
+        if self.started.is_some() && !self.is_standby {
             self.login.ensure_alone(&mut session).await?;
         }
         self.login.learn(&session.url, &session.info);

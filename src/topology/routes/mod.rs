@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
-use super::documents::{Info, Replication, Rules};
+use super::documents::{Info, Replication, Rules, StreamingRole};
 use super::gateways::Gateways;
 use super::greeting::Kind;
 use super::links::Links;
@@ -150,6 +150,7 @@ impl Routes {
             import: Rules::of(&cluster.permissions.publish),
             export: Rules::of(&cluster.permissions.subscribe),
             replication: Replication::of(settings, overview.meta_group),
+            streaming: StreamingRole::of(settings),
             has_purposes: true,
             lnoc: true,
             lnocu: true,

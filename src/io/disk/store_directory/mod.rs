@@ -129,18 +129,7 @@ impl StoreDirectory {
     /// # Errors
     /// As [`StoreDirectory::open`].
     pub(crate) fn open_with(path: &Path, logs: u16, keys: &Keys) -> Result<Self, Unusable> {
-        if !path.is_dir() {
-            DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path).map_err(|error| {
-                match error.kind() {
-                    io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
-                        Unusable::NotDirectory(path.to_owned())
-                    }
-                    _ => Unusable::Io(path.to_owned(), error),
-                }
-            })?;
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            flush_directory(parent).map_err(|error| Unusable::Io(parent.to_owned(), error))?;
-        }
+        create_directory(path)?;
         let lock = lock(path)?;
         let present = present_logs(path)?;
         let main = identity::read(path)?;
@@ -260,6 +249,19 @@ impl StoreDirectory {
     pub fn oddities(&self) -> &[Oddity] {
         &self.oddities
     }
+}
+
+/// Makes the directory of a store, if there is none.
+pub(crate) fn create_directory(path: &Path) -> Result<(), Unusable> {
+    if !path.is_dir() {
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => Unusable::NotDirectory(path.to_owned()),
+            _ => Unusable::Io(path.to_owned(), error),
+        })?;
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        flush_directory(parent).map_err(|error| Unusable::Io(parent.to_owned(), error))?;
+    }
+    Ok(())
 }
 
 /// Makes a new store. Until the last step there is none.

@@ -118,7 +118,7 @@ fn joined_subjects_reach_the_service() {
     account.subscribe(b"in.ab.*", None, SubSlot(0));
     account.subscribe(b">", None, SubSlot(1));
     account.subscribe(b"in.*.*", None, SubSlot(2));
-    account.join(Joined { prefix: b"in.", first_bytes: 2 }, SubSlot(1));
+    account.join(Joined { prefix: b"in.", first_bytes: 2 }, [SubSlot(0)].into());
     assert_eq!(destinations(&mut account, b"in.ab7"), (vec![0, 1], SiblingMask::NONE));
     assert_eq!(destinations(&mut account, b"in.ab.7"), (vec![0, 1, 2], SiblingMask::NONE));
     for other in [&b"in.ab"[..], b"in.ac7", b"in.abc.7", b"on.ab7"] {
