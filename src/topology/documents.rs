@@ -40,6 +40,8 @@ pub(super) struct Info {
     pub(super) replication: Option<Replication>,
     /// The [summaries](Info::summary) of all servers with JetStream in its cluster. Only Leat tells them, on gateways.
     pub(super) jetstream_servers: Vec<Info>,
+    /// It knows of none, but servers are missing that may have JetStream.
+    pub(super) may_have_jetstream_servers: bool,
     /// It understands `PURPOSE`. Only Leat says so, on routes and gateways.
     pub(super) has_purposes: bool,
     /// The connection is no route or gateway, but part of a replication link.

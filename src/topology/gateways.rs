@@ -4,11 +4,11 @@
 //! any number of *inbound* ones. A cluster is *explicit* if the configuration names it. It is *implicit* if it has
 //! connected here, or if another cluster or a member of this one has told of it.
 //!
-//! A Leat also tells which servers of its cluster have JetStream. Where those [are one](services::are_one) with the
+//! A Leat also tells which servers of its cluster have JetStream. Where those form one system with the
 //! servers here, each is a candidate for a [replication link](super::links), which the one with the lower id dials.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -49,6 +49,8 @@ pub(super) struct Gateways {
     /// As they were at the start. A reload changes nothing of them but TLS.
     options: GatewayOptions,
     remotes: RefCell<BTreeMap<String, Rc<Remote>>>,
+    /// The clusters whose JetStream has been reported to be a separate one, while it is.
+    splits: RefCell<BTreeSet<String>>,
 }
 
 /// Another cluster.
@@ -59,9 +61,12 @@ struct Remote {
     configured: Vec<ServerUrl>,
     learnt: RefCell<Vec<ServerUrl>>,
     has_outbound: Cell<bool>,
-    has_had_outbound: Cell<bool>,
+    /// Where the outbound connection ends, or ended last.
+    last_address: RefCell<String>,
     /// As the outbound connection has told them.
     jetstream_servers: RefCell<Vec<Info>>,
+    /// The outbound connection has told those, or that there are none.
+    has_answered: Cell<bool>,
     inbound_count: Cell<usize>,
     /// Ends the pause between two attempts.
     wake: Notify,
@@ -86,7 +91,7 @@ enum Answered {
 impl Gateways {
     /// Begins to accept, and to dial the configured clusters.
     pub(super) fn start(node: Rc<Node>, links: Rc<Links>, options: GatewayOptions, listener: Listener) -> Rc<Self> {
-        let gateways = Rc::new(Self { node, links, options, remotes: RefCell::default() });
+        let gateways = Rc::new(Self { node, links, options, remotes: RefCell::default(), splits: RefCell::default() });
         for remote in &gateways.options.remotes {
             gateways.remote(&remote.name);
         }
@@ -150,7 +155,7 @@ impl Gateways {
         let own = self.info(&settings);
         let lists = Vec::from_iter(remotes.values().map(|remote| (remote, remote.jetstream_servers.borrow())));
         let lists =
-            Vec::from_iter(lists.iter().filter(|(_, servers)| services::are_one(&own.jetstream_servers, servers)));
+            Vec::from_iter(lists.iter().filter(|(_, servers)| services::obstacle_of_links(&own, servers).is_none()));
         let candidate = |remote: &Remote, theirs: &Info| {
             // Two servers of one name would take turns as one replica.
             let mut others = lists.iter().filter(|(other, _)| other.name != remote.name);
@@ -164,8 +169,33 @@ impl Gateways {
         let candidates =
             lists.iter().flat_map(|(remote, servers)| servers.iter().filter_map(|it| candidate(remote, it)));
         let have_all_answered =
-            settings.options.server_name.is_none() || remotes.values().all(|remote| remote.has_had_outbound.get());
+            settings.options.server_name.is_none() || remotes.values().all(|remote| remote.has_answered.get());
         self.links.follow_gateways(Reach { candidates: candidates.collect(), have_all_answered });
+        self.report_splits(&own);
+    }
+
+    /// Only a gateway between two servers with JetStream is refused, so two systems of one domain may be connected.
+    /// A cluster without JetStream compares the others with the first that has it.
+    fn report_splits(&self, own: &Info) {
+        let remotes = self.remotes.borrow();
+        let others = remotes.values().map(|remote| (&remote.name, remote.jetstream_servers.borrow().clone()));
+        let all = std::iter::once((&own.gateway, own.jetstream_servers.clone())).chain(others);
+        let mut all = all.filter(|(_, servers)| !servers.is_empty());
+        let (Some((first, here)), reported) = (all.next(), self.splits.take()) else { return };
+        for (name, why) in all.filter_map(|(name, there)| Some((name, services::split(&here, &there)?))) {
+            self.splits.borrow_mut().insert(name.clone());
+            if !reported.contains(name) {
+                tracing::warn!(
+                    "Clusters {first:?} and {name:?} have JetStream of one domain, but serve it apart: {why}"
+                );
+            }
+        }
+    }
+
+    /// Whether JetStream here has yet to find a meta group, or to found one. Any other cluster may have it.
+    fn awaits_meta_group(&self) -> bool {
+        let settings = self.node.settings();
+        settings.info.jetstream && settings.options.server_name.is_some() && self.node.overview().meta_group.is_none()
     }
 
     async fn accept(self: Rc<Self>, accepted: Accepted) {
@@ -233,17 +263,22 @@ impl Gateways {
                     let Info { gateway, server_id, .. } = &agreed.theirs;
                     tracing::info!("{greeting} - Outbound gateway connection to {gateway:?} ({server_id}) registered");
                     remote.has_outbound.set(true);
-                    remote.has_had_outbound.set(true);
                     self.hear_from(&remote, &agreed.theirs);
                     let since = tokio::time::Instant::now();
                     self.attend(greeting, agreed, &remote).await;
                     remote.has_outbound.set(false);
                     remote.jetstream_servers.take();
+                    remote.has_answered.set(false);
                     self.publish();
                     // Another server of that cluster can take over at once.
                     Some(PAUSE.saturating_sub(since.elapsed()))
                 }
-                Err(_) if is_explicit || remote.inbound_count.get() > 0 || remote.urls() != urls => {
+                Err(_)
+                    if is_explicit
+                        || remote.inbound_count.get() > 0
+                        || remote.urls() != urls
+                        || self.awaits_meta_group() =>
+                {
                     Some(attempts.pause(link.connect_backoff))
                 }
                 Err(Unreached { is_gone }) => attempts.implicit_pause(link, is_gone),
@@ -258,12 +293,13 @@ impl Gateways {
         self.publish();
     }
 
-    /// Tries the servers of a cluster in random order.
+    /// Tries the servers of a cluster in random order, and last the one that was lost: it may be frozen.
     async fn attempt(&self, remote: &Remote, attempts: &mut Attempts) -> Result<(Greeting, Agreed), Unreached> {
         let (number, mut urls, mut is_gone) = (attempts.count(), remote.urls(), true);
         let kind = if remote.configured.is_empty() { "implicit" } else { "explicit" };
         let (peer, mut conflict_may_last) = (format!("gateway {:?}", remote.name), false);
         fastrand::shuffle(&mut urls);
+        urls.sort_by_key(|url| url.address() == *remote.last_address.borrow());
         for url in &urls {
             let settings = self.node.settings();
             let addresses = dial::resolve(&url.host, url.port).await;
@@ -279,6 +315,7 @@ impl Gateways {
                 Ok(mut greeting) => match self.solicit(&mut greeting, remote, url, settings).await {
                     Ok(agreed) => {
                         services::clear_conflict(&self.node, &peer);
+                        remote.last_address.replace(url.address());
                         return Ok((greeting, agreed));
                     }
                     Err(failure) => {
@@ -390,6 +427,7 @@ impl Gateways {
                 remote.learn(&info.gateway_urls);
             }
             remote.jetstream_servers.replace(info.jetstream_servers.iter().take(URLS_MAX).map(Info::summary).collect());
+            remote.has_answered.set(!info.may_have_jetstream_servers);
             self.publish();
         } else if info.gateway_cmd == GATEWAY_GOSSIP {
             self.hear_of(info);
@@ -417,16 +455,23 @@ impl Gateways {
         };
         let jetstream_servers =
             services::stores(&own).then(|| own.summary()).into_iter().chain(overview.jetstream_members);
-        Info { jetstream_servers: jetstream_servers.collect(), ..own }
+        let jetstream_servers = Vec::from_iter(jetstream_servers);
+        let are_some_missing = overview.awaits_routes || overview.last_jetstream_member.is_some();
+        Info { may_have_jetstream_servers: jetstream_servers.is_empty() && are_some_missing, jetstream_servers, ..own }
     }
 
     fn link_settings(&self, agreed: &Agreed, remote: &Remote) -> LinkSettings {
         let Agreed { own, theirs, is_outbound, made_by, .. } = agreed;
         let (link, options, cluster) = (&self.options.link, &made_by.options, theirs.gateway.clone());
         let (role, kept_here) = if *is_outbound {
-            let served = self.node.overview().served.into_iter().chain(services::subjects(own));
-            let kept_here =
-                services::kept_in_cluster(served, &own.jetstream_servers, &remote.jetstream_servers.borrow());
+            let Overview { served, last_jetstream_member, .. } = self.node.overview();
+            let served = served.into_iter().chain(services::subjects(own));
+            let here = if own.jetstream_servers.is_empty() {
+                last_jetstream_member.as_slice()
+            } else {
+                &own.jetstream_servers
+            };
+            let kept_here = services::kept_in_cluster(served, here, &remote.jetstream_servers.borrow());
             let (is_interest_only, has_purposes) = (theirs.gateway_iom, theirs.has_purposes);
             (Role::OutboundGateway { cluster, is_interest_only, has_purposes }, kept_here)
         } else {

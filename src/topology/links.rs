@@ -40,8 +40,10 @@ use crate::config::links::ServerUrl;
 use crate::shard::service::{Peer, Roster};
 
 const LINK: Kind = Kind { id: "rid", title: "Replication link", name: "replication link" };
-/// How long a link stays without a route or a gateway to its peer.
+/// How long a link stays without a route to its peer.
 const GRACE: Duration = Duration::from_secs(3);
+/// The same without a gateway, which may have ended at another server, and may be dialled at several that are silent.
+const GATEWAY_GRACE: Duration = Duration::from_secs(60);
 /// Pause after the first attempt that fails, or whose link ends soon. It doubles up to [`PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
@@ -309,7 +311,7 @@ impl Links {
         spawn_local(async move {
             let reason = tokio::select! {
                 reason = ended.recv() => reason.unwrap_or("Server Shutdown"),
-                () = this.until_gone(&server_id) => if port == Port::Routes { "Route Removed" } else { "Gateway Lost" },
+                () = this.until_gone(&server_id, &port) => if port == Port::Routes { "Route Removed" } else { "Gateway Lost" },
                 reason = port.until_revoked(&this.node, &login, made_by) => reason.monitor_text(),
             };
             tracing::info!("Replication link to {name:?} closed: {reason}");
@@ -319,12 +321,13 @@ impl Links {
         });
     }
 
-    /// Waits until a server has been no candidate for [`GRACE`].
-    async fn until_gone(&self, server_id: &str) {
+    /// Waits until a server has been no candidate for some time.
+    async fn until_gone(&self, server_id: &str, port: &Port) {
+        let grace = if *port == Port::Routes { GRACE } else { GATEWAY_GRACE };
         let is_candidate = || self.candidate(server_id).is_some();
         loop {
             self.until(|| !is_candidate()).await;
-            if timeout(GRACE, self.until(is_candidate)).await.is_err() {
+            if timeout(grace, self.until(is_candidate)).await.is_err() {
                 return;
             }
         }

@@ -28,6 +28,10 @@ pub(crate) struct Overview {
     pub(super) served: BTreeSet<String>,
     /// Those of them that have JetStream, as [other clusters are told](Info::summary).
     pub(super) jetstream_members: Vec<Info>,
+    /// One of those, from when there were any last.
+    pub(super) last_jetstream_member: Option<Info>,
+    /// A configured route has not answered yet.
+    pub(super) awaits_routes: bool,
     /// The id of the meta group of which this server has a replica.
     pub(super) meta_group: Option<u32>,
     /// The other clusters by name, configured or learnt of.
@@ -67,6 +71,7 @@ impl Overview {
             route_port: listeners.routes.as_ref().map(Listener::port),
             gateway_port: listeners.gateways.as_ref().map(Listener::port),
             leafnode_port: listeners.leafnodes.as_ref().map(|entrances| entrances.listener.port()),
+            awaits_routes: options.routing().is_some_and(|cluster| !cluster.routes.is_empty()),
             ..Self::default()
         };
         if let Some((gateway, port)) = options.gateway.as_ref().zip(overview.gateway_port) {

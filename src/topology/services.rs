@@ -70,8 +70,7 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
 /// Refuses a server whose services could not be told from those of this one, or of another member of its cluster.
 pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
     let both = format!("Servers {:?} and {:?} {BOTH_HAVE}", own.server_name, theirs.server_name);
-    let obstacle =
-        obstacle(own, theirs).or_else(|| obstacle_of_clusters(&own.jetstream_servers, &theirs.jetstream_servers));
+    let obstacle = obstacle(own, theirs).or_else(|| obstacle_of_links(own, &theirs.jetstream_servers));
     let obstacle = obstacle.filter(|_| both_answer(own, theirs) && own.domain == theirs.domain);
     let text = if let Some(obstacle) = obstacle {
         format!(
@@ -130,8 +129,23 @@ fn obstacle(one: &Info, other: &Info) -> Option<&'static str> {
 }
 
 /// Whether the servers with JetStream of two clusters form one system, or are going to.
-pub(super) fn are_one(here: &[Info], there: &[Info]) -> bool {
+fn are_one(here: &[Info], there: &[Info]) -> bool {
     !here.is_empty() && !there.is_empty() && obstacle_of_clusters(here, there).is_none()
+}
+
+/// Why this server does not replicate with those of another cluster, if it does not. Servers of another domain that
+/// join later take no votes from a meta group.
+pub(super) fn obstacle_of_links(own: &Info, there: &[Info]) -> Option<&'static str> {
+    let obstacle = obstacle_of_clusters(&own.jetstream_servers, there)?;
+    let [here, there] = [&own.jetstream_servers, there]
+        .map(|servers| Vec::from_iter(servers.iter().filter(|server| server.domain == own.domain).cloned()));
+    (!are_one(&here, &there) || !share_meta_group(&here, &there)).then_some(obstacle)
+}
+
+/// Why two clusters that have JetStream of the same domain do not serve it as one, if they do not.
+pub(super) fn split(one: &[Info], other: &[Info]) -> Option<&'static str> {
+    let share_domain = one.iter().any(|server| other.iter().any(|twin| server.domain == twin.domain));
+    obstacle_of_clusters(one, other).filter(|_| share_domain)
 }
 
 /// Why the servers with JetStream of two clusters cannot form one system, if they cannot.
@@ -150,7 +164,7 @@ fn obstacle_of_clusters(here: &[Info], there: &[Info]) -> Option<&'static str> {
     }
 }
 
-fn meta_group(server: &Info) -> Option<u32> {
+pub(super) fn meta_group(server: &Info) -> Option<u32> {
     server.replication?.meta_group
 }
 

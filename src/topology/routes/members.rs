@@ -223,10 +223,15 @@ impl Routes {
             overview.served.extend(members.values().flat_map(|member| services::subjects(&member.info)));
             let infos = members.values().map(|member| &member.info);
             overview.jetstream_members = infos.filter(|info| services::stores(info)).map(Info::summary).collect();
+            if let Some(member) = overview.jetstream_members.iter().max_by_key(|info| services::meta_group(info)) {
+                overview.last_jetstream_member = Some(member.clone());
+            }
         });
+        let have_all_answered = self.have_all_answered(&in_force, &members);
+        self.node.update(|overview| overview.awaits_routes = !have_all_answered);
         let candidate = |member: &Member| Candidate::of(&own, &member.info, Port::Routes, member.destination());
         let candidates = members.values().filter_map(candidate).collect();
-        self.links.follow_routes(Reach { candidates, have_all_answered: self.have_all_answered(&in_force, &members) });
+        self.links.follow_routes(Reach { candidates, have_all_answered });
         self.changed.notify_waiters();
     }
 

@@ -221,6 +221,41 @@ fn a_cluster_waits_for_the_others_before_it_is_founded_and_not_later() {
     fill(&mut cluster.caller(0), "S", 1..=3);
 }
 
+/// Only a server without JetStream is left of the cluster that has the streams.
+#[test]
+fn a_new_cluster_waits_for_the_missing_servers_of_another() {
+    let mut cluster = Layout::new(&[("E", &[1, 1, 1]), ("W", &[1])]).cluster;
+    cluster.settings(0).jetstream = None;
+    let gateways = Vec::from_iter((0..3).map(|number| cluster.settings(number).gateway.take()));
+    (0..3).for_each(|number| cluster.restart(number));
+    create(&mut cluster.caller(1), "S", &json!({"num_replicas": 2}));
+    fill(&mut cluster.caller(1), "S", 1..=3);
+    (0..3).for_each(|number| cluster.kill(number));
+    gateways.into_iter().enumerate().for_each(|(number, gateway)| cluster.settings(number).gateway = gateway);
+    [0, 3].into_iter().for_each(|number| cluster.restart(number));
+    cluster[3].await_stderr("Outbound gateway connection to \"E\"");
+    for _ in 0..2 {
+        let answer = cluster.caller(3).attempt("$JS.API.INFO", &[], "", ELECTION).expect("it is answered");
+        assert_eq!(error_of(&answer), 10008);
+    }
+    assert_eq!(cluster[3].get("/healthz").status, 503);
+    (1..3).for_each(|number| cluster.restart(number));
+    await_members(&cluster);
+    assert_eq!(contents(&mut cluster.caller(3), "S"), texts(1..=3));
+}
+
+#[test]
+fn a_server_without_jetstream_is_served_from_afar_while_that_of_its_cluster_is_down() {
+    let mut layout = Layout::new(&[("E", &[1, 1]), ("W", &[1, 1])]);
+    layout.cluster.settings(3).jetstream = None;
+    let mut cluster = layout.start();
+    create(&mut cluster.caller(0), "S", &json!({"num_replicas": 2}));
+    wait_until("all three vote", ELECTION, || cluster[0].get_json("/jsz")["meta_cluster"]["cluster_size"] == 3);
+    cluster.kill(2);
+    wait_until("its route has gone", ELECTION, || cluster[3].get_json("/routez")["num_routes"] == 0);
+    assert_eq!(info(&mut cluster.caller(3), "S")["cluster"]["name"], "E");
+}
+
 #[test]
 fn a_new_cluster_joins_and_one_that_was_founded_apart_is_refused() {
     if skip_on_peer("one of two clusters loses its streams") {
