@@ -115,6 +115,8 @@ impl Server {
 
     /// Opens the store of a standby, and gives each shard its service.
     pub(crate) fn activate(&mut self, options: &Options) -> Result<(), StartError> {
+        let is_alone = self.outer.as_ref().map_or(Ok(()), |outer| outer.ensure_alone(options));
+        is_alone.map_err(|error| StartError::Persistence("STREAM", CannotStart::Io(error)))?;
         let (mut services, (done, all)) = (start_services(options)?.into_iter(), bounded(self.orders.len()));
         self.order_all(|| Order::Host(Box::new(services.next().expect("each shard has an instance")), done.clone()));
         drop(done);

@@ -47,7 +47,7 @@ pub(crate) fn requests(options: &Options, max_payload: usize) -> Vec<Vec<u8>> {
 }
 
 /// The answer to a list; `None` if the request is none.
-pub(super) fn answer(options: &Options, request: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn answer(options: &Options, request: &[u8]) -> Option<Vec<u8>> {
     let request = CtrlMsg::decode(request).ok().filter(|request| request.msg_type == PARTITIONING)?;
     let mut rest = &request.data[..];
     let theirs = std::iter::from_fn(|| {

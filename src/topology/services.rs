@@ -86,7 +86,7 @@ pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
 }
 
 /// The cluster id, and the remedy, if two servers would answer for the same channel.
-fn streaming_conflict(own: &Info, theirs: &Info) -> Option<String> {
+pub(super) fn streaming_conflict(own: &Info, theirs: &Info) -> Option<String> {
     let is_twin = !own.streaming_id.is_empty() && own.streaming_id == theirs.streaming_id;
     let twins =
         is_twin.then(|| format!("{:?}: switch it off on one, or give each its own cluster id", own.streaming_id));

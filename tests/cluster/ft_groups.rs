@@ -124,6 +124,24 @@ fn members_with_directories_of_their_own_are_refused() {
     assert_refused(member(1, own.path()).args(&["-ns", &outer.url()]), "discovered another streaming server");
 }
 
+#[test]
+fn a_standby_that_takes_over_beside_another_service_is_refused() {
+    let (shared, own, outer) = (store(), store(), Node::builder(Kind::Reference).start());
+    let mut unlinked = member(1, shared.path()).start();
+    let routed = Node::start_with(member(1, shared.path()), "", None);
+    let stray = Node::start_with(member(1, own.path()), "", Some(&routed));
+    wait_until("the two are connected", PATIENCE, || stray.neighbours() == 1);
+    unlinked.kill();
+    stray.server.await_stderr("the members of a group need one shared directory");
+    drop(stray);
+
+    let mut standby = member(1, shared.path()).args(&["-ns", &outer.url()]).start();
+    let _stray = member(1, own.path()).args(&["-ns", &outer.url()]).start();
+    drop(routed);
+    assert_eq!(standby.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
+    standby.await_stderr("discovered another streaming server");
+}
+
 /// The test writes the heartbeats of a server on a host whose locks are not seen here.
 #[test]
 fn a_lock_that_is_granted_twice_is_noticed() {

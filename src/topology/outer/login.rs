@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
@@ -27,7 +27,7 @@ use crate::wire::tls::{Certificate, ClientContext, TlsOptions};
 
 /// From the look-up of the name to the answer to CONNECT.
 const LOGIN_TIME: Duration = Duration::from_secs(5);
-/// How long another service of the same name may take to answer.
+/// How long another service of the same name may take to answer, beside its way and that of the question.
 const DISCOVERY_TIME: Duration = Duration::from_millis(250);
 /// Servers of the outer cluster that are remembered.
 const LEARNT_MAX: usize = 64;
@@ -173,43 +173,56 @@ impl Login {
         Ok(document)
     }
 
-    /// Fails if a service of this name answers. Those that divide the channels among them share their name.
+    /// Fails with `AlreadyExists` if another service answers for the channels of this one.
     pub(super) async fn ensure_alone(&self, session: &mut Session) -> io::Result<()> {
-        let streaming::Options { cluster_id, discover_prefix, partitioning, .. } = &self.service;
-        if *partitioning {
-            return self.ensure_disjoint(session).await;
-        }
-        // An empty request is refused, and so leaves no client behind.
+        let asked = Instant::now();
+        session.send(b"PING\r\n").await?;
+        session.skip_to(b"PONG").await?;
+        let time = DISCOVERY_TIME + 3 * asked.elapsed();
         let inbox = format!("_INBOX.{:x}", fastrand::u128(..));
-        let request = format!("SUB {inbox} 0\r\nPUB {discover_prefix}.{cluster_id} {inbox} 0\r\n\r\n");
-        session.send(request.as_bytes()).await?;
-        let Ok(answer) = timeout(DISCOVERY_TIME, session.skip_to(b"MSG")).await else {
-            return session.send(b"UNSUB 0\r\n").await;
-        };
-        answer?;
-        Err(io::Error::other(format!("discovered another streaming server with cluster ID {cluster_id:?}")))
-    }
-
-    /// Fails if another partition has one of the channels of this one.
-    async fn ensure_disjoint(&self, session: &mut Session) -> io::Result<()> {
-        let (subject, inbox) = (partition::subject(&self.service), format!("_INBOX.{:x}", fastrand::u128(..)));
         session.send(format!("SUB {inbox} 0\r\n").as_bytes()).await?;
-        for list in partition::requests(&self.service, session.info.max_payload) {
-            session
-                .send(&[format!("PUB {subject} {inbox} {}\r\n", list.len()).as_bytes(), &list, b"\r\n"].concat())
-                .await?;
-        }
-        let objection = async {
-            loop {
-                if let Some(channel) = partition::conflict(&session.skip_to(b"MSG").await?) {
-                    return io::Result::Ok(channel);
-                }
+        let rival = async {
+            if self.service.partitioning {
+                self.find_overlap(session, &inbox).await
+            } else {
+                self.find_twin(session, &inbox).await
             }
         };
-        let Ok(channel) = timeout(DISCOVERY_TIME, objection).await else {
-            return session.send(b"UNSUB 0\r\n").await;
-        };
-        Err(io::Error::other(format!("channel {:?} causes conflict with channels on another server", channel?)))
+        match timeout(time, rival).await {
+            Ok(rival) => Err(io::Error::new(io::ErrorKind::AlreadyExists, rival?)),
+            Err(_) => session.send(b"UNSUB 0\r\nUNSUB 1\r\n").await,
+        }
+    }
+
+    /// Returns when a service of this name has answered.
+    async fn find_twin(&self, session: &mut Session, inbox: &str) -> io::Result<String> {
+        let streaming::Options { cluster_id, discover_prefix, .. } = &self.service;
+        // An empty request is refused, and so leaves no client behind.
+        session.send(format!("PUB {discover_prefix}.{cluster_id} {inbox} 0\r\n\r\n").as_bytes()).await?;
+        session.skip_to(b"MSG").await?;
+        Ok(format!("discovered another streaming server with cluster ID {cluster_id:?}"))
+    }
+
+    /// Returns when another partition has one of the channels of this one. One that starts at the same time does not
+    /// answer yet, but its list is heard.
+    async fn find_overlap(&self, session: &mut Session, inbox: &str) -> io::Result<String> {
+        let subject = partition::subject(&self.service);
+        let mut commands = format!("SUB {subject} 1\r\n").into_bytes();
+        for list in partition::requests(&self.service, session.info.max_payload) {
+            commands.extend([format!("PUB {subject} {inbox} {}\r\n", list.len()).as_bytes(), &list, b"\r\n"].concat());
+        }
+        session.send(&commands).await?;
+        loop {
+            let (arguments, payload) = session.skip_to(b"MSG").await?;
+            let answer = match arguments.find(inbox) {
+                Some(0) => Some(payload),
+                Some(_) => None,
+                None => partition::answer(&self.service, &payload),
+            };
+            if let Some(channel) = answer.as_deref().and_then(partition::conflict) {
+                return Ok(format!("channel {channel:?} causes conflict with channels on another server"));
+            }
+        }
     }
 }
 
@@ -219,12 +232,15 @@ impl Session {
         self.stream.stream.flush().await
     }
 
-    /// Waits for a command with this verb, and gives its payload.
-    async fn skip_to(&mut self, wanted: &[u8]) -> io::Result<Vec<u8>> {
+    /// Waits for a command with this verb, and gives its arguments and its payload.
+    async fn skip_to(&mut self, wanted: &[u8]) -> io::Result<(String, Vec<u8>)> {
         loop {
             let command = self.stream.next().await?;
             match command.verb {
-                verb if verb == wanted => return Ok(command.body.strip_suffix(b"\r\n").unwrap_or_default().into()),
+                verb if verb == wanted => {
+                    let payload = command.body.strip_suffix(b"\r\n").unwrap_or_default();
+                    return Ok((String::from_utf8_lossy(command.arguments).into_owned(), payload.into()));
+                }
                 b"PING" => self.send(b"PONG\r\n").await?,
                 b"INFO" => self.info = serde_json::from_slice(command.arguments)?,
                 b"-ERR" => return Err(refusal(command.arguments)),

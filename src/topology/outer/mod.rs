@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 
 use super::{Shards, dial};
 use crate::config::{DEFAULT_ACCOUNT, Options};
@@ -28,6 +29,9 @@ use translate::News;
 
 /// Pause when all servers have been tried, or a connection has ended.
 const PAUSE: Duration = Duration::from_millis(250);
+
+/// Longest delay of a takeover by [`Outer::ensure_alone`].
+const TAKEOVER_CHECK_TIME: Duration = Duration::from_secs(3);
 
 /// The handle of the thread.
 #[derive(Debug)]
@@ -55,6 +59,24 @@ impl Outer {
         thread::Builder::new().name("leat-outer".into()).spawn(move || runtime.block_on(bridge.run()))?;
         outcome.recv().map_err(io::Error::other)??;
         Ok(Some(Self { options: Some(sender), is_connected }))
+    }
+
+    /// Asks, over a connection of its own, whether a standby may take over. It may if nobody can be asked.
+    ///
+    /// # Errors
+    /// Another service answers for its channels.
+    pub(crate) fn ensure_alone(&self, options: &Options) -> io::Result<()> {
+        let service = options.streaming_elsewhere().filter(|_| self.is_connected.load(Ordering::Relaxed));
+        let Some(login) = service.map(|service| Login::new(service, options)) else { return Ok(()) };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let asked = async { login.ensure_alone(&mut login.connect().await?).await };
+        let outcome = runtime.block_on(async { timeout(TAKEOVER_CHECK_TIME, asked).await });
+        // A look-up of a name may still be under way.
+        runtime.shutdown_background();
+        match outcome {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Tells any thread whether clients can reach the service.

@@ -200,8 +200,10 @@ impl Routes {
         let own = self.info(&in_force);
         let mut members = self.members.borrow_mut();
         for member in members.values_mut() {
+            // After a takeover, a member that is active has died unnoticed, or is refused by the next handshake.
+            let is_rival = services::streaming_conflict(&own, &member.info).is_some();
             for (place, (slot, route)) in member.routes.iter_mut().enumerate() {
-                if self.is_outdated(slot, &route.basis) {
+                if is_rival || self.is_outdated(slot, &route.basis) {
                     route.close(&self.node, CloseReason::RouteRemoved);
                 }
                 if !route.is_closing {
