@@ -428,6 +428,9 @@ impl Gateways {
             }
             remote.jetstream_servers.replace(info.jetstream_servers.iter().take(URLS_MAX).map(Info::summary).collect());
             remote.has_answered.set(!info.may_have_jetstream_servers);
+            if info.may_have_jetstream_servers && self.awaits_meta_group() {
+                tracing::info!("JetStream waits for the missing servers of cluster {:?}", remote.name);
+            }
             self.publish();
         } else if info.gateway_cmd == GATEWAY_GOSSIP {
             self.hear_of(info);
