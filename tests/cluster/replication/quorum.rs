@@ -89,3 +89,24 @@ fn streams_without_a_quorum_hold_up_no_other() {
     assert_eq!(error_of(&caller.request("STREAM.INFO.GONE", &Value::Null)), 10059);
     wait_until("the server has deleted only that stream", ELECTION, || cluster[1].get_json("/jsz")["streams"] == 4);
 }
+
+/// For all that it knows, a successor has confirmed the acknowledgement of that message meanwhile.
+#[test]
+fn a_leader_that_was_frozen_delivers_only_when_a_majority_follows_again() {
+    let mut cluster = tagged();
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &on("pair", 2));
+    create_consumer(&mut caller, "S", "c");
+    cluster.make_leader("S", 0);
+    fill(&mut caller, "S", 1..=2);
+    assert_eq!(consume(&mut caller, "S", "c"), "1");
+    cluster.pause(0);
+    cluster.pause(1);
+    cluster[2].await_stderr("Replication link to \"n0\" closed");
+    caller.send("$JS.API.CONSUMER.MSG.NEXT.S.c", &[], r#"{"batch":1,"expires":200000000}"#);
+    cluster.resume(0);
+    let answer = caller.client.next_msg_within(ELECTION).expect("the request ends");
+    assert!(answer.reply.is_none(), "{:?} is delivered", answer.text());
+    cluster.resume(1);
+    assert_eq!(consume(&mut caller, "S", "c"), "2");
+}

@@ -237,7 +237,7 @@ impl Group {
         let confirmed =
             broken(Rule::ReadWithoutQuorum).then_some(leading.reads_asked).or(self.node.take_confirmed_read());
         if let Some(confirmed) = confirmed.filter(|read| *read > leading.reads_confirmed) {
-            (leading.reads_confirmed..confirmed).for_each(|_| cx.store.confirm_read(self.of));
+            (leading.reads_confirmed..confirmed).for_each(|_| cx.store.confirm_read(cx.clock, self.of));
             (leading.reads_confirmed, cx.common.has_advanced) = (confirmed, true);
         }
         self.go_on_sending(cx, wants);

@@ -120,6 +120,9 @@ impl Store {
                     break;
                 }
             }
+            if !self.has_delivery_lease(now, key) {
+                break self.keep_selected(key, None);
+            }
             let found = if is_new { self.search(key, seq, &mut budget) } else { self.find(key, seq) };
             match found {
                 // The read wakes this consumer. By then the cache may have dropped what was read before, so the search

@@ -189,6 +189,7 @@ impl Store {
             while let Some(key) = self.replica_mut(of).leader_mut().and_then(|leader| leader.pop_proven()) {
                 self.consumer_proven(key, proof);
             }
+            self.resume_deliveries(now, of);
             self.has_found = true;
         }
     }

@@ -5,8 +5,11 @@
 //!
 //! An entry is sealed when the log is free to write it, which makes it as large as the log's group commit. If somebody
 //! waits and it has no records, a read index takes its place.
+//!
+//! Deliveries wait for no commit, but only a leader that a majority has followed a moment ago makes them. One that was
+//! frozen or is cut off would deliver again what its successor has confirmed as acknowledged.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -16,13 +19,16 @@ use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Durable, Incarnation, Kind, Message, Pending, RIDE_ALONG_NS, Urgency};
 use crate::storage::store::key_values::Set;
-use crate::storage::store::{ConsumerKey, DELTA, Store, StreamSlot, head};
+use crate::storage::store::{ConsumerKey, DELTA, Store, StreamSlot, Wake, head};
 use crate::storage::stream::Draft;
 
 /// An entry of so many bytes is sealed before the next decision.
 const ENTRY_BYTES: usize = 256 << 10;
 /// Publishers wait while a group has so many bytes that are not committed.
 const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
+
+/// How long a leader delivers on the strength of one confirmation. Followers bear with its silence for twice as long.
+const DELIVERY_LEASE_NS: i64 = 500_000_000;
 
 /// What a leader wants of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +49,8 @@ pub(in crate::storage::store) struct Leadership {
     open_since: Option<(Tick, Urgency)>,
     /// What is sealed and not taken yet.
     proposals: Vec<Proposal>,
-    outstanding: VecDeque<(Pending, Outstanding)>,
+    /// Each with the time at which it was opened.
+    outstanding: VecDeque<(Pending, Tick, Outstanding)>,
     /// Reads that a later entry has answered, and that the group has yet to confirm.
     overtaken_reads: usize,
     /// Of the sealed entries that are not applied.
@@ -54,6 +61,10 @@ pub(in crate::storage::store) struct Leadership {
     has_exhausted_followers: bool,
     /// Consumers that wait for a commit, in order.
     unproven: VecDeque<(Pending, ConsumerKey)>,
+    lease_end: Tick,
+    /// What renews the lease after it has ended, and the numbers of the consumers that wait for that.
+    renewal: Option<Pending>,
+    paused: BTreeSet<u32>,
     pub(in crate::storage::store) values: Set,
 }
 
@@ -112,9 +123,7 @@ impl Leadership {
     }
 
     fn seal(&mut self, draft: &Draft) {
-        if self.open_since.take().is_none() {
-            return;
-        }
+        let Some((since, _)) = self.open_since.take() else { return };
         let (proposal, outstanding) = if self.open.bytes() == 0 {
             (Proposal::Read(self.of), Outstanding::Read { is_confirmed: false })
         } else {
@@ -124,21 +133,21 @@ impl Leadership {
             (Proposal::Entry(self.of, data), Outstanding::Proposed)
         };
         self.proposals.push(proposal);
-        self.outstanding.push_back((self.open_pending, outstanding));
+        self.outstanding.push_back((self.open_pending, since, outstanding));
         self.open_pending = self.open_pending.next();
     }
 
     /// What is committed when all that was recorded so far is.
     fn pending(&self) -> Pending {
-        let sealed = self.outstanding.back().map_or(Pending::NONE, |(pending, _)| *pending);
+        let sealed = self.outstanding.back().map_or(Pending::NONE, |(pending, ..)| *pending);
         self.open_since.map_or(sealed, |_| self.open_pending)
     }
 
     /// Raft has given an entry its index.
     pub(super) fn appended(&mut self, id: EntryId, body: &Body<'_>) {
         if body.has_records() {
-            let oldest = self.outstanding.iter_mut().find(|(_, outstanding)| *outstanding == Outstanding::Proposed);
-            oldest.expect("a leader appends only the records that it has proposed").1 = Outstanding::Entry(id);
+            let oldest = self.outstanding.iter_mut().find(|(.., outstanding)| *outstanding == Outstanding::Proposed);
+            oldest.expect("a leader appends only the records that it has proposed").2 = Outstanding::Entry(id);
         }
     }
 
@@ -146,13 +155,14 @@ impl Leadership {
     pub(super) fn committed(&mut self, id: EntryId, bytes: usize) -> Durable {
         self.sealed_bytes -= bytes;
         loop {
-            let (pending, outstanding) = self.outstanding.pop_front().expect("the entry was proposed in this tenure");
+            let (pending, since, outstanding) =
+                self.outstanding.pop_front().expect("the entry was proposed in this tenure");
             if let Outstanding::Read { is_confirmed } = outstanding {
                 self.overtaken_reads += usize::from(!is_confirmed);
                 continue;
             }
             assert_eq!(outstanding, Outstanding::Entry(id), "entries are committed in the order of their proposal");
-            self.proof = Some(Durable::of_quorum(pending));
+            self.prove(pending, since);
             self.pass_reads();
             return Durable::of_quorum(pending);
         }
@@ -162,17 +172,42 @@ impl Leadership {
         let unconfirmed = Outstanding::Read { is_confirmed: false };
         if self.overtaken_reads > 0 {
             self.overtaken_reads -= 1;
-        } else if let Some((_, read)) = self.outstanding.iter_mut().find(|(_, read)| *read == unconfirmed) {
+        } else if let Some((.., read)) = self.outstanding.iter_mut().find(|(.., read)| *read == unconfirmed) {
             *read = Outstanding::Read { is_confirmed: true };
             self.pass_reads();
         }
     }
 
     fn pass_reads(&mut self) {
-        while let Some((pending, Outstanding::Read { is_confirmed: true })) = self.outstanding.front() {
-            self.proof = Some(Durable::of_quorum(*pending));
+        while let Some(&(pending, since, Outstanding::Read { is_confirmed: true })) = self.outstanding.front() {
+            self.prove(pending, since);
             self.outstanding.pop_front();
         }
+    }
+
+    /// The lease counts from the question, as the answers may have waited in a socket while this server was frozen.
+    fn prove(&mut self, pending: Pending, since: Tick) {
+        self.proof = Some(Durable::of_quorum(pending));
+        self.lease_end = self.lease_end.max(since + DELIVERY_LEASE_NS);
+    }
+
+    /// The consumers that may go on.
+    fn renew(&mut self, now: Tick) -> BTreeSet<u32> {
+        if self.renewal.take_if(|renewal| self.proof.is_some_and(|proof| proof.covers(*renewal))).is_none() {
+            return BTreeSet::new();
+        }
+        // From now: a group whose commits take longer than the lease has to deliver too.
+        self.lease_end = now + DELIVERY_LEASE_NS;
+        std::mem::take(&mut self.paused)
+    }
+
+    /// Whether a consumer may deliver now. If not, it is woken when it may.
+    fn may_deliver(&mut self, now: Tick, consumer: u32, all: &mut Replicas) -> bool {
+        if now >= self.lease_end {
+            self.renewal = self.renewal.or_else(|| Some(self.recorded(now, Urgency::Now, all)));
+            self.paused.insert(consumer);
+        }
+        now < self.lease_end
     }
 
     /// The next consumer whose wait is over.
@@ -218,6 +253,9 @@ impl Store {
             has_full_followers: false,
             has_exhausted_followers: false,
             unproven: VecDeque::new(),
+            lease_end: now.tick() + DELIVERY_LEASE_NS,
+            renewal: None,
+            paused: BTreeSet::new(),
             values: copy.values,
         }));
         (slot.consumers, slot.next_consumer, slot.doubtful) = (copy.consumers, copy.next_consumer, copy.doubtful);
@@ -323,9 +361,24 @@ impl Store {
     }
 
     /// A quorum has confirmed the leader since its oldest [`Proposal::Read`] that was not confirmed yet.
-    pub fn confirm_read(&mut self, of: Incarnation) {
+    pub fn confirm_read(&mut self, now: &Clock, of: Incarnation) {
         let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) else { return };
         leader.confirm_read();
+        self.resume_deliveries(now, of);
+    }
+
+    /// Whether a consumer may deliver as far as its group is concerned. If not, it is woken when it may.
+    pub(in crate::storage::store) fn has_delivery_lease(&mut self, now: &Clock, key: ConsumerKey) -> bool {
+        let leader = self.streams.get_mut(&key.stream).and_then(|slot| slot.leader_mut());
+        leader.is_none_or(|leader| leader.may_deliver(now.tick(), key.number, &mut self.replicas))
+    }
+
+    /// Wakes the consumers that wait for the lease, if it has been renewed.
+    pub(super) fn resume_deliveries(&mut self, now: &Clock, of: Incarnation) {
+        let Some(leader) = self.replica_mut(of).leader_mut() else { return };
+        for number in leader.renew(now.tick()) {
+            self.wake(Wake::Consumer(ConsumerKey { stream: of, number }));
+        }
     }
 
     /// What an answer waits for that depends on `pending`. A leader may have been replaced without knowing, so its answer
@@ -408,7 +461,7 @@ impl Store {
     pub(in crate::storage::store) fn await_for_consumer(&mut self, key: ConsumerKey, pending: Pending) {
         match self.streams.get_mut(&key.stream).and_then(|slot| slot.leader_mut()) {
             Some(leader) => leader.unproven.push_back((pending, key)),
-            None => self.unproven.push_back((pending, crate::storage::store::Wake::Consumer(key))),
+            None => self.unproven.push_back((pending, Wake::Consumer(key))),
         }
     }
 }
