@@ -61,7 +61,8 @@ pub(crate) fn answer(options: &Options, request: &[u8]) -> Option<Vec<u8>> {
 
 /// The channel that an answer objects to.
 pub(crate) fn conflict(answer: &[u8]) -> Option<String> {
-    let answer = CtrlMsg::decode(answer).ok().filter(|answer| !answer.data.is_empty())?;
+    let answer =
+        CtrlMsg::decode(answer).ok().filter(|answer| answer.msg_type == PARTITIONING && !answer.data.is_empty())?;
     Some(String::from_utf8_lossy(&answer.data).into_owned())
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,6 +21,7 @@ use crate::config::streaming::outer::{OuterOptions, OuterUrl};
 use crate::config::{Options, Secret, streaming};
 use crate::io::net::tls::handshakes::describe;
 use crate::streaming::partition;
+use crate::streaming::protocol::pb::ConnectResponse;
 use crate::topology::credentials::Signer;
 use crate::topology::dial;
 use crate::wire::cluster::line;
@@ -199,7 +201,10 @@ impl Login {
         let streaming::Options { cluster_id, discover_prefix, .. } = &self.service;
         // An empty request is refused, and so leaves no client behind.
         session.send(format!("PUB {discover_prefix}.{cluster_id} {inbox} 0\r\n\r\n").as_bytes()).await?;
-        session.skip_to(b"MSG").await?;
+        // Whoever subscribes to everything may answer too.
+        while !ConnectResponse::decode(&session.skip_to(b"MSG").await?.1[..])
+            .is_ok_and(|it| it.error.starts_with("stan: "))
+        {}
         Ok(format!("discovered another streaming server with cluster ID {cluster_id:?}"))
     }
 

@@ -31,7 +31,7 @@ use translate::News;
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Longest delay of a takeover by [`Outer::ensure_alone`].
-const TAKEOVER_CHECK_TIME: Duration = Duration::from_secs(3);
+const TAKEOVER_CHECK_TIME: Duration = Duration::from_secs(10);
 
 /// The handle of the thread.
 #[derive(Debug)]
@@ -73,9 +73,12 @@ impl Outer {
         let outcome = runtime.block_on(async { timeout(TAKEOVER_CHECK_TIME, asked).await });
         // A look-up of a name may still be under way.
         runtime.shutdown_background();
-        match outcome {
-            Ok(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
-            _ => Ok(()),
+        match outcome.unwrap_or_else(|late| Err(late.into())) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                tracing::warn!("STREAM: Taking over without a look for another service: {error}");
+                Ok(())
+            }
+            outcome => outcome,
         }
     }
 
