@@ -276,6 +276,7 @@ forward! {
 // Consumers at work.
 forward! {
     fn join(now: &Clock, key: ConsumerKey, credit: u32) -> Result<Option<MemberId>, Occupied>;
+    fn has_delivery_lease(now: &Clock, key: ConsumerKey) -> bool;
     fn pull(now: &Clock, key: ConsumerKey, request: PullRequest) -> Result<Option<RequestId>, NotAccepted>;
     fn sync_consumer(now: &Clock, key: ConsumerKey) -> Option<Pending>;
     fn wake_consumer(key: ConsumerKey);

@@ -126,7 +126,8 @@ impl Home {
         }
         // It must neither miss what was stored nor get what was removed before an early acknowledgement.
         let is_early = !context.store.has_acknowledged(key.stream, &mut asked.barrier);
-        if is_early || !context.store.is_counted(key) {
+        // Its time begins when the leader may deliver, or a short one would always end first.
+        if is_early || !context.store.is_counted(key) || !context.store.has_delivery_lease(context.now, key) {
             return self.leader.tasks.push(Task::Pull(Box::new(asked)));
         }
         let now = context.now.tick();

@@ -62,9 +62,11 @@ pub(in crate::storage::store) struct Leadership {
     /// Consumers that wait for a commit, in order.
     unproven: VecDeque<(Pending, ConsumerKey)>,
     lease_end: Tick,
-    /// What renews the lease after it has ended, and the numbers of the consumers that wait for that.
-    renewal: Option<Pending>,
+    /// What renews the lease after it has ended, since when, and the numbers of the consumers that wait for that.
+    renewal: Option<(Pending, Tick)>,
     paused: BTreeSet<u32>,
+    /// The last renewal has taken so long that another leader may have been elected meanwhile.
+    was_renewal_late: bool,
     pub(in crate::storage::store) values: Set,
 }
 
@@ -191,20 +193,26 @@ impl Leadership {
         self.lease_end = self.lease_end.max(since + DELIVERY_LEASE_NS);
     }
 
-    /// The consumers that may go on.
+    /// The consumers that are to try again.
     fn renew(&mut self, now: Tick) -> BTreeSet<u32> {
-        if self.renewal.take_if(|renewal| self.proof.is_some_and(|proof| proof.covers(*renewal))).is_none() {
+        let proof = self.proof;
+        let Some((_, since)) = self.renewal.take_if(|(renewal, _)| proof.is_some_and(|proof| proof.covers(*renewal)))
+        else {
             return BTreeSet::new();
+        };
+        // One late answer may be that of a server that was frozen. Two show a slow group, which has to deliver too.
+        let is_late = now - since >= 2 * DELIVERY_LEASE_NS;
+        if !is_late || self.was_renewal_late {
+            self.lease_end = now + DELIVERY_LEASE_NS;
         }
-        // From now: a group whose commits take longer than the lease has to deliver too.
-        self.lease_end = now + DELIVERY_LEASE_NS;
+        self.was_renewal_late = is_late;
         std::mem::take(&mut self.paused)
     }
 
     /// Whether a consumer may deliver now. If not, it is woken when it may.
     fn may_deliver(&mut self, now: Tick, consumer: u32, all: &mut Replicas) -> bool {
         if now >= self.lease_end {
-            self.renewal = self.renewal.or_else(|| Some(self.recorded(now, Urgency::Now, all)));
+            self.renewal = self.renewal.or_else(|| Some((self.recorded(now, Urgency::Now, all), now)));
             self.paused.insert(consumer);
         }
         now < self.lease_end
@@ -256,6 +264,7 @@ impl Store {
             lease_end: now.tick() + DELIVERY_LEASE_NS,
             renewal: None,
             paused: BTreeSet::new(),
+            was_renewal_late: false,
             values: copy.values,
         }));
         (slot.consumers, slot.next_consumer, slot.doubtful) = (copy.consumers, copy.next_consumer, copy.doubtful);
@@ -368,7 +377,7 @@ impl Store {
     }
 
     /// Whether a consumer may deliver as far as its group is concerned. If not, it is woken when it may.
-    pub(in crate::storage::store) fn has_delivery_lease(&mut self, now: &Clock, key: ConsumerKey) -> bool {
+    pub(crate) fn has_delivery_lease(&mut self, now: &Clock, key: ConsumerKey) -> bool {
         let leader = self.streams.get_mut(&key.stream).and_then(|slot| slot.leader_mut());
         leader.is_none_or(|leader| leader.may_deliver(now.tick(), key.number, &mut self.replicas))
     }
@@ -378,6 +387,7 @@ impl Store {
         let Some(leader) = self.replica_mut(of).leader_mut() else { return };
         for number in leader.renew(now.tick()) {
             self.wake(Wake::Consumer(ConsumerKey { stream: of, number }));
+            self.has_found = true;
         }
     }
 
