@@ -164,8 +164,10 @@ fn the_consumer_of_a_copy_is_listed_and_can_be_removed() {
         pair.disconnect();
         for name in ["M-interest", "S-interest"] {
             pair.origin.publish(&numbered(name, 1..=3));
+            // The reference counts them for its consumers after it has acknowledged them.
+            pair.origin.await_that(name, "has 3 pending", |origin| origin.consumers(name)[0]["num_pending"] == 3);
+            assert_eq!(pair.origin.api.messages(name), 3);
             let consumer = pair.origin.consumers(name).remove(0);
-            assert_eq!((pair.origin.api.messages(name), &consumer["num_pending"]), (3, &json!(3)), "{consumer}");
             let call = format!("CONSUMER.DELETE.{name}.{}", consumer["name"].as_str().expect("a name"));
             pair.origin.api.expect(&call, &Value::Null);
             pair.origin.await_messages(name, 0);
