@@ -146,8 +146,8 @@ fn shrink_damaged(seed: u64) {
 
 #[test]
 fn shrinking_after_damage() {
-    // A group in memory whose last voter has no sound checkpoint.
-    seeds_with(&[8_001_196]).for_each(shrink_damaged);
+    // A group in memory whose last voter has no sound checkpoint; an older checkpoint with messages that a moved run lacks.
+    seeds_with(&[8_001_196, 9_101_309]).for_each(shrink_damaged);
 }
 
 #[test]

@@ -5,6 +5,7 @@ pub(super) mod indexed;
 pub(super) mod search;
 pub(super) mod views;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -582,8 +583,14 @@ impl Store {
                 }
                 Fetched::Lost(upto) => gathering.from = upto.unwrap_or(seq).max(seq) + 1,
                 Fetched::Run(run) => {
-                    gathering.from = run.last_seq.max(seq) + 1;
-                    gathering.runs.push((seq, run));
+                    let stream = &self.streams.get(&of)?.stream;
+                    // A replica that damage has put back needs messages which cleaning had left out of this run. Each
+                    // has to be looked for, so that it is repaired or given up with a record.
+                    let lacking = run
+                        .gaps_after(seq)
+                        .find_map(|gap| stream.next_needed(*gap.start()).filter(|needed| gap.contains(needed)));
+                    gathering.from = lacking.unwrap_or(run.last_seq.max(seq) + 1);
+                    gathering.runs.push((seq..gathering.from, run));
                 }
             }
         }
@@ -608,15 +615,15 @@ pub(super) struct Gathering {
     block: Block,
     /// The next message to be looked at.
     from: u64,
-    /// Runs that hold messages of the block, each with the first that counts.
-    runs: Vec<(u64, Arc<DecodedRun>)>,
+    /// Runs that hold messages of the block, each with the numbers that count.
+    runs: Vec<(Range<u64>, Arc<DecodedRun>)>,
 }
 
 impl Gathering {
     /// Details of all messages in the runs.
     fn details(&self) -> impl Iterator<Item = Detail<'_>> {
-        self.runs.iter().flat_map(|(first, run)| {
-            let messages = (run.index_of(*first)..).map_while(|index| run.get(index));
+        self.runs.iter().flat_map(|(seqs, run)| {
+            let messages = (run.index_of(seqs.start)..run.index_of(seqs.end)).map_while(|index| run.get(index));
             messages.map(|(message, record_bytes)| Detail {
                 seq: message.seq,
                 time: message.time,

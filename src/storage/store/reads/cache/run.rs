@@ -1,6 +1,7 @@
 //! Decoded runs: the messages of one run, ready to be handed out.
 
 use std::borrow::Cow;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -49,6 +50,12 @@ impl DecodedRun {
     /// The index of the first message whose number is not below `seq`.
     pub(in crate::storage::store) fn index_of(&self, seq: u64) -> usize {
         self.places.partition_point(|place| place.seq < seq)
+    }
+
+    /// The numbers between its messages from `seq` on.
+    pub(in crate::storage::store) fn gaps_after(&self, seq: u64) -> impl Iterator<Item = RangeInclusive<u64>> {
+        let neighbours = self.places[self.index_of(seq)..].windows(2);
+        neighbours.map(|pair| pair[0].seq + 1..=pair[1].seq - 1).filter(|gap| !gap.is_empty())
     }
 
     /// The message at an index, and the bytes of its record.
