@@ -93,6 +93,7 @@ impl Store {
         }
         let mut budget = SLICE;
         let is_short = self.awaiting_memory.is_some();
+        let mut has_lease = false;
         loop {
             if budget == 0 {
                 self.wake(Wake::Consumer(key));
@@ -120,7 +121,8 @@ impl Store {
                     break;
                 }
             }
-            if !self.has_delivery_lease(now, key) {
+            has_lease = has_lease || self.has_delivery_lease(now, key);
+            if !has_lease {
                 break self.keep_selected(key, None);
             }
             let found = if is_new { self.search(key, seq, &mut budget) } else { self.find(key, seq) };
