@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The connections are made one after the other, and go to the shards when all are there. A link outlives its candidate by
-//! [`GRACE`], so that a route or a gateway which is replaced causes no elections.
+//! [`GRACE`] or [`GATEWAY_GRACE`], so that a route or a gateway which is replaced causes no elections.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
