@@ -1,11 +1,11 @@
-// Cases for the streaming client in C; `common.h` says how they are run.
+// Cases for the streaming client in C; `common.h` says how they are run. URL may be several, with commas.
 
 #include "common.h"
 
 #include <pthread.h>
 #include <time.h>
 
-enum { PATIENCE_S = 15, MESSAGES_MAX = 1024 };
+enum { PATIENCE_S = 15, MESSAGES_MAX = 1024, SERVERS_MAX = 16 };
 
 static const char *const CHANNELS[] = {"orders.0", "orders.1", "orders.2", "orders.3", "orders.4", "orders.5"};
 static const char *const REPLACED = "client has been replaced or is no longer registered";
@@ -110,6 +110,9 @@ static void on_reconnect(natsConnection *nc, void *closure)
     seen_one(closure, NULL, NULL);
 }
 
+/** How long a publish waits for its acknowledgement, on connections that are made from now on. */
+static int64_t publish_wait_ms = 30000;
+
 /** Connects, with pings every second; `lost` and `reconnected` may be NULL. */
 static natsStatus connect_as(stanConnection **sc, const char *cluster, const char *id, struct seen *lost,
                              struct seen *reconnected)
@@ -119,17 +122,30 @@ static natsStatus connect_as(stanConnection **sc, const char *cluster, const cha
     OK(natsOptions_Create(&nats));
     OK(natsOptions_SetReconnectWait(nats, 50));
     OK(natsOptions_SetMaxReconnect(nats, 1000000));
+    // The library does not split a list of URLs, whatever its header says.
+    char *list = strdup(url), *rest = list;
+    const char *servers[SERVERS_MAX];
+    int count = 0;
+    CHECK(list != NULL);
+    while (rest != NULL) {
+        CHECK(count < SERVERS_MAX);
+        servers[count++] = strsep(&rest, ",");
+    }
+    OK(natsOptions_SetServers(nats, servers, count));
+    OK(natsOptions_SetNoRandomize(nats, true));
     if (reconnected != NULL)
         OK(natsOptions_SetReconnectedCB(nats, on_reconnect, reconnected));
     OK(stanConnOptions_Create(&options));
     OK(stanConnOptions_SetNATSOptions(options, nats));
-    OK(stanConnOptions_SetURL(options, url));
+    OK(stanConnOptions_SetURL(options, servers[0]));
     OK(stanConnOptions_SetPings(options, 1, 30));
+    OK(stanConnOptions_SetPubAckWait(options, publish_wait_ms));
     if (lost != NULL)
         OK(stanConnOptions_SetConnectionLostHandler(options, on_lost, lost));
     natsStatus status = stanConnection_Connect(sc, cluster, id, options);
     stanConnOptions_Destroy(options);
     natsOptions_Destroy(nats);
+    free(list);
     return status;
 }
 
@@ -374,12 +390,120 @@ static void case_forgotten(void)
     stanConnection_Destroy(sc);
 }
 
+/** A durable subscription, or the members of a durable group, with how much of what has come was looked at. */
+struct reader {
+    const char *channel, *durable, *group;
+    int count;
+    struct member {
+        stanSubscription *sub;
+        struct seen *seen;
+        int next;
+    } members[2];
+};
+
+static void reader_join(struct reader *reader, stanConnection *sc)
+{
+    struct seen *seen = new_seen();
+    stanSubscription *sub = subscribed(sc, reader->channel, seen, reader->durable, reader->group, 100, 1000);
+    reader->members[reader->count++] = (struct member) {sub, seen, 0};
+}
+
+static void reader_close(struct reader *reader)
+{
+    while (reader->count > 0)
+        OK(stanSubscription_Close(reader->members[--reader->count].sub));
+}
+
+/** Pauses between two attempts at something, or fails if the first was too long ago. */
+static void pause_or_fail(int64_t begun, const char *what)
+{
+    if (nats_Now() - begun > PATIENCE_S * 1000)
+        fail(__LINE__, "waited in vain", what);
+    nats_Sleep(5);
+}
+
+/** Waits for these numbers, and acknowledges those up to `ack_to`. No sequence up to `settled` may come. */
+static void consume(struct reader *reader, int first, int last, int ack_to, uint64_t settled)
+{
+    char what[64];
+    snprintf(what, sizeof what, "m%d to m%d at %s", first, last, reader->durable);
+    unsigned missing = (2u << last) - (1u << first);
+    for (int64_t begun = nats_Now(); missing != 0; pause_or_fail(begun, what))
+        for (struct member *member = reader->members; member < reader->members + reader->count; member++)
+            while (member->next < seen_count(member->seen)) {
+                CHECK(member->next < MESSAGES_MAX);
+                stanMsg *message = member->seen->messages[member->next++];
+                CHECK(stanMsg_GetSequence(message) > settled);
+                char text[8];
+                snprintf(text, sizeof text, "%.*s", stanMsg_GetDataLength(message), stanMsg_GetData(message));
+                int number = atoi(text + 1);
+                missing &= ~(1u << number);
+                if (number <= ack_to)
+                    OK(stanSubscription_AckMsg(member->sub, message));
+            }
+}
+
+/** Publishes each of these numbers on the two channels of `takeover`, until it is acknowledged. */
+static void publish_both(stanConnection *sc, int first, int last)
+{
+    for (int number = first; number <= last; number++)
+        for (int at = 0; at < 2; at++) {
+            char text[32];
+            int length = snprintf(text, sizeof text, "m%d", number);
+            int64_t begun = nats_Now();
+            while (stanConnection_Publish(sc, at == 0 ? "orders" : "jobs", text, length) != NATS_OK)
+                pause_or_fail(begun, "the acknowledgement of a publish");
+        }
+}
+
+/** A durable, a durable group and a closed durable keep their places when another server takes over. */
+static void case_takeover(void)
+{
+    publish_wait_ms = 500;
+    stanConnection *sc = connected("c1");
+    struct reader durable = {.channel = "orders", .durable = "durable"};
+    struct reader group = {.channel = "jobs", .durable = "group", .group = "g"};
+    struct reader paused = {.channel = "orders", .durable = "paused"};
+    reader_join(&durable, sc);
+    reader_join(&group, sc);
+    reader_join(&group, sc);
+    reader_join(&paused, sc);
+    publish_both(sc, 1, 5);
+    consume(&durable, 1, 5, 5, 0);
+    consume(&group, 1, 5, 5, 0);
+    consume(&paused, 1, 5, 5, 0);
+    reader_close(&paused);
+    publish_both(sc, 6, 10);
+    consume(&durable, 6, 10, 5, 0);
+    consume(&group, 6, 10, 5, 0);
+    // When these come for the second time, the acknowledgements of 1 to 5 are a second old and have to last.
+    // Those of 6 and 7 may get lost.
+    consume(&durable, 6, 10, 7, 0);
+    consume(&group, 6, 10, 7, 0);
+
+    ask("failover");
+    // What comes behind 11 is from the new server.
+    publish_both(sc, 11, 11);
+    consume(&durable, 11, 11, 7, 5);
+    consume(&group, 11, 11, 7, 5);
+    publish_both(sc, 12, 15);
+    reader_join(&paused, sc);
+    consume(&durable, 8, 15, 15, 5);
+    consume(&group, 8, 15, 15, 5);
+    consume(&paused, 6, 15, 15, 5);
+    reader_close(&durable);
+    reader_close(&group);
+    reader_close(&paused);
+    OK(stanConnection_Close(sc));
+    stanConnection_Destroy(sc);
+}
+
 int main(int argc, char **argv)
 {
     static const struct named_case cases[] = {
         {"connect", case_connect},       {"publish_async", case_publish_async}, {"manual_acks", case_manual_acks},
         {"durable", case_durable},       {"queue", case_queue},                 {"restart", case_restart},
-        {"forgotten", case_forgotten},   {NULL, NULL},
+        {"forgotten", case_forgotten},   {"takeover", case_takeover},           {NULL, NULL},
     };
     return play(cases, argc, argv);
 }

@@ -6,10 +6,9 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::c_programs::c_script;
 use crate::nodes::{Kind, Node, await_mesh};
 use crate::scripts::run_case_with;
-use crate::streaming::{assert_refused, await_service, in_node};
+use crate::streaming::{assert_refused, await_service, in_node, takeover};
 use crate::support::config::Config;
 use crate::support::{PATIENCE, Server, ServerBuilder, free_port, side_by_side, wait_for, wait_until};
 
@@ -55,12 +54,14 @@ fn clients_of_the_active_server_go_on_at_the_standby() {
 }
 
 #[test]
-fn the_client_for_c_goes_on_at_the_standby() {
-    let store = store();
-    let [mut active, standby] = routed_group(store.path(), [1, 2]).map(|node| node.server);
-    run_case_with(&mut c_script("streaming", "restart", &active.url()), |request| match request {
-        "kill" => active.kill(),
-        _ => await_takeover(&standby),
+fn clients_keep_their_durables_and_groups() {
+    side_by_side(["node", "python", "c"], |client| {
+        let store = store();
+        let [mut active, standby] = routed_group(store.path(), [1, 2]).map(|node| node.server);
+        run_case_with(&mut takeover(client, &format!("{},{}", active.url(), standby.url())), |_| {
+            active.kill();
+            await_takeover(&standby);
+        });
     });
 }
 

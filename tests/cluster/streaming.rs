@@ -8,6 +8,7 @@ use std::process::Command;
 use crate::c_programs::c_script;
 use crate::node_scripts::node_script;
 use crate::nodes::{Kind, Node};
+use crate::python_scripts::python_streaming_script;
 use crate::scripts::{run_case, run_case_with};
 use crate::support::config::{self, Config};
 use crate::support::jwt::Credentials;
@@ -33,6 +34,15 @@ pub(crate) fn in_node(case: &str, urls: &str, service: &Server) -> Command {
     let mut command = node_script("streaming.mjs", case, urls);
     command.arg(service.monitor_url()).arg(r#"["orders.0", "orders.1", "orders.2", "orders.3"]"#);
     command
+}
+
+/// The case of a client, `node`, `python` or `c`, that asks for one failover and checks its durables and groups.
+pub(crate) fn takeover(client: &str, urls: &str) -> Command {
+    match client {
+        "node" => node_script("streaming.mjs", "takeover", urls),
+        "python" => python_streaming_script("takeover", urls),
+        _ => c_script("streaming", "takeover", urls),
+    }
 }
 
 /// Waits until a request to the service, an invalid one, finds it from there.

@@ -1,5 +1,6 @@
 // Cases for the streaming client in Node: `streaming.mjs CASE URL MONITOR CHANNELS`, where MONITOR is the URL of the
 // monitoring port and CHANNELS the JSON list of channels to use. Everything else is as in `suite.mjs`.
+// The case `takeover` needs neither of the two, and takes several URLs with commas between them.
 //
 // This client drops what comes on a subscription before the answer to it, and acknowledges to nowhere then; so each
 // subscription here insists on the answer coming first.
@@ -20,7 +21,7 @@ const { jetstream } = requireClient("@nats-io/jetstream");
 const CLUSTER = "test-cluster";
 const REPLACED = "client has been replaced or is no longer registered";
 
-const [caseName, url, monitor, channelList] = process.argv.slice(2);
+const [caseName, url, monitor, channelList = "[]"] = process.argv.slice(2);
 const channels = JSON.parse(channelList);
 const clients = [];
 
@@ -360,6 +361,56 @@ const cases = {
     }
   },
 
+  // A durable, a durable group and a closed durable keep their places when another server takes over.
+  async takeover() {
+    const servers = url.split(",");
+    const pings = { stanPingInterval: 1000, stanMaxPingOut: 30 };
+    const client = await connected("c1", { url: servers[0], servers, ackTimeout: 500, ...pings });
+    const member = (channel, name, group) => {
+      const wanted = options().setDeliverAllAvailable().setManualAckMode(true).setAckWait(1000).setDurableName(name);
+      return subscribed(client, channel, wanted, group);
+    };
+    const publishBoth = async (first, last) => {
+      for (let number = first; number <= last; number += 1) {
+        for (const channel of ["orders", "jobs"]) {
+          const attempt = () => publish(client, channel, `m${number}`).then(() => true, () => false);
+          await until(`the acknowledgement of m${number} on ${channel}`, attempt);
+        }
+      }
+    };
+    const durable = [await member("orders", "durable")];
+    const group = [await member("jobs", "group", "g"), await member("jobs", "group", "g")];
+    const paused = [await member("orders", "paused")];
+    await publishBoth(1, 5);
+    for (const reader of [durable, group, paused]) {
+      await consume(reader, 1, 5, { ackTo: 5 });
+    }
+    await paused.pop().close();
+    await publishBoth(6, 10);
+    // When these come for the second time, the acknowledgements of 1 to 5 are a second old and have to last.
+    // Those of 6 and 7 may get lost.
+    for (const ackTo of [5, 7]) {
+      for (const reader of [durable, group]) {
+        await consume(reader, 6, 10, { ackTo });
+      }
+    }
+
+    await ask("failover");
+    // What comes behind 11 is from the new server.
+    await publishBoth(11, 11);
+    for (const reader of [durable, group]) {
+      await consume(reader, 11, 11, { ackTo: 7, settled: 5 });
+    }
+    await publishBoth(12, 15);
+    paused.push(await member("orders", "paused"));
+    for (const [reader, first] of [[durable, 8], [group, 8], [paused, 6]]) {
+      await consume(reader, first, 15, { ackTo: 15, settled: 5 });
+      for (const subscription of reader) {
+        await subscription.close();
+      }
+    }
+  },
+
   async large_replay() {
     const client = await connected("c1");
     await Promise.all(numbers(100).map(() => publish(client, channels[0], Buffer.alloc(64 << 10))));
@@ -511,6 +562,24 @@ async function subscribed(client, channel, wanted, group) {
       await Promise.race([closed, failed]);
     },
   };
+}
+
+/** Waits for these numbers at any member and acks those up to `ackTo`. No sequence up to `settled` may come. */
+async function consume(members, first, last, { ackTo, settled = 0 }) {
+  const missing = new Set(numbers(last + 1).slice(first));
+  await until(`m${first} to m${last}`, async () => {
+    for (const member of members) {
+      for (const message of await member.take(member.waiting())) {
+        assert.ok(message.getSequence() > settled, `${message.getSequence()} of ${message.getSubject()} came again`);
+        const number = Number(message.getData().slice(1));
+        missing.delete(number);
+        if (number <= ackTo) {
+          message.ack();
+        }
+      }
+    }
+    return missing.size === 0;
+  });
 }
 
 /** Resolves when the server has everything that the client has sent. */
