@@ -73,7 +73,8 @@
 //!
 //! **Replication.** In a cluster or a super-cluster, a stream with its consumers is one Raft group ([`storage::replication`]). Its leader
 //! decides as a single server does, and its records are applied when a majority has flushed them. One more group says
-//! which streams there are, and on which servers (`jetstream/cluster`).
+//! which streams there are, and on which servers (`jetstream/cluster`). Channels of NATS Streaming are such groups too
+//! (`streaming/cluster`).
 //!
 //! **Other servers.** Routes, gateways and leafnode connections are made on a thread of their own ([`topology`]): it
 //! listens, dials, shakes hands and gossips, and hands each finished connection to a shard with the settings that were
@@ -111,6 +112,7 @@
 //! | home | the streams of one log |
 //! | neighbour | a route, gateway or leafnode connection |
 //! | peer, link | a server with which this one replicates streams; the connections that carry their frames |
+//! | node | a server that replicates the channels of NATS Streaming with others |
 //! | sibling | another shard of this server |
 //! | in doubt | of a replica: it may have forgotten votes or entries |
 //! | card | the descriptor of a neighbour that all shards share |

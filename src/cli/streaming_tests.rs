@@ -85,8 +85,7 @@ fn refusals() {
         (&["-hbi", "0s"], "streaming: heartbeats need some time"),
         (
             &["-st", "memory", "--clustered", "--cluster_peers", "a, b"],
-            "stan: clustering mode not supported with MEMORY store type; \
-             streaming: clustering is not available in this version",
+            "stan: clustering mode not supported with MEMORY store type",
         ),
         (&["-cid", "a b"], "streaming: cluster ID \"a b\" cannot be part of a subject"),
     ] {

@@ -515,6 +515,9 @@ impl Options {
         if self.is_in_ft_group() && self.jetstream.is_some() {
             errors.push("streaming: ft_group cannot be used with JetStream, which would share its store".to_owned());
         }
+        if self.streaming.as_ref().is_some_and(|service| service.clustering.is_some()) && self.jetstream.is_some() {
+            errors.push("streaming: a node of a cluster cannot have JetStream, which would share its store".to_owned());
+        }
         errors.extend(self.streaming.iter().flat_map(streaming::Options::check));
         errors.extend(self.unenforced());
         errors.extend(self.access.check_system_account().err());

@@ -18,7 +18,7 @@ use super::pages::statsz::{Statsz, statsz};
 use super::pages::subsz::{SubszParams, subsz};
 use super::pages::varz::{self, Surroundings, varz};
 use super::process::ProcessUsage;
-use super::{Query, Source};
+use super::{Query, ServiceReport, ServiceWant, Source};
 use crate::base::clock::Moment;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 
@@ -124,8 +124,12 @@ impl Reporter {
         } else {
             Vec::new()
         };
-        let conflict = facts.overview.conflicts.values().next().map(String::as_str);
-        Ok(healthz(params, facts.readiness, &faults, conflict, examined))
+        let is_node = facts.options.streaming.as_ref().is_some_and(|streaming| streaming.clustering.is_some());
+        let want = Want { service: ServiceWant::default().into(), ..Want::default() };
+        let shards = if is_node { self.source.shards(want) } else { Vec::new() };
+        let of_node = shards.iter().find_map(|shard| ServiceReport::of(shard)?.node_fault.as_ref());
+        let obstacle = facts.overview.conflicts.values().next().or(of_node).map(String::as_str);
+        Ok(healthz(params, facts.readiness, &faults, obstacle, examined))
     }
 
     /// What a server tells the others of itself, of which it knows so many, itself included.

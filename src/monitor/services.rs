@@ -22,6 +22,8 @@ pub(crate) struct ServiceReport {
     pub(crate) caches: Vec<CacheFigures>,
     pub(crate) written: Vec<Written>,
     pub(crate) repairs: Vec<RepairFigures>,
+    /// Why a cluster of NATS Streaming cannot count on this node.
+    pub(crate) node_fault: Option<String>,
     /// NATS Streaming, if wanted.
     pub(crate) streaming: Option<StreamingSnapshot>,
     /// JetStream, if wanted.

@@ -189,10 +189,10 @@ impl ClientManager {
             conn_id: request.conn_id.to_vec(),
         };
         tell(context.out, &RelayMessage::Up(record.clone()));
-        let pending = home.put(context, &client_key(&record.id), &record.encode_to_vec());
+        let pending = home.put(context, home.clients_set(), &client_key(&record.id), &record.encode_to_vec());
         tracing::debug!("STREAM: [Client:{}] Connected (Inbox={})", record.id, record.hb_inbox);
         self.add(context.now.tick(), context.options, record);
-        home.send_after(context, pending, reply, welcome(context.options, request).encode_to_vec());
+        home.send_after(context, home.clients_set(), pending, reply, welcome(context.options, request).encode_to_vec());
     }
 
     /// A client is known no longer.
@@ -204,7 +204,7 @@ impl ClientManager {
         }
         self.by_id.remove(&client.record.id);
         tell(context.out, &RelayMessage::Down { id: &client.record.id });
-        home.unset(context, &client_key(&client.record.id))
+        home.unset(context, home.clients_set(), &client_key(&client.record.id))
     }
 
     /// One instance has come to where a client is closing.
@@ -223,7 +223,7 @@ impl ClientManager {
         };
         tracing::debug!("STREAM: [Client:{}] Closed (Inbox={})", closing.id, self.clients[&number].record.hb_inbox);
         let pending = self.remove(context, home, number);
-        home.send_after(context, pending, closing.reply, CloseResponse::default().encode_to_vec());
+        home.send_after(context, home.clients_set(), pending, closing.reply, CloseResponse::default().encode_to_vec());
     }
 
     /// A heartbeat was answered on the subject with this token behind the tag.

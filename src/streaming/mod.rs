@@ -37,6 +37,7 @@
 //!   (`reach`).
 //! - Where servers divide the channels ([`partition`]), a request may be ahead of its client's connect
 //!   (`early_requests`).
+//! - Where servers replicate the channels ([`cluster`]), one of them serves, and "flushed" means on a majority.
 //!
 //! # What is kept
 //!
@@ -46,6 +47,7 @@
 //! what was sent, or acknowledged by subscribers, in the last tenth of a second may have to be done again.
 
 mod clients;
+mod cluster;
 mod early_requests;
 mod home;
 pub(crate) mod partition;
@@ -59,8 +61,9 @@ mod service;
 pub(crate) mod snapshot;
 mod start;
 
+pub(crate) use cluster::check_store;
 pub(crate) use home::{
     ImportedGroup, ImportedMember, Importer, Outlet, channel_of, created_at, stored_at, stored_subject,
 };
 pub(crate) use service::Streaming;
-pub(crate) use start::{OtherCluster, Recovered};
+pub(crate) use start::{Recovered, WrongStore};

@@ -7,9 +7,14 @@
 //! | the set of each log, key [`IDENTITY`] | [`ServiceIdentity`] |
 //! | the set of log 0, keys from [`CLIENT`] on | [`ClientRecord`] by client id |
 //! | the set of each log, keys from [`MEMBER`] on | [`MemberRecord`] by stream, consumer and number |
+//! | the set of log 0, key [`NODE_NAME`] | the node id, in a cluster |
+//!
+//! In a cluster, clients are values of the service group, and members are values of their channel's group.
 //!
 //! Stored as protobuf, so that fields can be added.
 
+use crate::base::server_id::name_hash;
+use crate::storage::log::Incarnation;
 use crate::storage::store::ConsumerKey;
 
 /// What the meta of a channel's stream begins with.
@@ -17,6 +22,9 @@ pub(super) const CHANNEL: &[u8] = b"stan\0";
 pub(super) const IDENTITY: &[u8] = b"I";
 pub(super) const CLIENT: u8 = b'C';
 pub(super) const MEMBER: u8 = b'M';
+pub(super) const NODE_NAME: &[u8] = b"N";
+/// In the values of a channel's group: it is to be deleted, and takes nothing more.
+pub(super) const CLOSED: &[u8] = b"X";
 
 /// Whose set it is.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -88,6 +96,17 @@ pub(super) struct MemberRecord {
     /// The number is a token of its own in the subject that its client was told.
     #[prost(bool, tag = "8")]
     pub(super) is_number_apart: bool,
+    /// The [session](ClientRecord::session) of its client; zero if it was not noted.
+    #[prost(fixed64, tag = "9")]
+    pub(super) session: u64,
+}
+
+impl ClientRecord {
+    /// Tells one connect from the others with the same id. A crash may keep a later connect and lose the end of a
+    /// subscription, which is in another log or group.
+    pub(super) fn session(&self) -> u64 {
+        u64::from_le_bytes(name_hash(&self.hb_inbox))
+    }
 }
 
 impl GroupRecord {
@@ -128,11 +147,16 @@ pub(super) fn member_key(group: ConsumerKey, number: u64) -> Vec<u8> {
     key
 }
 
+/// The same in the group of its channel, whose stream has another number on each node.
+pub(super) fn replicated_member_key(group: ConsumerKey, number: u64) -> Vec<u8> {
+    member_key(ConsumerKey { stream: Incarnation::new(1).expect("it is not zero"), ..group }, number)
+}
+
 /// Stream and consumer of a member's key.
 pub(super) fn group_of(key: &[u8]) -> Option<ConsumerKey> {
     let (stream, rest) = key.strip_prefix(&[MEMBER])?.split_first_chunk()?;
     let (number, _) = rest.split_first_chunk()?;
-    let stream = crate::storage::log::Incarnation::new(u64::from_be_bytes(*stream))?;
+    let stream = Incarnation::new(u64::from_be_bytes(*stream))?;
     Some(ConsumerKey { stream, number: u32::from_be_bytes(*number) })
 }
 
@@ -142,7 +166,7 @@ mod tests {
 
     #[test]
     fn keys() {
-        let group = ConsumerKey { stream: crate::storage::log::Incarnation::new(7).unwrap(), number: 9 };
+        let group = ConsumerKey { stream: Incarnation::new(7).unwrap(), number: 9 };
         assert_eq!(group_of(&member_key(group, 3)), Some(group));
         assert_eq!(group_of(&client_key("abcdefghijklmnop")), None);
         assert_eq!(group_of(b"M"), None);

@@ -5,12 +5,14 @@
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use super::records::ClientRecord;
+use super::records::{ClientRecord, MemberRecord};
+use crate::storage::consumer::Presence;
 
 /// A client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Known {
     conn_id: Box<[u8]>,
+    session: u64,
     is_silent: bool,
 }
 
@@ -29,7 +31,7 @@ impl Registry {
         if !record.conn_id.is_empty() {
             self.by_conn.insert(record.conn_id.as_slice().into(), id.into());
         }
-        let known = Known { conn_id: record.conn_id.as_slice().into(), is_silent: false };
+        let known = Known { conn_id: record.conn_id.as_slice().into(), session: record.session(), is_silent: false };
         self.by_id.insert(id.into(), known);
     }
 
@@ -50,6 +52,25 @@ impl Registry {
 
     pub(super) fn is_known(&self, id: &str) -> bool {
         self.by_id.contains_key(id)
+    }
+
+    /// Zero for a client that is not known.
+    pub(super) fn session(&self, id: &str) -> u64 {
+        self.by_id.get(id).map_or(0, |known| known.session)
+    }
+
+    /// Whether the client that has made a subscription is still there.
+    pub(super) fn holds(&self, member: &MemberRecord) -> bool {
+        self.by_id.get(&*member.client_id).is_some_and(|known| [0, known.session].contains(&member.session))
+    }
+
+    /// What a client can take. One that leaves heartbeats without an answer gets nothing again, and groups go by.
+    pub(super) fn presence(&self, id: &str, is_reached: bool) -> Presence {
+        match (is_reached, self.is_silent(id)) {
+            (false, _) => Presence::Held,
+            (true, true) => Presence::Suspended,
+            (true, false) => Presence::Ready,
+        }
     }
 
     /// Whether it leaves heartbeats without an answer.

@@ -2,7 +2,10 @@
 
 use prost::Message as _;
 
+use super::cluster::Notice;
 use super::records::ClientRecord;
+use crate::base::server_id::ServerId;
+use crate::storage::log::LogId;
 
 /// A message from one instance to another, or to all. Fields named `request` are payloads as clients have sent them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +33,16 @@ pub(super) enum RelayMessage<'a> {
     Silent { id: &'a str, is_silent: bool },
     /// To the client manager: a client that leaves heartbeats without an answer has sent a ping.
     Pinged { id: &'a str },
+    /// To a channel's home, in a cluster: an acknowledgement that came on the subject `inbox`.
+    Ack { inbox: &'a [u8], request: &'a [u8] },
+    /// To the client manager, in a cluster: a ping is of no client that is known.
+    Stranger { reply: &'a [u8] },
+    /// Between the node and the shards.
+    Notice(Box<Notice>),
+    /// To the node: a frame for a peer. More of it may be appended to the encoding.
+    FrameTo { peer: ServerId, session: u64, frame: &'a [u8] },
+    /// To the shard of a log: a frame of a peer.
+    FrameFrom { peer: ServerId, log: LogId, frame: &'a [u8] },
 }
 
 /// A client's wish to be closed.
@@ -55,6 +68,11 @@ const DOWN: u8 = 9;
 const SILENT: u8 = 10;
 const ANSWERS: u8 = 11;
 const PINGED: u8 = 12;
+const ACK: u8 = 13;
+const STRANGER: u8 = 14;
+const NOTICE: u8 = 15;
+const FRAME_TO: u8 = 16;
+const FRAME_FROM: u8 = 17;
 
 impl<'a> RelayMessage<'a> {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -77,6 +95,15 @@ impl<'a> RelayMessage<'a> {
             Self::Silent { id, is_silent: true } => pair(SILENT, b"", id.as_bytes()),
             Self::Silent { id, is_silent: false } => pair(ANSWERS, b"", id.as_bytes()),
             Self::Pinged { id } => pair(PINGED, b"", id.as_bytes()),
+            Self::Ack { inbox, request } => pair(ACK, inbox, request),
+            Self::Stranger { reply } => pair(STRANGER, reply, b""),
+            Self::Notice(notice) => pair(NOTICE, b"", &serde_json::to_vec(notice).expect("it is plain data")),
+            Self::FrameTo { peer, session, frame } => {
+                pair(FRAME_TO, [peer.get(), *session].map(u64::to_le_bytes).as_flattened(), frame);
+            }
+            Self::FrameFrom { peer, log, frame } => {
+                pair(FRAME_FROM, [peer.get(), log.0.into()].map(u64::to_le_bytes).as_flattened(), frame);
+            }
         }
     }
 
@@ -86,6 +113,7 @@ impl<'a> RelayMessage<'a> {
         let (length, rest) = rest.split_first_chunk()?;
         let (reply, request) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         let id = || std::str::from_utf8(request).ok();
+        let number = |at: usize| reply.as_chunks().0.get(at).copied().map(u64::from_le_bytes);
         Some(match kind {
             PUBLISH => Self::Publish { reply, request },
             SUBSCRIBE => Self::Subscribe { reply, request },
@@ -99,6 +127,14 @@ impl<'a> RelayMessage<'a> {
             SILENT => Self::Silent { id: id()?, is_silent: true },
             ANSWERS => Self::Silent { id: id()?, is_silent: false },
             PINGED => Self::Pinged { id: id()? },
+            ACK => Self::Ack { inbox: reply, request },
+            STRANGER => Self::Stranger { reply },
+            NOTICE => Self::Notice(serde_json::from_slice(request).ok()?),
+            FRAME_TO => Self::FrameTo { peer: ServerId::new(number(0)?)?, session: number(1)?, frame: request },
+            FRAME_FROM => {
+                let log = LogId(number(1)?.try_into().ok()?);
+                Self::FrameFrom { peer: ServerId::new(number(0)?)?, log, frame: request }
+            }
             _ => return None,
         })
     }
@@ -145,6 +181,11 @@ mod tests {
             RelayMessage::Silent { id, is_silent: true },
             RelayMessage::Silent { id, is_silent: false },
             RelayMessage::Pinged { id },
+            RelayMessage::Ack { inbox: reply, request },
+            RelayMessage::Stranger { reply },
+            RelayMessage::Notice(Box::new(Notice::Leader(Some(ServerId::of("a"))))),
+            RelayMessage::FrameTo { peer: ServerId::of("a"), session: 1 << 40, frame: request },
+            RelayMessage::FrameFrom { peer: ServerId::of("a"), log: LogId(3), frame: request },
         ] {
             let mut bytes = Vec::new();
             relay.encode(&mut bytes);

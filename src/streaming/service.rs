@@ -9,15 +9,14 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::clients::{ClientManager, FROM_SERVICE};
+use super::cluster;
 use super::early_requests::{EarlyRequests, Request};
 use super::home;
 use super::home::{Home, HomeContext, SharedCounters, Text, Traffic, respond};
 use super::partition;
 use super::protocol::errors;
-use super::protocol::pb::{
-    CloseRequest, CloseResponse, Ping, PingResponse, SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest,
-};
-use super::protocol::wire::PubMsg;
+use super::protocol::pb::{CloseRequest, CloseResponse, Ping, PingResponse, SubscriptionRequest, UnsubscribeRequest};
+use super::protocol::wire::{Ack, PubMsg};
 use super::reach::Reach;
 use super::records::ClientRecord;
 use super::registry::Registry;
@@ -30,8 +29,7 @@ use crate::config::streaming::Options;
 use crate::shard::Config;
 use crate::shard::memory::Budget;
 use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, Source, Subscription};
-use crate::storage::consumer::Presence;
-use crate::storage::log::LogId;
+use crate::storage::log::{LogId, Pending};
 use crate::storage::shared::{ChannelChange, Places, SharedLog};
 
 /// The shard of the client manager.
@@ -45,8 +43,10 @@ const CLOSE: u64 = 4;
 const CONNECT: u64 = 5;
 const PING: u64 = 6;
 const PARTITION: u64 = 7;
+/// Acknowledgements in a cluster. The tags of [`cluster`] follow.
+const CLUSTER_ACK: u64 = 8;
 /// From here on: the subjects for acknowledgements of each of the instance's logs.
-const ACKS: u64 = 8;
+const ACKS: u64 = 16;
 
 /// One shard's instance.
 #[derive(Debug)]
@@ -67,6 +67,8 @@ pub(crate) struct Streaming {
     closings: u64,
     /// If the clients are those of another server.
     reach: Option<Reach>,
+    /// If the server is a node of a cluster.
+    clustered: Option<Box<Clustered>>,
 }
 
 /// Borrows what the homes need, and leaves `homes` and `clients` free.
@@ -84,6 +86,10 @@ macro_rules! context {
         }
     };
 }
+
+mod clustered;
+
+pub(super) use clustered::Clustered;
 
 /// The home of a log's channels, and the log, if they are of this shard.
 #[inline]
@@ -111,12 +117,18 @@ impl Streaming {
             places,
             shard,
             registry: Registry::default(),
-            early: EarlyRequests::default(),
+            early: EarlyRequests::for_clients(),
             homes,
             clients: None,
             traffic: Traffic::default(),
             closings: 0,
+            clustered: None,
         }
+    }
+
+    /// Takes the place of [`Streaming::resume`] on a node, which has no clients and channels until it is elected.
+    pub(super) fn join(&mut self, clustered: Box<Clustered>) {
+        self.clustered = Some(clustered);
     }
 
     /// Goes on where the last run ended, with the clients that it knew.
@@ -149,7 +161,7 @@ impl Streaming {
         }
     }
 
-    fn home_of(&mut self, channel: &[u8]) -> Option<usize> {
+    fn home_of(&self, channel: &[u8]) -> Option<usize> {
         let (_, log) = self.places.of(channel);
         self.homes.iter().position(|home| home.log() == log)
     }
@@ -192,22 +204,55 @@ impl Streaming {
         out: &mut Outbox,
     ) {
         match relay {
+            RelayMessage::Notice(notice) => self.take_notice(now, logs, *notice, out),
+            RelayMessage::FrameFrom { peer, log, frame } => self.take_frame(now, logs, (peer, log), frame, out),
+            RelayMessage::FrameTo { peer, session, frame } => {
+                self.with_node((now, logs), out, |node, context| {
+                    node.send(source.shard, (peer, session), frame, context.out)
+                });
+            }
+            RelayMessage::Publish { .. }
+            | RelayMessage::Subscribe { .. }
+            | RelayMessage::Unsubscribe { .. }
+            | RelayMessage::CloseSubscription { .. }
+            | RelayMessage::Ack { .. }
+                if !self.is_serving() => {}
             RelayMessage::Publish { reply, request } => {
-                let Some(message) = PubMsg::decode(request) else { return };
-                let (_, log) = self.places.of(message.channel);
-                self.count(request);
-                if let Some((home, log)) = at_home(&mut self.homes, logs, log) {
-                    home.publish(context!(self, now, log, out), source, reply, &message);
+                if let Some(message) = PubMsg::decode(request) {
+                    let (_, log) = self.places.of(message.channel);
+                    self.publish(now, logs, (source, log), (reply, request, &message), out);
                 }
             }
             RelayMessage::Subscribe { reply, request } => {
                 let Ok(request) = SubscriptionRequest::decode(request) else { return };
-                let Some(home) = self.home_of(request.subject.as_bytes()) else { return };
-                self.homes[home].subscribe(context!(self, now, logs[home], out), reply, request);
+                let channel = request.subject.clone();
+                let Some(home) = self.home_of(channel.as_bytes()) else { return };
+                if self.homes[home].subscribe(context!(self, now, logs[home], out), reply, request).is_err() {
+                    self.await_channel(now, source, (channel.as_bytes(), &relay), out);
+                }
             }
-            RelayMessage::Unsubscribe { reply, request } => self.unsubscribe(now, logs, reply, request, false, out),
-            RelayMessage::CloseSubscription { reply, request } => {
-                self.unsubscribe(now, logs, reply, request, true, out)
+            RelayMessage::Unsubscribe { reply, request } | RelayMessage::CloseSubscription { reply, request } => {
+                let Ok(request) = UnsubscribeRequest::decode(request) else { return };
+                let Some(home) = self.home_of(request.subject.as_bytes()) else { return };
+                if self.is_led_elsewhere(home, request.subject.as_bytes()) {
+                    return self.await_channel(now, source, (request.subject.as_bytes(), &relay), out);
+                }
+                let keeps_durable = matches!(relay, RelayMessage::CloseSubscription { .. });
+                self.homes[home].unsubscribe(context!(self, now, logs[home], out), reply, &request, keeps_durable);
+            }
+            RelayMessage::Ack { inbox, request } => {
+                let Some(Ack { channel, .. }) = Ack::decode(request) else { return };
+                let Some(home) = self.home_of(channel) else { return };
+                if self.is_led_elsewhere(home, channel) {
+                    return self.await_channel(now, source, (channel, &relay), out);
+                }
+                self.homes[home].acknowledged(&mut logs[home].store, now, inbox, request);
+            }
+            RelayMessage::Stranger { reply } => {
+                if let (Some(_), Some(home)) = (&self.clients, self.homes.first_mut()) {
+                    let context = context!(self, now, logs[0], out);
+                    home.send_after(context, home.clients_set(), Pending::NONE, reply, replaced());
+                }
             }
             RelayMessage::Closing(closing) => {
                 out.relay(Some(CLIENT_MANAGER), FROM_SERVICE, |bytes| RelayMessage::Closed(closing).encode(bytes));
@@ -240,43 +285,47 @@ impl Streaming {
             }
             RelayMessage::Silent { id, is_silent } => {
                 self.registry.set_silent(id, is_silent);
-                let homes = self.homes.iter().zip(logs);
-                homes.for_each(|(home, log)| home.set_presence(&mut log.store, id, self.presence(id)));
+                let presence = self.registry.presence(id, self.reaches_clients());
+                self.homes.iter().zip(logs).for_each(|(home, log)| home.set_presence(&mut log.store, id, presence));
             }
         }
     }
 
-    fn reaches_clients(&self) -> bool {
-        self.reach.as_ref().is_none_or(Reach::is_connected)
+    /// Of the nodes of a cluster, only one does.
+    fn is_serving(&self) -> bool {
+        self.clustered.as_ref().is_none_or(|clustered| clustered.is_serving)
     }
 
-    /// A client that leaves heartbeats without an answer gets nothing again, and groups go by.
-    fn presence(&self, client: &str) -> Presence {
-        match (self.reaches_clients(), self.registry.is_silent(client)) {
-            (false, _) => Presence::Held,
-            (true, true) => Presence::Suspended,
-            (true, false) => Presence::Ready,
+    fn reaches_clients(&self) -> bool {
+        self.reach.as_ref().is_none_or(Reach::is_connected) && self.is_serving()
+    }
+
+    /// Says anew what each subscriber can take.
+    fn review_presence(&self, logs: &mut [SharedLog]) {
+        let is_reached = self.reaches_clients();
+        for (home, log) in self.homes.iter().zip(logs) {
+            for id in home.subscribers() {
+                home.set_presence(&mut log.store, id, self.registry.presence(id, is_reached));
+            }
         }
     }
 
-    /// Counts a publish that has come to its home.
-    fn count(&mut self, request: &[u8]) {
-        self.traffic.in_msgs += 1;
-        self.traffic.in_bytes += request.len() as u64;
-    }
-
-    fn unsubscribe(
+    /// A publish that has come to the shard of its log.
+    #[inline]
+    fn publish(
         &mut self,
         now: &Clock,
         logs: &mut [SharedLog],
-        reply: &[u8],
-        request: &[u8],
-        keeps_durable: bool,
+        (source, log): (Source, LogId),
+        (reply, request, message): (&[u8], &[u8], &PubMsg<'_>),
         out: &mut Outbox,
     ) {
-        let Ok(request) = UnsubscribeRequest::decode(request) else { return };
-        let Some(home) = self.home_of(request.subject.as_bytes()) else { return };
-        self.homes[home].unsubscribe(context!(self, now, logs[home], out), reply, &request, keeps_durable);
+        let Some((home, log)) = at_home(&mut self.homes, logs, log) else { return };
+        if home.publish(context!(self, now, log, out), source, reply, message).is_err() {
+            return self.await_channel(now, source, (message.channel, &RelayMessage::Publish { reply, request }), out);
+        }
+        self.traffic.in_msgs += 1;
+        self.traffic.in_bytes += request.len() as u64;
     }
 
     /// A publish: at home here, or somewhere else.
@@ -298,10 +347,7 @@ impl Streaming {
             let relay = RelayMessage::Publish { reply: mail.reply, request: mail.payload };
             self.pass_on(now, logs, mail.source, message.channel, relay, out);
         } else if shard == self.shard {
-            self.count(mail.payload);
-            if let Some((home, log)) = at_home(&mut self.homes, logs, log) {
-                home.publish(context!(self, now, log, out), mail.source, mail.reply, &message);
-            }
+            self.publish(now, logs, (mail.source, log), (mail.reply, mail.payload, &message), out);
         } else {
             let relay = RelayMessage::Publish { reply: mail.reply, request: mail.payload };
             out.relay(Some(shard), mail.source, |bytes| relay.encode(bytes));
@@ -316,9 +362,7 @@ impl Streaming {
     fn take_subscribe(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
         let Ok(request) = SubscriptionRequest::decode(mail.payload) else {
             tracing::error!("STREAM: Invalid Subscription request from {}", Text(mail.subject));
-            let response =
-                SubscriptionResponse { error: errors::INVALID_SUBSCRIBE.to_owned(), ..SubscriptionResponse::default() };
-            return respond(out, mail.reply, &response.encode_to_vec());
+            return home::refuse_subscription(out, mail.reply, errors::INVALID_SUBSCRIBE);
         };
         // What is wrong in any case is refused here, whoever serves the channel.
         if self.serves(request.subject.as_bytes()) || home::check(&request).is_err() {
@@ -331,9 +375,7 @@ impl Streaming {
         let Ok(request) = UnsubscribeRequest::decode(mail.payload) else {
             let action = if mail.tag == UNSUBSCRIBE { "unsub" } else { "sub close" };
             tracing::error!("STREAM: Invalid {action} request from {}", Text(mail.subject));
-            let error = errors::INVALID_UNSUBSCRIBE.to_owned();
-            let response = SubscriptionResponse { error, ..SubscriptionResponse::default() };
-            return respond(out, mail.reply, &response.encode_to_vec());
+            return home::refuse_subscription(out, mail.reply, errors::INVALID_UNSUBSCRIBE);
         };
         if !self.serves(request.subject.as_bytes()) {
             return;
@@ -364,8 +406,12 @@ impl Streaming {
             return;
         }
         let Some(id) = self.registry.of_connection(&ping.conn_id) else {
-            let response = PingResponse { error: errors::CLIENT_REPLACED.to_owned() };
-            return respond(out, mail.reply, &response.encode_to_vec());
+            if self.clustered.is_none() {
+                return respond(out, mail.reply, &replaced());
+            }
+            // The client gives up at this answer, and a later leader may have registered it.
+            let relay = RelayMessage::Stranger { reply: mail.reply };
+            return out.relay(Some(CLIENT_MANAGER), mail.source, |bytes| relay.encode(bytes));
         };
         if self.registry.is_silent(id) {
             out.relay(Some(CLIENT_MANAGER), mail.source, |bytes| RelayMessage::Pinged { id }.encode(bytes));
@@ -397,12 +443,20 @@ impl Streaming {
     }
 }
 
+/// The answer to a ping of no known client.
+fn replaced() -> Vec<u8> {
+    PingResponse { error: errors::CLIENT_REPLACED.to_owned() }.encode_to_vec()
+}
+
 /// What the shard asks of the service; see [`Service`](crate::shard::service::Service). Each call comes with the shard's
 /// logs, in the order of the homes.
 impl Streaming {
     pub(crate) fn subscriptions(&self) -> Vec<Subscription> {
         let account = AccountNo::DEFAULT;
-        let mut all = self.request_subscriptions();
+        let mut all = match &self.clustered {
+            Some(clustered) => clustered.node.iter().flat_map(|node| node.subscriptions(&self.options)).collect(),
+            None => self.request_subscriptions(),
+        };
         let acks = self.homes.iter().zip(ACKS..);
         let of_home =
             |home: &Home, tag| Subscription { account, pattern: home.ack_pattern(), tag, of_own_shard: false };
@@ -471,6 +525,16 @@ impl Streaming {
             return;
         }
         match mail.tag {
+            cluster::HELLO..=cluster::REMOVE_NODE => {
+                self.with_node((now, logs), out, |node, context| node.message(context, mail));
+            }
+            ..ACKS if !self.is_serving() => {}
+            CLUSTER_ACK => {
+                if let Some(Ack { channel, .. }) = Ack::decode(mail.payload) {
+                    let relay = RelayMessage::Ack { inbox: mail.subject, request: mail.payload };
+                    self.pass_on(now, logs, mail.source, channel, relay, out);
+                }
+            }
             PUBLISH => self.take_publish(now, logs, mail, out),
             SUBSCRIBE => self.take_subscribe(now, logs, mail, out),
             UNSUBSCRIBE | CLOSE_SUBSCRIPTION => self.take_unsubscribe(now, logs, mail, out),
@@ -517,10 +581,10 @@ impl Streaming {
         stops: bool,
         out: &mut Outbox,
     ) -> Option<Tick> {
+        let is_node = self.clustered.is_some() && !stops;
+        let of_cluster = is_node.then(|| self.begin_cluster_turn(now, logs, interest, out)).flatten();
         if self.reach.as_mut().is_some_and(|reach| reach.has_changed(interest, out)) {
-            for (home, log) in self.homes.iter().zip(&mut *logs) {
-                home.subscribers().for_each(|id| home.set_presence(&mut log.store, id, self.presence(id)));
-            }
+            self.review_presence(logs);
         }
         if let Some((reach, home)) = self.reach.as_mut().zip(self.homes.first()) {
             reach.send_marker(now.tick(), || home.marker_subject(), out);
@@ -542,7 +606,7 @@ impl Streaming {
             let admission = home.admit_newcomers(context!(self, now, log, out), interest);
             deadline = [deadline, next, admission].into_iter().flatten().min();
         }
-        deadline.into_iter().chain(self.early.deadline().filter(|_| !stops)).min()
+        [deadline, of_cluster, self.early.deadline().filter(|_| !stops)].into_iter().flatten().min()
     }
 
     /// Channels that have come and gone in the log at that place.
@@ -559,7 +623,17 @@ impl Streaming {
         self.homes.iter_mut().for_each(Home::rest);
     }
 
-    pub(crate) fn snapshot(&self, logs: &[SharedLog]) -> StreamingSnapshot {
+    pub(crate) fn snapshot(&self, now: &Clock, logs: &[SharedLog]) -> StreamingSnapshot {
+        let node = self.clustered.as_ref().and_then(|clustered| clustered.node.as_ref());
+        let clients = match (&self.clients, node.and_then(cluster::Node::replica)) {
+            (Some(clients), _) => clients.records().cloned().collect(),
+            (None, Some(of)) => home::client_records(logs[0].store.committed_values(of)),
+            (None, None) => Vec::new(),
+        };
+        let channels = self.homes.iter().zip(logs).flat_map(|(home, log)| {
+            let followed = self.replicas_in(log).filter_map(|of| home.snapshot_of_follower(&log.store, of));
+            home.snapshot(&log.store).into_iter().chain(followed)
+        });
         let requests = self.clients.iter().flat_map(|_| self.request_subscriptions());
         StreamingSnapshot {
             request_subjects: requests.map(|request| String::from_utf8_lossy(&request.pattern).into_owned()).collect(),
@@ -567,13 +641,9 @@ impl Streaming {
             in_bytes: self.traffic.in_bytes,
             out_msgs: self.traffic.out_msgs,
             out_bytes: self.traffic.out_bytes,
-            clients: self
-                .clients
-                .iter()
-                .flat_map(ClientManager::records)
-                .map(|record| StreamingClient { id: record.id.clone(), hb_inbox: record.hb_inbox.clone() })
-                .collect(),
-            channels: self.homes.iter().zip(logs).flat_map(|(home, log)| home.snapshot(&log.store)).collect(),
+            clients: clients.into_iter().map(|it| StreamingClient { id: it.id, hb_inbox: it.hb_inbox }).collect(),
+            channels: channels.collect(),
+            node: node.map(|node| node.snapshot(now, &logs[0])),
         }
     }
 }

@@ -17,6 +17,17 @@ pub(crate) struct StreamingSnapshot {
     pub(crate) clients: Vec<StreamingClient>,
     /// The channels that this shard is home to, in no order.
     pub(crate) channels: Vec<ChannelSnapshot>,
+    /// In a cluster; told by one of the shards only.
+    pub(crate) node: Option<NodeSnapshot>,
+}
+
+/// This server in a cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeSnapshot {
+    /// Its node id.
+    pub(crate) id: String,
+    /// `Leader`, `Follower` or `Candidate`.
+    pub(crate) role: &'static str,
 }
 
 /// A client of the NATS Streaming service.

@@ -3,24 +3,42 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::home::{Home, SharedCounters};
+use super::cluster::{Found, NODE_SHARD, Node, node_name};
+use super::home::{Home, SharedCounters, channel_of};
 use super::records::ClientRecord;
-use super::service::Streaming;
+use super::service::{Clustered, Streaming};
 use crate::base::clock::Clock;
+use crate::base::server_id::ServerId;
 use crate::config::streaming::{Options, StoreType};
 use crate::storage::log::LogId;
 use crate::storage::shared::{Places, SharedLog};
 
-/// The store belongs to a service of another name.
+/// The store is not one for a server with these options.
 #[derive(Debug)]
-pub struct OtherCluster {
-    pub(super) wanted: String,
-    pub(super) found: String,
+pub enum WrongStore {
+    /// It belongs to a service of another name.
+    OtherCluster { wanted: String, found: String },
+    /// It is that of a node, and the server is none.
+    OfNode,
+    /// The server is a node, and the store has streams of JetStream.
+    OfJetStream,
+    /// The server is a node that may join a cluster, and the store has channels from before.
+    OfSingleServer,
 }
 
-impl fmt::Display for OtherCluster {
+impl fmt::Display for WrongStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cluster ID {:?} does not match recovered value of {:?}", self.wanted, self.found)
+        match self {
+            Self::OtherCluster { wanted, found } => {
+                write!(f, "cluster ID {wanted:?} does not match recovered value of {found:?}")
+            }
+            Self::OfNode => f.write_str("the store is that of a node of NATS Streaming; start it with --clustered"),
+            Self::OfJetStream => f.write_str("the store has streams of JetStream, which a node cannot serve"),
+            Self::OfSingleServer => f.write_str(
+                "streaming state was recovered that is of no cluster; to found one with these channels, start this node \
+                 with --cluster_bootstrap and without --cluster_peers, and the others with empty stores",
+            ),
+        }
     }
 }
 
@@ -29,6 +47,8 @@ pub(crate) struct Recovered {
     options: Arc<Options>,
     homes: Vec<Home>,
     clients: Vec<ClientRecord>,
+    /// In a cluster: this server, and its node until a shard has that.
+    node: Option<(ServerId, Option<Node>)>,
 }
 
 /// Makes the instances, one after the other.
@@ -44,21 +64,34 @@ impl Recovered {
     ///
     /// # Errors
     /// The store belongs to a service of another name.
-    pub(crate) fn new(now: &Clock, options: &Options, logs: &mut [SharedLog]) -> Result<Self, OtherCluster> {
+    pub(crate) fn new(now: &Clock, options: &Options, logs: &mut [SharedLog]) -> Result<Self, WrongStore> {
         let is_memory = options.store == StoreType::Memory;
         let homes = logs.iter_mut().map(|log| Home::open(now, log.id, &mut log.store, options, is_memory));
         let homes = homes.collect::<Result<Vec<_>, _>>()?;
         let clients = homes.first().zip(logs.first()).map(|(home, log)| home.clients(&log.store)).unwrap_or_default();
-        match homes.iter().map(|home| home.channels().count()).sum::<usize>() {
+        match Self::channels(logs).count() {
             0 if clients.is_empty() => tracing::info!("STREAM: No recovered state"),
             channels => tracing::info!("STREAM: Recovered {channels} channel(s) and {} client(s)", clients.len()),
         }
-        Ok(Self { options: Arc::new(options.clone()), homes, clients })
+        let node = options.clustering.as_ref().map(|clustering| {
+            for SharedLog { id, store, groups, .. } in &mut *logs {
+                for of in groups.set_twins_aside(now, store) {
+                    tracing::warn!("STREAM: log {}: stream {} is kept and not served: it has a twin", id.0, of.get());
+                }
+            }
+            let found = Found::in_logs(logs);
+            let name = node_name(now, clustering, &found, (&mut logs[0].store, homes[0].set()));
+            tracing::info!("STREAM: Cluster Node ID : {name}");
+            (ServerId::of(&name), Some(Node::new(now, options, name, found)))
+        });
+        Ok(Self { options: Arc::new(options.clone()), homes, clients, node })
     }
 
     /// The channels, and the logs that have them.
-    pub(crate) fn channels(&self) -> impl Iterator<Item = (&str, LogId)> {
-        self.homes.iter().flat_map(|home| home.channels().map(|name| (name, home.log())))
+    pub(crate) fn channels(logs: &[SharedLog]) -> impl Iterator<Item = (String, LogId)> {
+        logs.iter().flat_map(|SharedLog { id, store, .. }| {
+            store.streams().filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, *id)))
+        })
     }
 
     pub(crate) fn instances<'a>(self, now: &'a Clock, places: &'a Arc<Places>) -> Instances<'a> {
@@ -69,12 +102,15 @@ impl Recovered {
 impl Instances<'_> {
     /// The instance of a shard, with its logs.
     pub(crate) fn next(&mut self, shard: u16, logs: &mut [SharedLog]) -> Streaming {
-        let Recovered { options, homes, clients } = &mut self.recovered;
+        let Recovered { options, homes, clients, node } = &mut self.recovered;
         let is_here = |home: &mut Home| logs.iter().any(|log| log.id == home.log());
         let of_shard = homes.extract_if(.., is_here).collect();
         let (options, shared, places) = (options.clone(), self.shared.clone(), self.places.clone());
         let mut instance = Streaming::new(options, shared, places, shard, of_shard);
-        instance.resume(self.now, clients, logs);
+        match node {
+            Some((me, node)) => instance.join(Clustered::new(shard, *me, node.take_if(|_| shard == NODE_SHARD), logs)),
+            None => instance.resume(self.now, clients, logs),
+        }
         instance
     }
 }

@@ -172,9 +172,9 @@ impl Info {
         }
     }
 
-    /// The same with what it tells of its services on routes.
-    pub(super) fn replicating(settings: &Settings, meta_group: Option<u32>) -> Self {
-        let (replication, streaming) = (Replication::of(settings, meta_group), StreamingRole::of(settings));
+    /// The same with what decides whether its services go with those of another server.
+    pub(super) fn with_services(settings: &Settings) -> Self {
+        let (replication, streaming) = (Replication::of(settings, None), StreamingRole::of(settings));
         Self { replication, streaming, ..Self::of(settings) }
     }
 
@@ -210,6 +210,8 @@ pub(super) struct StreamingRole {
     pub(super) channels: Vec<String>,
     pub(super) ft_group: Option<String>,
     pub(super) is_standby: bool,
+    /// It is one of the nodes that replicate the channels.
+    pub(super) is_node: bool,
 }
 
 impl StreamingRole {
@@ -226,6 +228,7 @@ impl StreamingRole {
             channels: if options.partitioning { listed.collect() } else { vec![">".to_owned()] },
             ft_group: options.ft_group.clone(),
             is_standby: settings.is_standby,
+            is_node: options.clustering.is_some(),
         })
     }
 }

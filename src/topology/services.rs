@@ -37,7 +37,7 @@ pub(super) fn announce(settings: &Settings) {
             "JetStream{domain} serves the clients of all servers together with the other Leats that have it"
         );
     }
-    if let Some(streaming) = options.streaming.as_ref().filter(|_| !settings.is_standby) {
+    if let Some(streaming) = options.streaming.as_ref().filter(|it| !settings.is_standby && it.clustering.is_none()) {
         let id = &streaming.cluster_id;
         tracing::info!("STREAM: {id:?} serves the clients of all servers from this one; channels are not replicated");
     }
@@ -46,7 +46,8 @@ pub(super) fn announce(settings: &Settings) {
 /// Says what a server that has joined the cluster serves. `others` are those that were there.
 pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl Iterator<Item = &'a Info>) {
     let name = &joined.server_name;
-    if !joined.streaming_id.is_empty() && !joined.streaming.as_ref().is_some_and(|role| role.is_standby) {
+    if !joined.streaming_id.is_empty() && !joined.streaming.as_ref().is_some_and(|role| role.is_standby || role.is_node)
+    {
         tracing::info!("NATS Streaming {:?} is served by {name:?}", joined.streaming_id);
     }
     if !stores(joined) {
@@ -92,7 +93,7 @@ pub(super) fn streaming_conflict(own: &Info, theirs: &Info) -> Option<String> {
         is_twin.then(|| format!("{:?}: switch it off on one, or give each its own cluster id", own.streaming_id));
     let Some((one, other)) = own.streaming.as_ref().zip(theirs.streaming.as_ref()) else { return twins };
     let id = &one.cluster_id;
-    if *id != other.cluster_id {
+    if *id != other.cluster_id || one.is_node && other.is_node {
         return None;
     }
     let [ours, others] = [one, other].map(|role| role.channels.iter().map(String::as_str));

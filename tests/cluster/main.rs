@@ -31,9 +31,13 @@ mod semantics;
 mod silent_sockets;
 mod sites;
 mod streaming;
+mod streaming_nodes;
 #[path = "../support/mod.rs"]
 mod support;
 mod system;
 mod verify;
+#[allow(dead_code, reason = "the tests of a single server use the rest")]
+#[path = "../streaming/wire.rs"]
+mod wire;
 
 use scripts::installs;

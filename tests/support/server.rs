@@ -354,9 +354,9 @@ impl Server {
         self.settings.peer().is_none()
     }
 
-    /// The cluster id of the streaming service.
+    /// The cluster id of the streaming service: the default one, unless this server was given another.
     pub(crate) fn cluster_id(&self) -> &str {
-        self.settings.streaming.as_deref().expect("this server was started without the streaming service")
+        self.settings.streaming.as_deref().unwrap_or("test-cluster")
     }
 
     /// The address that clients connect to.

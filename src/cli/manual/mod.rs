@@ -44,7 +44,7 @@ pages! {
     operating
     /// streams, consumers, key-value and object stores: guarantees, settings
     jetstream
-    /// NATS Streaming: what survives a crash, settings
+    /// NATS Streaming: what survives a crash, settings, clustering
     streaming
     /// coming from nats-server or nats-streaming-server, and going back
     moving

@@ -1,19 +1,19 @@
 //! The `cluster` block inside `streaming`.
 
-use std::path::PathBuf;
-
-use super::{Clustering, Key, NO_REPLICATION, idle, time};
+use super::{Clustering, Key, idle, time};
 use crate::config::keys::read;
+
+const ONE_LOG: &str = "the store is the replicated log, and an acknowledgement always means flushed on a majority";
+const OWN_RAFT: &str = "replication in this server has no such setting";
 
 /// A duration that changes nothing.
 const fn idle_time(names: &'static [&'static str], default: &'static str, help: &'static str) -> Key<Clustering> {
-    Key::other(names, "duration", default, help, |_, item, _| time(item).map(drop))
-        .without_effect_because(NO_REPLICATION)
+    Key::other(names, "duration", default, help, |_, item, _| time(item).map(drop)).without_effect_because(OWN_RAFT)
 }
 
 /// A boolean that changes nothing.
 const fn idle_switch(names: &'static [&'static str], help: &'static str) -> Key<Clustering> {
-    Key::boolean(names, "false", help, |_, _| ()).without_effect_because(NO_REPLICATION)
+    Key::boolean(names, "false", help, |_, _| ()).without_effect_because(OWN_RAFT)
 }
 
 pub(crate) const KEYS: &[Key<Clustering>] = &[
@@ -22,13 +22,11 @@ pub(crate) const KEYS: &[Key<Clustering>] = &[
         Ok(())
     })
     .flag(&[], "name")
-    .example()
-    .without_effect_because(NO_REPLICATION),
+    .example(),
     Key::<Clustering>::boolean(&["bootstrap"], "false", "Begin a cluster if there is none", |cluster, on| {
         cluster.bootstrap = on
     })
-    .switch(&[])
-    .without_effect_because(NO_REPLICATION),
+    .switch(&[]),
     Key::<Clustering>::other(
         &["peers"],
         "array of strings",
@@ -42,26 +40,24 @@ pub(crate) const KEYS: &[Key<Clustering>] = &[
     .flag(&[], "names")
     .example()
     .flag_set_by(|cluster, text| {
-        cluster.peers = text.split(',').map(|name| name.trim().to_owned()).collect();
+        cluster.peers = text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
         Ok(())
-    })
-    .without_effect_because(NO_REPLICATION),
-    Key::<Clustering>::text(&["log_path"], "\"\"", "Directory of the replicated log", |cluster, text| {
-        cluster.log_path = (!text.is_empty()).then(|| PathBuf::from(text));
-        Ok(())
-    })
-    .flag(&[], "dir")
-    .without_effect_because(NO_REPLICATION),
-    Key::<Clustering>::boolean(&["sync"], "false", "Flush each entry of the replicated log", |cluster, on| {
-        cluster.sync = on
-    })
-    .switch(&[])
-    .without_effect_because(NO_REPLICATION),
-    idle!(integer, &["log_cache_size"], "512", "Entries kept in memory", NO_REPLICATION).flag(&[], "number"),
-    idle!(integer, &["log_snapshots"], "2", "Snapshots kept", NO_REPLICATION).flag(&[], "number"),
-    idle!(integer, &["trailing_logs"], "10240", "Entries kept behind a snapshot", NO_REPLICATION).flag(&[], "number"),
+    }),
+    Key::<Clustering>::boolean(
+        &["allow_add_remove_node"],
+        "false",
+        "Let requests add and remove servers",
+        |cluster, on| cluster.allow_add_remove_node = on,
+    )
+    .switch(&[]),
+    idle!(text, &["log_path"], "\"\"", "Directory of the replicated log", ONE_LOG).flag(&[], "dir"),
+    Key::boolean(&["sync"], "false", "Flush each entry of the replicated log", |_, _| ())
+        .without_effect_because(ONE_LOG)
+        .switch(&[]),
+    idle!(integer, &["log_cache_size"], "512", "Entries kept in memory", OWN_RAFT).flag(&[], "number"),
+    idle!(integer, &["log_snapshots"], "2", "Snapshots kept", OWN_RAFT).flag(&[], "number"),
+    idle!(integer, &["trailing_logs"], "10240", "Entries kept behind a snapshot", OWN_RAFT).flag(&[], "number"),
     idle_switch(&["raft_logging"], "Write lines about the replication").switch(&[]),
-    idle_switch(&["allow_add_remove_node"], "Let requests add and remove servers").switch(&[]),
     idle_switch(&["proceed_on_restore_failure"], "Go on where a snapshot cannot be used").switch(&[]),
     idle_time(&["raft_heartbeat_timeout"], "\"2s\"", "Time without the leader before an election"),
     idle_time(&["raft_election_timeout"], "\"2s\"", "Time for an election"),

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use channel_limits::{ChannelLimits, ChannelOverride, Overrides, StoreLimits};
-pub(crate) use options::{Cipher, Clustering, Options, StoreType};
+pub(crate) use options::{Cipher, Clustering, NODES_MAX, Options, StoreType, is_node_id};
 
 use crate::config::grammar::{Map, Value};
 use crate::config::keys::{
@@ -174,7 +174,7 @@ pub(super) const GENERAL: &[Key<Options>] = &[
     .example(),
     Key::<Options>::block(
         &["cluster"],
-        "Replication of the service among servers; in this version there must be none",
+        "Replication of the service among servers",
         |options, _, map, reader| reader.keys(map, cluster::KEYS, options.clustering.get_or_insert_default()),
         || rows(cluster::KEYS),
     )
@@ -240,7 +240,6 @@ pub(super) const TLS: &[Key<Options>] = &[
 ];
 
 const NO_DATABASE: &str = "there is no store in a database";
-const NO_REPLICATION: &str = "clustering of NATS Streaming is not available in this version";
 const OWN_FILES: &str = "the log of this server cleans, checks and bounds its files by itself";
 
 /// Applies a flag that stands for a key of the `cluster` block. Without such a block the value is only checked.

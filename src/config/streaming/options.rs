@@ -92,10 +92,16 @@ pub(crate) struct Clustering {
     pub(crate) bootstrap: bool,
     /// Names of the other servers that begin it.
     pub(crate) peers: Vec<String>,
-    /// Directory of the replicated log; `<cluster id>/<node id>` if absent.
-    pub(crate) log_path: Option<PathBuf>,
-    /// Flush each entry of the replicated log.
-    pub(crate) sync: bool,
+    /// Requests may add and remove nodes.
+    pub(crate) allow_add_remove_node: bool,
+}
+
+/// Most servers that replicate the service.
+pub(crate) const NODES_MAX: usize = 31;
+
+/// Whether a text can name one of them.
+pub(crate) fn is_node_id(text: &str) -> bool {
+    (1..=255).contains(&text.len()) && !text.contains(|letter: char| letter.is_control() || letter.is_whitespace())
 }
 
 impl Default for Options {
@@ -179,7 +185,15 @@ impl Options {
         rule(keeps || !is_clustered, "stan: clustering mode not supported with MEMORY store type");
         rule(!self.hb_interval.is_zero() && !self.hb_timeout.is_zero(), "streaming: heartbeats need some time");
         rule(keeps || self.ft_group.is_none(), "ft: only FILE or SQL stores supported in FT mode");
-        rule(!is_clustered, "streaming: clustering is not available in this version");
+        rule(!is_clustered || self.ft_group.is_none(), "streaming: a node of a cluster cannot be in an ft_group");
+        for Clustering { node_id, peers, .. } in self.clustering.iter() {
+            for name in node_id.iter().chain(peers) {
+                let text =
+                    format!("streaming: node id \"{}\" needs 1 to 255 bytes without blanks", name.escape_debug());
+                rule(is_node_id(name), &text);
+            }
+            rule(peers.len() < NODES_MAX, &format!("streaming: a cluster has at most {NODES_MAX} nodes"));
+        }
         for (what, text) in [("cluster ID", &self.cluster_id), ("discover prefix", &self.discover_prefix)] {
             let is_usable = subject::is_valid_literal(text.as_bytes());
             rule(is_usable, &format!("streaming: {what} \"{}\" cannot be part of a subject", text.escape_debug()));
@@ -257,7 +271,17 @@ mod tests {
                     "stan: channels partitioning in clustering mode is not supported",
                     "stan: no configured channel",
                     "stan: clustering mode not supported with MEMORY store type",
-                    "streaming: clustering is not available in this version",
+                ],
+            ),
+            (|o| o.clustering = Some(Clustering::default()), &[]),
+            (
+                |o| {
+                    o.ft_group = Some("g".into());
+                    o.clustering = Some(Clustering { peers: vec!["b c".into()], ..Clustering::default() });
+                },
+                &[
+                    "streaming: a node of a cluster cannot be in an ft_group",
+                    "streaming: node id \"b c\" needs 1 to 255 bytes without blanks",
                 ],
             ),
             (|o| o.hb_interval = Duration::ZERO, &["streaming: heartbeats need some time"]),

@@ -126,15 +126,19 @@ fn keys_to_options() {
         (&["cluster {}", "cluster { log_cache_size: 5, raft_lease_timeout: \"1s\" }"], |o| {
             o.clustering = Some(Clustering::default());
         }),
-        (&["cluster { node_id: a, bootstrap: true, peers: [b, c], log_path: l, sync: true }"], |o| {
-            o.clustering = Some(Clustering {
-                node_id: Some("a".into()),
-                bootstrap: true,
-                peers: vec!["b".into(), "c".into()],
-                log_path: Some("l".into()),
-                sync: true,
-            });
-        }),
+        (
+            &[
+                "cluster { node_id: a, bootstrap: true, peers: [b, c], log_path: l, sync: true, allow_add_remove_node: true }",
+            ],
+            |o| {
+                o.clustering = Some(Clustering {
+                    node_id: Some("a".into()),
+                    bootstrap: true,
+                    peers: vec!["b".into(), "c".into()],
+                    allow_add_remove_node: true,
+                });
+            },
+        ),
     ];
     for (texts, change) in cases {
         let mut expected = Options::default();

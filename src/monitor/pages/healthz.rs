@@ -201,13 +201,13 @@ impl HealthzParams {
     }
 }
 
-/// Judges a request. `faults` are those of storage; `conflict` is why a configured server cannot be joined;
+/// Judges a request. `faults` are those of storage; `obstacle` is why the server is not part of its cluster;
 /// `examined` is from [`HealthzParams::examine`].
 pub(crate) fn healthz(
     params: &HealthzParams,
     readiness: Readiness,
     faults: &[String],
-    conflict: Option<&str>,
+    obstacle: Option<&str>,
     examined: Vec<Problem>,
 ) -> Health {
     let Sought { account, stream, consumer } = &*params.sought;
@@ -222,7 +222,7 @@ pub(crate) fn healthz(
     } else if let Some(fault) = faults.first() {
         Some(Problem::new(STORAGE, fault))
     } else {
-        conflict.filter(|_| !params.only_enabled).map(|conflict| Problem::unavailable(JETSTREAM, conflict))
+        obstacle.filter(|_| !params.only_enabled).map(|obstacle| Problem::unavailable(JETSTREAM, obstacle))
     };
     answer(params, problem.map_or(examined, |problem| vec![problem]))
 }

@@ -58,6 +58,10 @@ pub(super) struct Serverz<'a> {
     version: &'static str,
     go: &'static str,
     state: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    role: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_id: Option<&'a str>,
     now: String,
     start_time: String,
     uptime: String,
@@ -201,15 +205,19 @@ impl<'a> Service<'a> {
 
     pub(super) fn serverz(&self, descriptors: &Descriptors) -> Serverz<'a> {
         let sum = |of: fn(&StreamingSnapshot) -> u64| self.parts.iter().map(|part| of(part)).sum();
+        let node = self.parts.iter().find_map(|part| part.node.as_ref());
         Serverz {
             whose: self.whose(),
             version: VERSION,
             go: "rust",
             state: match self.options.ft_group {
+                None if node.is_some() => "CLUSTERED",
                 None => "STANDALONE",
                 Some(_) if self.facts.is_standby => "FT_STANDBY",
                 Some(_) => "FT_ACTIVE",
             },
+            role: node.map(|node| node.role),
+            node_id: node.map(|node| node.id.as_str()),
             now: timestamp(self.now.label),
             start_time: timestamp(self.facts.start.label),
             uptime: elapsed(self.now, self.facts.start),
@@ -230,7 +238,7 @@ impl<'a> Service<'a> {
         Storez {
             whose: self.whose(),
             now: timestamp(self.now.label),
-            store: self.options.store.to_string(),
+            store: format!("{}{}", if self.options.clustering.is_some() { "RAFT_" } else { "" }, self.options.store),
             limits: Limits::from(&self.options.limits),
             held: self.held(),
         }

@@ -46,7 +46,8 @@ impl Service for Persistence {
 
     fn configured(&mut self, now: &Clock, config: &Config, out: &mut Outbox) {
         (self.budget, self.caches_grow) = (config.budget.clone(), config.caches_grow);
-        let me = ServerId::of(&config.info.server_name);
+        let node = self.streaming.as_ref().and_then(Streaming::node_id);
+        let me = node.unwrap_or_else(|| ServerId::of(&config.info.server_name));
         self.logs.iter_mut().for_each(|log| log.groups.start(now, &mut log.store, me));
         if let Some(streaming) = &mut self.streaming {
             streaming.configured(config, out);
@@ -153,10 +154,10 @@ impl Service for Persistence {
             self.streaming.as_mut().and_then(|streaming| streaming.turn(now, logs, around.interest, stops, out));
         let paused_until = self.streaming.as_ref().and_then(Streaming::paused_until);
         around.may_deliver &= paused_until.is_none();
-        if let (Some(streaming), Some(jetstream)) = (&mut self.streaming, &mut self.jetstream) {
+        if let Some(streaming) = self.streaming.as_mut().filter(|streaming| streaming.node_id().is_none()) {
             for (place, log) in logs.iter_mut().enumerate() {
                 let changes = streaming.take_changes(place);
-                if !changes.is_empty() {
+                if let Some(jetstream) = self.jetstream.as_mut().filter(|_| !changes.is_empty()) {
                     jetstream.channels_changed(now, (place, log), changes, out);
                 }
             }
@@ -165,6 +166,9 @@ impl Service for Persistence {
         let mut due = Due { again: false, deadline: [streaming, paused_until, jetstream].into_iter().flatten().min() };
         if let Some(mut replicating) = self.replicating(now, out) {
             replicating.end_turn(around, &mut due);
+        }
+        if let Some(streaming) = self.streaming.as_mut().filter(|_| !stops) {
+            streaming.end_cluster_turn(now, &mut self.logs, &mut due, out);
         }
         for (index, (log, size)) in self.logs.iter_mut().zip(&mut self.cache_sizes).enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
@@ -279,7 +283,8 @@ impl Persistence {
             caches,
             written,
             repairs: self.logs.iter().map(|log| log.store.repair_figures()).collect(),
-            streaming: streaming.map(|streaming| streaming.snapshot(&self.logs)),
+            node_fault: self.streaming.as_ref().and_then(|streaming| streaming.fault(&self.logs)),
+            streaming: streaming.map(|streaming| streaming.snapshot(now, &self.logs)),
             jetstream,
         }
     }

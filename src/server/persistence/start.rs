@@ -43,8 +43,8 @@ pub enum CannotStart {
     NoKey,
     /// One of its logs.
     Log(PathBuf, Refusal),
-    /// It belongs to a service of another name.
-    OtherCluster(streaming::OtherCluster),
+    /// It belongs to another service.
+    WrongStore(streaming::WrongStore),
     /// The limits of this process.
     Limit(Problem),
     /// Threads, or randomness.
@@ -79,7 +79,7 @@ impl fmt::Display for CannotStart {
                 "encryption is asked for without a key; set {KEY_OF_STREAMING} in the environment, or encryption_key"
             ),
             Self::Log(path, error) => write!(f, "{}: {error}", path.display()),
-            Self::OtherCluster(error) => error.fmt(f),
+            Self::WrongStore(error) => error.fmt(f),
             Self::Limit(problem) => problem.fmt(f),
             Self::Io(error) => error.fmt(f),
             Self::Ending => f.write_str("the recovery was ended by a signal"),
@@ -215,7 +215,7 @@ pub(crate) type Assembled = (Box<dyn Service + Send>, Vec<LogId>);
 /// An instance for each of `shards` shards with the numbers of its logs, from all logs of a store.
 ///
 /// # Errors
-/// The store belongs to a service of another name.
+/// The store belongs to another service.
 pub(crate) fn assemble(
     now: &Clock,
     protocols: Protocols<'_>,
@@ -223,13 +223,15 @@ pub(crate) fn assemble(
     shards: u16,
 ) -> Result<Vec<Assembled>, CannotStart> {
     let mut logs = stores.into_iter().map(|(log, store)| SharedLog::new(log, store)).collect::<Vec<_>>();
+    streaming::check_store(protocols.streaming, &logs).map_err(CannotStart::WrongStore)?;
     let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs));
-    let recovered = recovered.transpose().map_err(CannotStart::OtherCluster)?;
+    let recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
     if protocols.jetstream.is_some() {
         logs.iter_mut().for_each(|log| jetstream::set_twins_aside(now, log));
     }
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
-    let channels = recovered.iter().flat_map(streaming::Recovered::channels);
+    let channels = Vec::from_iter(recovered.iter().flat_map(|_| streaming::Recovered::channels(&logs)));
+    let channels = channels.iter().map(|(name, log)| (name.as_str(), *log));
     let known = channels.chain(streams.iter().map(|known| (known.key.as_str(), known.log)));
     let places = Arc::new(Places::new(logs.len() as u16, shards, known));
     let mut of_shards: Vec<Vec<SharedLog>> = (0..shards).map(|_| Vec::new()).collect();

@@ -13,7 +13,7 @@ use crate::storage::consumer::progress::{Progress, Unacknowledged};
 use crate::storage::consumer::{Invalid, Pair};
 use crate::storage::log::{Incarnation, LogId, Urgency};
 use crate::storage::store::Store;
-use crate::streaming::OtherCluster;
+use crate::streaming::WrongStore;
 use crate::streaming::protocol::errors;
 use crate::streaming::records::{ClientRecord, GroupRecord, MemberRecord, client_key, member_key};
 
@@ -56,7 +56,7 @@ impl Importer {
     ///
     /// # Errors
     /// The store belongs to a service of another name.
-    pub(crate) fn open(now: &Clock, log: LogId, store: &mut Store, cluster_id: &str) -> Result<Self, OtherCluster> {
+    pub(crate) fn open(now: &Clock, log: LogId, store: &mut Store, cluster_id: &str) -> Result<Self, WrongStore> {
         let options = Options { cluster_id: cluster_id.to_owned(), store: StoreType::File, ..Options::default() };
         let home = Home::open(now, log, store, &options, false)?;
         Ok(Self { home, options })
@@ -140,6 +140,7 @@ impl Importer {
                 offline: member.inbox.is_empty(),
                 ack_inbox: member.ack_inbox.clone(),
                 is_number_apart: false,
+                session: 0,
             };
             // The last checkpoint has it too.
             let _ = store.put(now, self.home.set, &member_key(key, number), &record.encode_to_vec(), Urgency::Now);

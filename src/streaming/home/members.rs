@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
-use prost::Message as _;
-
 use super::log_lines::{self, Begins, Text};
-use super::{Home, HomeContext, Quiet, subscribe};
+use super::{Home, HomeContext, Member, Quiet, subscribe};
 use crate::storage::consumer::Presence;
 use crate::storage::log::Pending;
 use crate::storage::store::Store;
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::UnsubscribeRequest;
-use crate::streaming::records::{MemberRecord, member_key};
+use crate::streaming::records::MemberRecord;
 
 impl Home {
     /// Ends a subscription; a durable one stays for later if `keeps_durable`.
@@ -24,8 +22,9 @@ impl Home {
     ) {
         match self.find(context, request) {
             Ok(number) => {
+                let set = self.set_of(self.members[&number].group.stream);
                 let pending = self.leave(context, number, keeps_durable);
-                self.send_after(context, pending, reply, Vec::new());
+                self.send_after(context, set, pending, reply, Vec::new());
             }
             Err(error) => {
                 let action = if keeps_durable { "sub close" } else { "unsub" };
@@ -37,7 +36,7 @@ impl Home {
                 };
                 let which = Text(which.as_bytes());
                 tracing::error!("STREAM: [Client:{client}] {action} request for unknown {what} {which}");
-                subscribe::refuse(context, reply, error);
+                subscribe::refuse(context.out, reply, error);
             }
         }
     }
@@ -64,10 +63,9 @@ impl Home {
         if is_own && context.registry.is_known(&request.client_id) { Ok(number) } else { Err(errors::UNKNOWN_CLIENT) }
     }
 
-    /// A subscription ends. The answer to whoever wants that waits for the result.
-    pub(super) fn leave(&mut self, context: &mut HomeContext<'_>, number: u64, keeps_durable: bool) -> Pending {
-        let Some(member) = self.members.remove(&number) else { return Pending::NONE };
-        let key = member.group;
+    /// Forgets a subscription, but for its place in its group.
+    pub(super) fn remove_member(&mut self, number: u64) -> Option<Member> {
+        let member = self.members.remove(&number)?;
         if let Some(numbers) = self.of_client.get_mut(&*member.record.client_id) {
             numbers.retain(|of| *of != number);
             if numbers.is_empty() {
@@ -75,7 +73,16 @@ impl Home {
             }
         }
         if let Some(id) = member.joined {
-            self.recipients.remove(&(key, id));
+            self.recipients.remove(&(member.group, id));
+        }
+        Some(member)
+    }
+
+    /// A subscription ends. The answer to whoever wants that waits for the result.
+    pub(super) fn leave(&mut self, context: &mut HomeContext<'_>, number: u64, keeps_durable: bool) -> Pending {
+        let Some(member) = self.remove_member(number) else { return Pending::NONE };
+        let key = member.group;
+        if let Some(id) = member.joined {
             context.store.with_consumer(key, |consumer| consumer.leave(context.now.tick(), id));
         }
         let Some(group) = self.groups.get_mut(&key) else { return Pending::NONE };
@@ -91,18 +98,16 @@ impl Home {
         let what = (is_last && !stays).then(|| Arc::clone(&group.what));
         self.channels[channel].online -= 1;
         self.channels[channel].offline += u64::from(stays);
-        let key_of_member = member_key(key, number);
         let mut pending = if stays {
             let record = MemberRecord { offline: true, ..*member.record };
-            let encoded = record.encode_to_vec();
             group.members = Vec::new();
-            group.offline = Some(Box::new(record));
-            self.put(context, &key_of_member, &encoded)
+            group.offline = Some(Box::new(record.clone()));
+            self.put_member(context, key, &record)
         } else {
-            self.unset(context, &key_of_member)
+            self.unset_member(context, key, number)
         };
         if let Some(what) = what {
-            self.groups.remove(&key);
+            self.remove_group(key);
             self.channels[channel].named.remove(&what);
             let deleted = context.store.delete_consumer(context.now, key, &mut Quiet);
             pending = pending.max(deleted.unwrap_or(Pending::NONE));

@@ -16,6 +16,7 @@ mod newcomers;
 mod outlet;
 mod publish;
 mod recover;
+mod replicated;
 mod snapshot;
 mod subscribe;
 
@@ -27,11 +28,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
+use prost::Message as _;
 use slab::Slab;
 
 use super::protocol::errors;
 use super::protocol::wire::text_bytes;
-use super::records::{GroupRecord, MemberRecord};
+use super::records::{GroupRecord, MemberRecord, member_key, replicated_member_key};
 use super::registry::Registry;
 use crate::base::clock::{Clock, Tick};
 use crate::base::compact::Interner;
@@ -42,7 +44,7 @@ use crate::shard::memory::Budget;
 use crate::shard::service::Backpressure;
 use crate::shard::service::{Joined, Outbox};
 use crate::storage::consumer::MemberId;
-use crate::storage::log::{Durable, Incarnation, LogId, Pending, Waiting};
+use crate::storage::log::{Durable, Incarnation, LogId, Pending, Urgency};
 use crate::storage::shared::ChannelChange;
 use crate::storage::store::{ConsumerKey, Store, WaitingAnswers};
 use crate::storage::stream;
@@ -53,9 +55,12 @@ pub(super) use log_lines::Text;
 use named::Named;
 pub(crate) use outlet::Outlet;
 pub(super) use publish::acknowledge;
+pub(super) use recover::client_records;
 pub(crate) use recover::{channel_of, created_at};
+use replicated::Replicated;
+pub(super) use replicated::cluster_ack_prefix;
 use subscribe::StartSearch;
-pub(super) use subscribe::check;
+pub(super) use subscribe::{check, refuse as refuse_subscription};
 
 /// Counters of a shard's part of the service.
 #[derive(Clone, Copy, Debug, Default)]
@@ -180,6 +185,8 @@ enum PendingAnswer {
     Send { reply: Box<[u8]>, payload: Vec<u8> },
     /// To a subscription; then the member joins.
     Subscribed { reply: Box<[u8]>, number: u64 },
+    /// To the cluster: this channel may be deleted.
+    Closed(Incarnation),
 }
 
 /// One log's part of the service.
@@ -207,7 +214,8 @@ pub(super) struct Home {
     recipients: HashMap<(ConsumerKey, MemberId), Recipient, RandomState>,
     /// Numbers of the members of a client.
     of_client: HashMap<Box<str>, Vec<u64>, RandomState>,
-    answers: Waiting<PendingAnswer>,
+    /// By the [set](Home::set_of) that has their records.
+    answers: WaitingAnswers<PendingAnswer>,
     /// Acknowledgements of publishes: a reply subject of that length, then the guid.
     acks: WaitingAnswers<u32>,
     /// Publishers that wait for room in the log.
@@ -218,8 +226,9 @@ pub(super) struct Home {
     newcomers: Vec<newcomers::Newcomer>,
     /// Channels that may have been idle for long: when to look.
     idle: BTreeSet<(Tick, usize)>,
-    /// Channels that have come and gone, for JetStream.
+    /// Channels that have come and gone, for JetStream or the cluster.
     changes: Vec<ChannelChange>,
+    replicated: Option<Box<Replicated>>,
 }
 
 impl Home {
@@ -233,7 +242,17 @@ impl Home {
     }
 
     fn ack_inbox(&self, number: u64, is_apart: bool) -> String {
-        format!("{}{}{number:x}", self.ack_prefix, if is_apart { "." } else { "" })
+        format!("{}{}{number:x}", self.member_prefix(), if is_apart { "." } else { "" })
+    }
+
+    /// What the subjects begin with on which subscribers acknowledge.
+    fn member_prefix(&self) -> &str {
+        self.replicated.as_ref().map_or(&self.ack_prefix, |replicated| &replicated.ack_prefix)
+    }
+
+    /// Whether a new subscription's number is a token of its own there.
+    fn is_number_apart(&self) -> bool {
+        self.has_other_servers || self.replicated.is_some()
     }
 
     /// There are other servers from now on. Returns the subjects for acknowledgements that clients were told while
@@ -249,7 +268,7 @@ impl Home {
 
     /// The number in a subject for acknowledgements, or of the subscription that has it from another server.
     fn acked_number(&self, inbox: &str) -> Option<u64> {
-        match inbox.strip_prefix(&*self.ack_prefix) {
+        match inbox.strip_prefix(self.member_prefix()) {
             Some(token) => u64::from_str_radix(token.strip_prefix('.').unwrap_or(token), 16).ok(),
             None => self.foreign_acks.get(inbox).copied(),
         }
@@ -261,7 +280,7 @@ impl Home {
     }
 
     /// The names of the channels.
-    pub(super) fn channels(&self) -> impl Iterator<Item = &str> {
+    fn channels(&self) -> impl Iterator<Item = &str> {
         self.channels.iter().map(|(_, channel)| &*channel.name)
     }
 
@@ -288,33 +307,44 @@ impl Home {
 
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.
     pub(super) fn turn(&mut self, context: &mut HomeContext<'_>) -> Option<Tick> {
-        self.backpressure.follow(context.store, context.out);
+        let crowded = self.replicated.as_mut().map(|replicated| &mut replicated.crowded);
+        if crowded.is_none_or(|crowded| {
+            crowded.retain(|of| !context.store.has_room_in(*of));
+            crowded.is_empty()
+        }) {
+            self.backpressure.follow(context.store, context.out);
+        }
         self.look_for_idle(context);
         self.search_on(context);
-        self.release_answers(context);
-        if let Some(proof) = &context.proof {
-            let out = &mut *context.out;
-            self.acks.release(proof, |reply_bytes, text| {
-                let (reply, guid) = text.split_at(reply_bytes as usize);
-                publish::acknowledge(out, reply, guid, b"");
-            });
+        let mut ready = Vec::new();
+        self.answers.release_each(|of| context.store.proof_of(of), |answer, _| ready.push(answer));
+        ready.into_iter().for_each(|answer| self.answer(context, answer));
+        let (store, out) = (&*context.store, &mut *context.out);
+        let acknowledge = |reply_bytes, text: &[u8]| {
+            let (reply, guid) = text.split_at(reply_bytes as usize);
+            publish::acknowledge(out, reply, guid, b"");
+        };
+        match &context.proof {
+            _ if self.replicated.is_some() => self.acks.release_each(|of| store.proof_of(of), acknowledge),
+            Some(proof) => self.acks.release(proof, acknowledge),
+            None => {}
         }
         self.idle.first().map(|(at, _)| *at)
     }
 
-    /// Sends the answers that have waited for a flush.
-    fn release_answers(&mut self, context: &mut HomeContext<'_>) {
-        let Some(proof) = context.proof.filter(|_| !self.answers.is_empty()) else { return };
-        let ready = self.answers.release(&proof).collect::<Vec<_>>();
-        ready.into_iter().for_each(|answer| self.answer(context, answer));
-    }
-
-    fn answer_after(&mut self, context: &mut HomeContext<'_>, pending: Pending, answer: PendingAnswer) {
-        let is_settled = pending.is_none() || context.proof.is_some_and(|proof| proof.covers(pending));
-        if is_settled && self.answers.is_empty() {
+    /// Answers when `pending` is committed, behind all other answers that depend on this set.
+    fn answer_after(
+        &mut self,
+        context: &mut HomeContext<'_>,
+        set: Incarnation,
+        pending: Pending,
+        answer: PendingAnswer,
+    ) {
+        let pending = context.store.confirmation(context.now, set, pending);
+        if context.store.is_committed(set, pending) && self.answers.firsts().next().is_none() {
             self.answer(context, answer);
         } else {
-            self.answers.push(pending, answer);
+            self.answers.push(set, pending, answer, []);
         }
     }
 
@@ -322,18 +352,20 @@ impl Home {
         match answer {
             PendingAnswer::Send { reply, payload } => respond(context.out, &reply, &payload),
             PendingAnswer::Subscribed { reply, number } => self.join(context, &reply, number),
+            PendingAnswer::Closed(stream) => self.changes.push(ChannelChange::Deleted(stream)),
         }
     }
 
-    /// Answers with these bytes when `pending` is flushed.
+    /// Answers with these bytes when a change of a set is committed.
     pub(super) fn send_after(
         &mut self,
         context: &mut HomeContext<'_>,
+        set: Incarnation,
         pending: Pending,
         reply: &[u8],
         payload: Vec<u8>,
     ) {
-        self.answer_after(context, pending, PendingAnswer::Send { reply: reply.into(), payload });
+        self.answer_after(context, set, pending, PendingAnswer::Send { reply: reply.into(), payload });
     }
 
     /// Gives back memory that only work needs.
@@ -341,23 +373,49 @@ impl Home {
         shrink(&mut self.members);
         shrink(&mut self.recipients);
         self.acks.rest();
+        self.answers.rest();
+    }
+
+    /// The set of this log.
+    pub(super) fn set(&self) -> Incarnation {
+        self.set
+    }
+
+    /// The set with the records of clients.
+    pub(super) fn clients_set(&self) -> Incarnation {
+        self.replicated.as_ref().and_then(|replicated| replicated.clients).unwrap_or(self.set)
+    }
+
+    /// The set with the records of a channel's subscriptions.
+    fn set_of(&self, stream: Incarnation) -> Incarnation {
+        if self.replicated.is_some() { stream } else { self.set }
     }
 
     /// Keeps a value for the next start.
-    pub(super) fn put(&self, context: &mut HomeContext<'_>, key: &[u8], value: &[u8]) -> Pending {
+    pub(super) fn put(&self, context: &mut HomeContext<'_>, set: Incarnation, key: &[u8], value: &[u8]) -> Pending {
         if self.is_memory {
             return Pending::NONE;
         }
-        let put = context.store.put(context.now, self.set, key, value, crate::storage::log::Urgency::Now);
-        put.unwrap_or(Pending::NONE)
+        context.store.put(context.now, set, key, value, Urgency::Now).unwrap_or(Pending::NONE)
     }
 
-    pub(super) fn unset(&self, context: &mut HomeContext<'_>, key: &[u8]) -> Pending {
+    pub(super) fn unset(&self, context: &mut HomeContext<'_>, set: Incarnation, key: &[u8]) -> Pending {
         if self.is_memory {
             return Pending::NONE;
         }
-        let unset = context.store.unset(context.now, self.set, key, crate::storage::log::Urgency::Now);
-        unset.unwrap_or(Pending::NONE)
+        context.store.unset(context.now, set, key, Urgency::Now).unwrap_or(Pending::NONE)
+    }
+
+    fn member_key(&self, group: ConsumerKey, number: u64) -> Vec<u8> {
+        if self.replicated.is_some() { replicated_member_key(group, number) } else { member_key(group, number) }
+    }
+
+    fn put_member(&self, context: &mut HomeContext<'_>, group: ConsumerKey, record: &MemberRecord) -> Pending {
+        self.put(context, self.set_of(group.stream), &self.member_key(group, record.number), &record.encode_to_vec())
+    }
+
+    fn unset_member(&self, context: &mut HomeContext<'_>, group: ConsumerKey, number: u64) -> Pending {
+        self.unset(context, self.set_of(group.stream), &self.member_key(group, number))
     }
 
     // ---- channels
@@ -379,6 +437,9 @@ impl Home {
         }
         if !context.budget.has_room_to_grow() {
             return Err(NoChannel::Refused(errors::NO_MEMORY.to_owned()));
+        }
+        if self.replicated.is_some() {
+            return Err(NoChannel::NotLed);
         }
         if !context.shared.add_channel(context.options) {
             tracing::error!("STREAM: Creating channel {name:?} failed: {}", errors::TOO_MANY_CHANNELS);
@@ -451,18 +512,26 @@ impl Home {
                 self.idle.insert((due, channel));
                 continue;
             }
-            self.delete_channel(context, channel);
+            match (idle.stream, &self.replicated) {
+                (stream, Some(_)) => self.close_channel(context, stream),
+                (_, None) => self.delete_channel(context, channel),
+            }
         }
     }
 
-    fn delete_channel(&mut self, context: &mut HomeContext<'_>, channel: usize) {
+    fn remove_channel(&mut self, channel: usize) -> Box<Channel> {
         let gone = self.channels.remove(channel);
-        tracing::info!("STREAM: Channel {:?} has been deleted", gone.name);
         self.by_name.remove(&*gone.name.to_lowercase());
         self.by_exact_name.remove(gone.name.as_bytes());
+        gone
+    }
+
+    fn delete_channel(&mut self, context: &mut HomeContext<'_>, channel: usize) {
+        let gone = self.remove_channel(channel);
+        tracing::info!("STREAM: Channel {:?} has been deleted", gone.name);
         for key in gone.named.keys() {
-            if let Some(Group { offline: Some(record), .. }) = self.groups.remove(&key) {
-                self.unset(context, &super::records::member_key(key, record.number));
+            if let Some(Group { offline: Some(record), .. }) = self.remove_group(key) {
+                self.unset_member(context, key, record.number);
             }
         }
         // Nobody waits for it.
@@ -496,7 +565,13 @@ impl crate::storage::store::Outlet for Quiet {
 enum NoChannel {
     BadName,
     Refused(String),
+    /// See [`NotLed`].
+    NotLed,
 }
+
+/// In a cluster: nothing was done or answered, as the channel is not led here, or not created yet.
+#[derive(Debug)]
+pub(super) struct NotLed;
 
 /// Subjects for acknowledgements are `_INBOX.` and one token, as in the reference, so that permissions for `_INBOX.*`
 /// allow them. The service listens to `_INBOX.<tag>.*`. A dot behind the tag is optional: `_INBOX.<tag>7` and
@@ -552,7 +627,7 @@ fn stream_config(name: &str, limits: &ChannelLimits, options: &Options) -> strea
     // more. The time takes ten bytes until the year 2262.
     let in_files = if options.store == StoreType::File { 40 } else { 0 };
     let fixed = (text_bytes(name.len()) + 10 + in_files) as u32;
-    let durability = match (options.store, options.file.sync) {
+    let durability = match (options.store, options.file.sync || options.clustering.is_some()) {
         (StoreType::Memory, _) => stream::Durability::Memory,
         (StoreType::File, true) => stream::Durability::Flushed,
         (StoreType::File, false) => stream::Durability::Interval,

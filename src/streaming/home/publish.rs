@@ -1,7 +1,7 @@
 //! Publishes and acknowledgements.
 
 use super::log_lines::Text;
-use super::{Home, HomeContext, NoChannel};
+use super::{Home, HomeContext, NoChannel, NotLed};
 use crate::base::clock::Clock;
 use crate::shard::service::{Outbox, Source};
 use crate::storage::consumer::Consumer;
@@ -39,24 +39,37 @@ impl Home {
         source: Source,
         reply: &[u8],
         message: &PubMsg<'_>,
-    ) {
+    ) -> Result<(), NotLed> {
         let guid = message.guid;
         if guid.is_empty() || !context.registry.may_publish(message.client_id, message.conn_id) {
-            return refuse(context.out, reply, message);
+            refuse(context.out, reply, message);
+            return Ok(());
         }
         let [client, name] = [message.client_id, message.channel].map(Text);
         tracing::trace!("STREAM: [Client:{client}] Received message from publisher subj={name} guid={}", Text(guid));
-        let index = match self.channel_of(context, message.channel) {
-            Ok(channel) => channel,
-            Err(NoChannel::BadName) => return refuse(context.out, reply, message),
+        match self.channel_of(context, message.channel) {
+            Ok(channel) => self.store(context, (channel, source), reply, message),
+            Err(NoChannel::NotLed) => return Err(NotLed),
+            Err(NoChannel::BadName) => refuse(context.out, reply, message),
             Err(NoChannel::Refused(text)) => {
                 let id = &context.options.cluster_id;
                 let subject = format!("_STAN.pub.{id}.{name}");
                 tracing::error!("STREAM: [Client:{client}] Error processing message for subject {subject:?}: {text}");
-                return acknowledge(context.out, reply, guid, text.as_bytes());
+                acknowledge(context.out, reply, guid, text.as_bytes());
             }
-        };
-        let channel = &mut self.channels[index];
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn store(
+        &mut self,
+        context: &mut HomeContext<'_>,
+        (index, source): (usize, Source),
+        reply: &[u8],
+        message: &PubMsg<'_>,
+    ) {
+        let (channel, guid) = (&mut self.channels[index], message.guid);
         let inbound =
             Inbound { subject: &channel.subject, reply: message.reply, payload: message.data, ..Inbound::default() };
         let (stream, fullness) = (channel.stream, channel.fullness);
@@ -66,7 +79,9 @@ impl Home {
                 || context.store.frees_as_much(stream, &inbound)
         } else {
             let bytes = message.data.len();
-            context.store.has_room()
+            let crowded = self.replicated.as_mut().filter(|_| !context.store.has_room_in(stream));
+            let is_crowded = crowded.map(|replicated| replicated.crowded.insert(stream)).is_some();
+            context.store.has_room() && !is_crowded
                 || self.backpressure.admits(context.store, context.budget, source, bytes, context.out)
         };
         if !has_room {

@@ -1,23 +1,22 @@
 //! A log's part of the service as it was when the store was closed, or cut off.
 
-use std::collections::BTreeMap;
-
 use hashbrown::HashMap;
 use prost::Message as _;
 use slab::Slab;
 
+use super::replicated::Replicated;
 use super::subscribe::terms;
-use super::{Group, Home, HomeContext, Member, Quiet, Recipient, stream_config};
+use super::{Home, HomeContext, Member, Quiet, Recipient, stream_config};
 use crate::base::clock::{Clock, Time};
 use crate::base::compact::Interner;
 use crate::config::streaming::Options;
-use crate::storage::log::{Incarnation, LogId, Waiting};
+use crate::storage::log::{Incarnation, LogId};
 use crate::storage::shared::is_jetstream_consumer;
 use crate::storage::store::{ConsumerKey, Store};
-use crate::streaming::OtherCluster;
+use crate::streaming::WrongStore;
 use crate::streaming::records::{
     CHANNEL, CLIENT, ChannelRecord, ClientRecord, GroupRecord, IDENTITY, MEMBER, MemberRecord, ServiceIdentity,
-    group_of, member_key,
+    group_of,
 };
 
 /// The meta of a channel's stream.
@@ -45,6 +44,21 @@ pub(crate) fn created_at(meta: &[u8]) -> Time {
     record.map_or(0, |record| record.created)
 }
 
+/// The clients among the values of a set.
+pub(in crate::streaming) fn client_records<'a>(
+    values: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+) -> Vec<ClientRecord> {
+    let values = values.filter(|(key, _)| key.first() == Some(&CLIENT));
+    values.filter_map(|(_, value)| ClientRecord::decode(value).ok()).collect()
+}
+
+/// The subscriptions among them, each with the group in its key.
+pub(super) fn member_records<'a>(
+    values: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+) -> impl Iterator<Item = (ConsumerKey, MemberRecord)> {
+    values.filter_map(|(key, value)| Some((group_of(key)?, MemberRecord::decode(value).ok()?)))
+}
+
 impl Home {
     /// Takes over a store, perhaps an empty one. Members join with [`Home::resume`].
     ///
@@ -56,7 +70,7 @@ impl Home {
         store: &mut Store,
         options: &Options,
         is_memory: bool,
-    ) -> Result<Self, OtherCluster> {
+    ) -> Result<Self, WrongStore> {
         let own = store.sets().find_map(|set| {
             let (_, value) = store.values(set).find(|(key, _)| *key == IDENTITY)?;
             Some((set, ServiceIdentity::decode(value).ok()?))
@@ -69,7 +83,10 @@ impl Home {
                 (set, identity.ack_tag)
             }
             Some((_, identity)) if identity.cluster_id != options.cluster_id => {
-                return Err(OtherCluster { wanted: options.cluster_id.clone(), found: identity.cluster_id });
+                return Err(WrongStore::OtherCluster {
+                    wanted: options.cluster_id.clone(),
+                    found: identity.cluster_id,
+                });
             }
             Some((set, identity)) => (set, identity.ack_tag),
             None => {
@@ -99,63 +116,84 @@ impl Home {
             members: HashMap::default(),
             recipients: HashMap::default(),
             of_client: HashMap::default(),
-            answers: Waiting::default(),
+            answers: Default::default(),
             acks: Default::default(),
             backpressure: Default::default(),
             searches: Vec::new(),
             newcomers: Vec::new(),
             idle: std::collections::BTreeSet::new(),
             changes: Vec::new(),
+            replicated: options.clustering.as_ref().map(|_| Replicated::new(options)),
         };
-        home.recover_channels(store, now, options);
-        home.recover_members(store);
-        Ok(home)
-    }
-
-    /// The clients that the set knows: of the first log only.
-    pub(in crate::streaming) fn clients(&self, store: &Store) -> Vec<ClientRecord> {
-        let values = store.values(self.set).filter(|(key, _)| key.first() == Some(&CLIENT));
-        values.filter_map(|(_, value)| ClientRecord::decode(value).ok()).collect()
-    }
-
-    fn recover_channels(&mut self, store: &mut Store, now: &Clock, options: &Options) {
         for stream in store.streams().collect::<Vec<Incarnation>>() {
             if store.stream_meta(stream).is_some_and(is_unfinished) {
                 // The record that is lost may be the one that has completed the import.
                 if store.stream(stream).is_some_and(|stream| !stream.config().is_fallback) {
                     let _ = store.delete_stream(now, stream, &mut Quiet);
                 }
-                continue;
-            }
-            let Some(name) = store.stream_meta(stream).and_then(channel_of) else { continue };
-            let limits = options.limits_of(&name);
-            let channel = self.add_channel(now.tick(), &name, stream, limits);
-            self.watch(channel, now.tick());
-            let Some(current) = store.stream(stream).map(crate::storage::stream::Stream::config) else { continue };
-            // How a channel counts its bytes cannot change: what it has was counted so.
-            let config = crate::storage::stream::Config {
-                accounting: current.accounting,
-                ..stream_config(&name, &limits, options)
-            };
-            if *current != config && current.validate_update(&config).is_ok() {
-                let meta = store.stream_meta(stream).unwrap_or_default().to_vec();
-                let _ = store.update_stream(now, stream, config, &meta);
-            }
-            for key in store.consumers(stream).collect::<Vec<ConsumerKey>>() {
-                let meta = store.consumer_meta(key);
-                if meta.is_some_and(is_jetstream_consumer) {
-                    continue;
-                }
-                let what = meta.and_then(|meta| GroupRecord::decode(meta).ok());
-                self.add_group(channel, what.unwrap_or_default(), key);
+            } else if home.replicated.is_none() {
+                home.recover_channel(store, now, options, stream);
             }
         }
+        if home.replicated.is_none() {
+            home.recover_members(store, set);
+        }
+        Ok(home)
     }
 
-    fn recover_members(&mut self, store: &Store) {
-        let values = store.values(self.set).filter(|(key, _)| key.first() == Some(&MEMBER));
-        let members = values.filter_map(|(key, value)| Some((group_of(key)?, MemberRecord::decode(value).ok()?)));
-        for (key, record) in members.collect::<Vec<_>>() {
+    /// The clients that the set knows: of the first log only.
+    pub(in crate::streaming) fn clients(&self, store: &Store) -> Vec<ClientRecord> {
+        client_records(store.values(self.clients_set()))
+    }
+
+    /// `None` if the stream is no channel.
+    pub(super) fn recover_channel(
+        &mut self,
+        store: &mut Store,
+        now: &Clock,
+        options: &Options,
+        stream: Incarnation,
+    ) -> Option<usize> {
+        let name = store.stream_meta(stream).and_then(channel_of)?;
+        let (limits, current) = (options.limits_of(&name), store.draft(stream)?.config());
+        let channel = self.add_channel(now.tick(), &name, stream, limits);
+        self.watch(channel, now.tick());
+        // How a channel counts its bytes cannot change: what it has was counted so.
+        let config =
+            crate::storage::stream::Config { accounting: current.accounting, ..stream_config(&name, &limits, options) };
+        if *current != config && current.validate_update(&config).is_ok() {
+            let meta = store.stream_meta(stream).unwrap_or_default().to_vec();
+            let _ = store.update_stream(now, stream, config, &meta);
+        }
+        for key in store.consumers(stream).collect::<Vec<ConsumerKey>>() {
+            let meta = store.consumer_meta(key);
+            if meta.is_some_and(is_jetstream_consumer) {
+                continue;
+            }
+            let what = meta.and_then(|meta| GroupRecord::decode(meta).ok());
+            self.add_group(channel, what.unwrap_or_default(), key);
+        }
+        Some(channel)
+    }
+
+    /// The subscriptions of a [set](Home::set_of).
+    fn members_in(&self, store: &Store, set: Incarnation) -> Vec<(ConsumerKey, MemberRecord)> {
+        let in_set = |key: ConsumerKey| if set == self.set { key } else { ConsumerKey { stream: set, ..key } };
+        member_records(store.values(set)).map(|(key, record)| (in_set(key), record)).collect()
+    }
+
+    /// Those of one channel in the set of this log.
+    pub(super) fn local_members_of(&self, store: &Store, stream: Incarnation) -> Vec<(ConsumerKey, MemberRecord)> {
+        let mut prefix = [MEMBER; 9];
+        prefix[1..].copy_from_slice(&stream.get().to_be_bytes());
+        let members = store.values_under(self.set, prefix).filter_map(|(rest, value)| {
+            Some((group_of(&[&prefix, rest].concat())?, MemberRecord::decode(value).ok()?))
+        });
+        members.collect()
+    }
+
+    pub(super) fn recover_members(&mut self, store: &Store, set: Incarnation) {
+        for (key, record) in self.members_in(store, set) {
             self.next_number = self.next_number.max(record.number + 1);
             let Some(group) = self.groups.get_mut(&key) else { continue };
             let channel = &mut self.channels[group.channel];
@@ -176,59 +214,53 @@ impl Home {
 
     /// Subscriptions of clients that are still known go on; what belongs to nobody goes.
     pub(in crate::streaming) fn resume(&mut self, context: &mut HomeContext<'_>) {
-        self.drop_what_belongs_to_nobody(context);
-        let mut of_groups: BTreeMap<ConsumerKey, Vec<u64>> = BTreeMap::new();
-        for (number, member) in &self.members {
-            of_groups.entry(member.group).or_default().push(*number);
-        }
-        for (key, mut numbers) in of_groups {
-            numbers.sort_unstable();
-            let members = numbers.iter().map(|number| terms(&self.members[number].record)).collect::<Vec<_>>();
-            let rejoined = context.store.with_consumer(key, |consumer| consumer.rejoin(context.now.tick(), &members));
-            let Some(Ok(ids)) = rejoined else { continue };
-            let Some(group) = self.groups.get_mut(&key) else { continue };
-            // A crash between the record of a new member and the removal of that of an offline one.
-            if group.offline.take().is_some() {
-                self.channels[group.channel].offline -= 1;
-            }
-            let channel = self.channels[group.channel].name.clone();
-            for (number, id) in numbers.into_iter().zip(ids) {
-                let Some(member) = self.members.get_mut(&number) else { continue };
-                member.joined = Some(id);
-                if let Some(recipient) = Recipient::new(&member.record.inbox, channel.clone()) {
-                    self.recipients.insert((key, id), recipient);
-                }
-            }
-        }
+        let mut keys = self.groups.keys().copied().collect::<Vec<_>>();
+        keys.sort_unstable();
+        keys.into_iter().for_each(|key| self.resume_group(context, key));
+        self.drop_orphans(context, self.set);
         let channels = self.channels.iter().map(|(index, _)| index).collect::<Vec<_>>();
         channels.into_iter().for_each(|channel| self.watch(channel, context.now.tick()));
         context.shared.channels.fetch_add(self.channels.len() as u64, std::sync::atomic::Ordering::Relaxed);
     }
 
-    fn drop_what_belongs_to_nobody(&mut self, context: &mut HomeContext<'_>) {
-        let strangers = self.members.iter().filter(|(_, member)| !context.registry.is_known(&member.record.client_id));
-        for number in strangers.map(|(number, _)| *number).collect::<Vec<_>>() {
+    pub(super) fn resume_group(&mut self, context: &mut HomeContext<'_>, key: ConsumerKey) {
+        let group = self.groups.get_mut(&key).expect("it was recovered");
+        // A crash between the record of a new member and the removal of that of an offline one.
+        if group.offline.take_if(|_| !group.members.is_empty()).is_some() {
+            self.channels[group.channel].offline -= 1;
+        }
+        let strangers = group.members.iter().filter(|number| !context.registry.holds(&self.members[*number].record));
+        for number in strangers.copied().collect::<Vec<_>>() {
             self.leave(context, number, true);
         }
+        let Some(group) = self.groups.get(&key).filter(|group| group.offline.is_none()) else { return };
         // A crash between the records of a group and of its first member, or of their ends.
-        let empty = |group: &Group| group.members.is_empty() && group.offline.is_none();
-        let empty = self.groups.iter().filter(|(_, group)| empty(group)).map(|(key, _)| *key).collect::<Vec<_>>();
-        for key in empty {
-            if let Some(group) = self.groups.remove(&key) {
-                self.channels[group.channel].named.remove(&group.what);
-            }
+        if group.members.is_empty() {
+            self.channels[group.channel].named.remove(&group.what);
+            self.remove_group(key);
             let _ = context.store.delete_consumer(context.now, key, &mut Quiet);
+            return;
         }
-        let orphans = context.store.values(self.set).filter_map(|(key, value)| {
-            let group = group_of(key)?;
-            let number = MemberRecord::decode(value).ok()?.number;
-            let offline = self.groups.get(&group).and_then(|group| group.offline.as_ref());
-            let is_wanted =
-                self.members.contains_key(&number) || offline.is_some_and(|offline| offline.number == number);
-            (!is_wanted).then(|| member_key(group, number))
-        });
-        for key in orphans.collect::<Vec<_>>() {
-            self.unset(context, &key);
+        let mut numbers = group.members.clone();
+        numbers.sort_unstable();
+        let members = numbers.iter().map(|number| terms(&self.members[number].record)).collect::<Vec<_>>();
+        let rejoined = context.store.with_consumer(key, |consumer| consumer.rejoin(context.now.tick(), &members));
+        for (number, id) in numbers.into_iter().zip(rejoined.and_then(Result::ok).unwrap_or_default()) {
+            let Some(member) = self.members.get_mut(&number) else { continue };
+            member.joined = Some(id);
+            if let Some(recipient) = Recipient::new(&member.record.inbox, self.channels[group.channel].name.clone()) {
+                self.recipients.insert((key, id), recipient);
+            }
+        }
+    }
+
+    /// Removes the records of a set that belong to no subscription.
+    pub(super) fn drop_orphans(&mut self, context: &mut HomeContext<'_>, set: Incarnation) {
+        for (key, MemberRecord { number, .. }) in self.members_in(context.store, set) {
+            let offline = self.groups.get(&key).and_then(|group| group.offline.as_ref());
+            if !self.members.contains_key(&number) && offline.is_none_or(|offline| offline.number != number) {
+                self.unset_member(context, key, number);
+            }
         }
     }
 }

@@ -6,15 +6,17 @@ use prost::Message as _;
 
 use super::log_lines::{self, Begins};
 use super::newcomers::Newcomer;
-use super::{Channel, Group, Home, HomeContext, Member, NoChannel, PendingAnswer, Recipient, respond};
+use super::replicated::random_number;
+use super::{Channel, Group, Home, HomeContext, Member, NoChannel, NotLed, PendingAnswer, Recipient, respond};
 use crate::base::clock::{Clock, Time};
 use crate::base::compact::First as _;
+use crate::shard::service::Outbox;
 use crate::storage::consumer::{self, OnReturn, Origin, RedeliveryOrder, RestartDeadline, Sharing, Terms};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::{StartPosition, SubscriptionRequest, SubscriptionResponse};
-use crate::streaming::records::{GroupRecord, MemberRecord, member_key};
+use crate::streaming::records::{GroupRecord, MemberRecord};
 
 /// Messages that are due together so nearly are redelivered together, as by the reference.
 const TIMER_SLACK_NS: i64 = 15_000_000;
@@ -40,9 +42,15 @@ impl StartSearch {
     }
 }
 
-pub(super) fn refuse(context: &mut HomeContext<'_>, reply: &[u8], error: &str) {
+pub(in crate::streaming) fn refuse(out: &mut Outbox, reply: &[u8], error: &str) {
     let response = SubscriptionResponse { error: error.to_owned(), ..SubscriptionResponse::default() };
-    respond(context.out, reply, &response.encode_to_vec());
+    respond(out, reply, &response.encode_to_vec());
+}
+
+/// Logs why a subscription is refused.
+fn refused(request: &SubscriptionRequest, error: String) -> Result<(), String> {
+    tracing::error!("STREAM: Unable to create subscription on {:?}: {error}", request.subject);
+    Err(error)
 }
 
 /// What does not depend on what there is. The error is the reference's text.
@@ -72,34 +80,33 @@ impl Home {
         context: &mut HomeContext<'_>,
         reply: &[u8],
         request: SubscriptionRequest,
-    ) {
-        if let Err(error) = check(&request) {
-            log_lines::bad_request(&request, error, &context.options.cluster_id);
-            return refuse(context, reply, error);
+    ) -> Result<(), NotLed> {
+        let outcome = match check(&request) {
+            Err(error) => {
+                log_lines::bad_request(&request, error, &context.options.cluster_id);
+                Err(error.to_owned())
+            }
+            Ok(()) if !context.registry.is_known(&request.client_id) => Err(errors::UNKNOWN_CLIENT.to_owned()),
+            Ok(()) => match self.channel_of(context, request.subject.as_bytes()) {
+                Ok(channel) => self.try_subscribe(context, channel, reply, request),
+                Err(NoChannel::NotLed) => return Err(NotLed),
+                Err(NoChannel::BadName) => refused(&request, errors::INVALID_SUBJECT.to_owned()),
+                Err(NoChannel::Refused(text)) => refused(&request, text),
+            },
+        };
+        if let Err(error) = outcome {
+            refuse(context.out, reply, &error);
         }
-        if let Err(error) = self.try_subscribe(context, reply, request) {
-            refuse(context, reply, &error);
-        }
+        Ok(())
     }
 
     fn try_subscribe(
         &mut self,
         context: &mut HomeContext<'_>,
+        channel: usize,
         reply: &[u8],
         request: SubscriptionRequest,
     ) -> Result<(), String> {
-        let refused = |request: &SubscriptionRequest, error: String| {
-            tracing::error!("STREAM: Unable to create subscription on {:?}: {error}", request.subject);
-            Err(error)
-        };
-        if !context.registry.is_known(&request.client_id) {
-            return Err(errors::UNKNOWN_CLIENT.to_owned());
-        }
-        let channel = match self.channel_of(context, request.subject.as_bytes()) {
-            Ok(channel) => channel,
-            Err(NoChannel::BadName) => return refused(&request, errors::INVALID_SUBJECT.to_owned()),
-            Err(NoChannel::Refused(text)) => return refused(&request, text),
-        };
         let is_queue = !request.q_group.is_empty();
         if is_queue && request.durable_name.contains(':') {
             return refused(&request, errors::INVALID_DURABLE_QUEUE.to_owned());
@@ -159,7 +166,7 @@ impl Home {
                     // Members of a group that came meanwhile have made it.
                     match self.channels.get(channel).and_then(|channel| channel.named.get(&what)) {
                         _ if !context.registry.is_known(&request.client_id) => {
-                            refuse(context, &reply, errors::UNKNOWN_CLIENT);
+                            refuse(context.out, &reply, errors::UNKNOWN_CLIENT);
                         }
                         Some(key) => self.add_member(context, key, &request, &reply, Pending::NONE, None),
                         None => self.create_group(context, channel, what, &request, &reply, origin),
@@ -180,13 +187,13 @@ impl Home {
         origin: u64,
     ) {
         let Some(stream) = self.channels.get(channel).map(|channel| channel.stream) else {
-            return refuse(context, reply, errors::UNKNOWN_CHANNEL);
+            return refuse(context.out, reply, errors::UNKNOWN_CHANNEL);
         };
         let config = group_config(&what, request.ack_wait_in_secs.unsigned_abs(), self.is_memory);
         let created =
             context.store.create_consumer(context.now, stream, config, Origin::at(origin), &what.encode_to_vec());
         let Ok(Some((key, pending))) = created else {
-            return refuse(context, reply, errors::UNKNOWN_CHANNEL);
+            return refuse(context.out, reply, errors::UNKNOWN_CHANNEL);
         };
         self.add_group(channel, what, key);
         self.add_member(context, key, request, reply, pending, Some(origin));
@@ -198,6 +205,12 @@ impl Home {
             self.channels[channel].named.insert(Arc::clone(&what), key);
         }
         self.groups.insert(key, Group { channel, what, members: Vec::new(), offline: None });
+        self.replicated.iter_mut().for_each(|replicated| _ = replicated.groups.insert(key));
+    }
+
+    pub(super) fn remove_group(&mut self, key: ConsumerKey) -> Option<Group> {
+        self.replicated.iter_mut().for_each(|replicated| _ = replicated.groups.remove(&key));
+        self.groups.remove(&key)
     }
 
     /// A subscription becomes part of a group; it joins when the records of both are flushed, and `pending` with them.
@@ -211,7 +224,7 @@ impl Home {
         pending: Pending,
         origin: Option<u64>,
     ) {
-        let number = self.next_number;
+        let number = if self.replicated.is_some() { random_number() } else { self.next_number };
         self.next_number += 1;
         let record = MemberRecord {
             client_id: request.client_id.clone(),
@@ -221,9 +234,10 @@ impl Home {
             ack_wait_secs: request.ack_wait_in_secs.unsigned_abs(),
             offline: false,
             ack_inbox: String::new(),
-            is_number_apart: self.has_other_servers,
+            is_number_apart: self.is_number_apart(),
+            session: context.registry.session(&request.client_id),
         };
-        let put = self.put(context, &member_key(key, number), &record.encode_to_vec());
+        let put = self.put_member(context, key, &record);
         let Some(group) = self.groups.get_mut(&key) else { return };
         group.members.reserve_first();
         group.members.push(number);
@@ -242,16 +256,17 @@ impl Home {
             unset = Some(offline.number);
         }
         if let Some(offline) = unset {
-            self.unset(context, &member_key(key, offline));
+            self.unset_member(context, key, offline);
         }
         self.of_client.entry(record.client_id.as_str().into()).or_default().push(number);
         self.members.insert(number, Member { group: key, record: Box::new(record), joined: None });
-        self.answer_after(context, pending.max(put), PendingAnswer::Subscribed { reply: reply.into(), number });
+        let answer = PendingAnswer::Subscribed { reply: reply.into(), number };
+        self.answer_after(context, self.set_of(key.stream), pending.max(put), answer);
     }
 
     /// The answer to a subscription, and its first messages behind it.
     pub(super) fn join(&mut self, context: &mut HomeContext<'_>, reply: &[u8], number: u64) {
-        let ack_inbox = self.ack_inbox(number, self.has_other_servers);
+        let ack_inbox = self.ack_inbox(number, self.is_number_apart());
         let response = SubscriptionResponse { ack_inbox, error: String::new() };
         respond(context.out, reply, &response.encode_to_vec());
         // It may have left meanwhile.

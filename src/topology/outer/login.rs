@@ -177,6 +177,10 @@ impl Login {
 
     /// Fails with `AlreadyExists` if another service answers for the channels of this one.
     pub(super) async fn ensure_alone(&self, session: &mut Session) -> io::Result<()> {
+        // The leader of a node's own cluster would answer.
+        if self.service.clustering.is_some() {
+            return Ok(());
+        }
         let asked = Instant::now();
         session.send(b"PING\r\n").await?;
         session.skip_to(b"PONG").await?;

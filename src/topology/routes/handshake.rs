@@ -151,7 +151,7 @@ impl Routes {
         }
         let compression = cluster.compression.agree(&theirs.compression, greeting.elapsed());
         let compression = compression.map_err(Failure::violation)?;
-        self.check_identity(&Info::replicating(settings, None), &theirs)?;
+        self.check_identity(&Info::with_services(settings), &theirs)?;
         let own = self.info(in_force);
 
         let id = theirs.server_id.clone();

@@ -265,7 +265,7 @@ impl Routes {
             }
             Slot::Account(name) => RouteAccounts::Dedicated(name.clone()),
         };
-        let apart = services::kept_apart(&Info::replicating(settings, None), theirs);
+        let apart = services::kept_apart(&Info::with_services(settings), theirs);
         let rules = |own: &SubjectRules, announced: &Option<Rules>| {
             let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
             all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()

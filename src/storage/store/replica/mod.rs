@@ -530,6 +530,12 @@ impl Store {
         slots.map(|slot| (&slot.meta[..], &slot.consumer))
     }
 
+    /// One of them.
+    pub(crate) fn committed_consumer(&self, key: super::ConsumerKey) -> Option<(&[u8], &Consumer)> {
+        let slot = self.replica(key.stream)?.committed.consumers.get(&key.number)?;
+        Some((&slot.meta, &slot.consumer))
+    }
+
     /// The values of a replica as far as they are committed, in order of their keys.
     pub fn committed_values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
         let values = self.replica(of).into_iter().flat_map(|replica| &replica.committed.values);

@@ -1,0 +1,91 @@
+//! The values of the service group, beside the records of clients. They are JSON.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | `N` | [`Nodes`]; the founders while it is absent |
+//! | `H` and a number of eight bytes, highest first | the [`ChannelEntry`] with that number |
+//! | `L` | the highest number that was given. It is set after the entry, so a channel up to it without one is deleted |
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::clock::Time;
+use crate::base::server_id::ServerId;
+use crate::storage::replication::GroupId;
+use crate::storage::shared::Places;
+
+pub(super) const NODES: &[u8] = b"N";
+pub(super) const CHANNEL: u8 = b'H';
+pub(super) const LAST_NUMBER: &[u8] = b"L";
+
+/// The nodes of the cluster, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Nodes {
+    /// Rises when `members` change. It is the number of the goal of all groups.
+    pub(super) revision: u64,
+    pub(super) members: Vec<String>,
+    /// They do not join by themselves. Oldest first.
+    pub(super) removed: Vec<String>,
+    /// Where the last removal is answered when no group has that node any more, by whoever leads then.
+    pub(super) reply: Option<String>,
+}
+
+/// A channel of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::streaming) struct ChannelEntry {
+    pub(in crate::streaming) name: String,
+    /// That of its group.
+    pub(in crate::streaming) number: u64,
+    pub(super) created: Time,
+    /// The first members of its group, of which the first is to lead.
+    pub(super) voters: Vec<ServerId>,
+    /// The processes that ran when it was created, and so know that they have had no replica of it.
+    pub(super) boots: Vec<u64>,
+    pub(in crate::streaming) origin: Origin,
+}
+
+/// How far the group of a channel has come into being.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::streaming) enum Origin {
+    /// It takes no requests, so it may be deleted. That is the way out if all its voters restart before they have
+    /// replicas: no replica would be sure of its members.
+    Unborn,
+    /// It has had a leader.
+    Born,
+    /// The founder had the channel before the cluster.
+    Adopted,
+}
+
+impl Nodes {
+    pub(super) fn voters(&self) -> Vec<ServerId> {
+        self.members.iter().map(|name| ServerId::of(name)).collect()
+    }
+}
+
+impl ChannelEntry {
+    pub(super) fn group(&self) -> GroupId {
+        group_of(&self.name, self.number)
+    }
+
+    pub(in crate::streaming) fn is_unborn(&self) -> bool {
+        self.origin == Origin::Unborn
+    }
+}
+
+pub(super) fn group_of(channel: &str, number: u64) -> GroupId {
+    GroupId { place: Places::hash(channel.as_bytes()), number }
+}
+
+pub(super) fn channel_key(number: u64) -> Vec<u8> {
+    [&[CHANNEL], &number.to_be_bytes()[..]].concat()
+}
+
+/// The inverse of [`channel_key`].
+pub(super) fn number_of(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.strip_prefix(&[CHANNEL])?.try_into().ok()?))
+}
+
+/// `None` for an absent value, and for one that makes no sense.
+pub(super) fn decode<T: serde::de::DeserializeOwned>(value: Option<&[u8]>) -> Option<T> {
+    let report = |error: &serde_json::Error| tracing::error!("STREAM: A record of the cluster makes no sense: {error}");
+    serde_json::from_slice(value?).inspect_err(report).ok()
+}

@@ -1,0 +1,166 @@
+//! How a node comes into a cluster.
+//!
+//! - A node that hears a member of a cluster joins that cluster, whatever its settings say. So does one that was wiped.
+//! - Otherwise a node with `peers` founds one when it hears all of them, and one with `bootstrap` after it has listened
+//!   for a while. Of several that could, the one with the lowest id does.
+//! - Each founding has an id of its own, so two clusters never merge. The later one ceases to serve when they meet.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::links::Hello;
+use super::to_json;
+use crate::base::clock::{Clock, Time};
+use crate::base::server_id::ServerId;
+use crate::config::streaming::{Clustering, Options};
+use crate::storage::log::{Incarnation, Urgency};
+use crate::storage::replication::GroupId;
+use crate::storage::shared::SharedLog;
+use crate::storage::store::Store;
+use crate::streaming::WrongStore;
+use crate::streaming::home::channel_of;
+use crate::streaming::records::{CHANNEL, NODE_NAME};
+
+/// What the meta of the service group's replica begins with. The [`Founding`] follows.
+const META: &[u8] = b"stan cluster\0";
+
+/// A cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Founding {
+    time: Time,
+    id: u32,
+    /// The first members, the founder first.
+    pub(super) nodes: Vec<String>,
+}
+
+/// Where a node stands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Standing {
+    Outside {
+        may_found: bool,
+    },
+    Member {
+        founding: Founding,
+        /// Those of the first members. Empty unless the sender was one of them, and has run since.
+        boots: Vec<u64>,
+    },
+}
+
+impl Founding {
+    pub(super) fn group(&self) -> GroupId {
+        GroupId::meta(self.id)
+    }
+
+    pub(super) fn meta(&self) -> Vec<u8> {
+        [META, &to_json(self)].concat()
+    }
+
+    fn of(store: &Store, of: Incarnation) -> Option<Self> {
+        serde_json::from_slice(store.stream_meta(of)?.strip_prefix(META)?).ok()
+    }
+}
+
+impl Standing {
+    pub(super) fn founding(&self) -> Option<&Founding> {
+        if let Self::Member { founding, .. } = self { Some(founding) } else { None }
+    }
+}
+
+/// What the logs of a node hold at its start.
+#[derive(Debug, Default)]
+pub(in crate::streaming) struct Found {
+    /// The replica of the service group.
+    pub(super) replica: Option<(Incarnation, Founding)>,
+    /// The channels that have groups, by their numbers.
+    pub(super) replicated: BTreeMap<u64, String>,
+    /// Those from before the cluster.
+    pub(super) own: Vec<String>,
+}
+
+impl Found {
+    pub(in crate::streaming) fn in_logs(logs: &[SharedLog]) -> Self {
+        let mut found = Self::default();
+        for SharedLog { store, groups, .. } in logs {
+            for of in store.streams() {
+                match (groups.group_of(of), store.stream_meta(of).and_then(channel_of)) {
+                    (Some(group), Some(name)) => _ = found.replicated.insert(group.number, name),
+                    (Some(_), None) => found.replica = Founding::of(store, of).map(|it| (of, it)).or(found.replica),
+                    (None, name) => found.own.extend(name.filter(|_| store.replica(of).is_none())),
+                }
+            }
+        }
+        found
+    }
+}
+
+/// Refuses a store that a server with these options would serve in part, or apart from its cluster.
+pub(crate) fn check_store(options: Option<&Options>, logs: &[SharedLog]) -> Result<(), WrongStore> {
+    let found = Found::in_logs(logs);
+    let Some(clustering) = options.and_then(|options| options.clustering.as_ref()) else {
+        return if found.replica.is_some() || !found.replicated.is_empty() { Err(WrongStore::OfNode) } else { Ok(()) };
+    };
+    let metas = logs.iter().flat_map(|log| log.store.streams().filter_map(|of| log.store.stream_meta(of)));
+    if metas.into_iter().any(|meta| !meta.is_empty() && !meta.starts_with(CHANNEL) && !meta.starts_with(META)) {
+        Err(WrongStore::OfJetStream)
+    } else if !found.own.is_empty() && found.replica.is_none() && !(clustering.bootstrap && clustering.peers.is_empty())
+    {
+        Err(WrongStore::OfSingleServer)
+    } else {
+        Ok(())
+    }
+}
+
+/// The name of this node. A store that has replicas keeps its own, since their votes are of that node.
+pub(in crate::streaming) fn node_name(
+    now: &Clock,
+    clustering: &Clustering,
+    found: &Found,
+    (store, set): (&mut Store, Incarnation),
+) -> String {
+    let stored = store.value(set, NODE_NAME).map(|name| String::from_utf8_lossy(name).into_owned());
+    match (stored, &clustering.node_id) {
+        (Some(stored), Some(given)) if stored != *given && found.replica.is_some() => {
+            tracing::warn!("STREAM: The store is that of node {stored:?}, so the node id {given:?} has no effect");
+            stored
+        }
+        (Some(stored), given) if given.as_ref().is_none_or(|given| *given == stored) => stored,
+        (_, given) => {
+            let name =
+                given.clone().unwrap_or_else(|| std::iter::repeat_with(fastrand::alphanumeric).take(22).collect());
+            store.put(now, set, NODE_NAME, name.as_bytes(), Urgency::Now).expect("a home has its set");
+            name
+        }
+    }
+}
+
+/// The configured peers that have not been heard.
+pub(super) fn missing_peers<'a>(
+    clustering: &'a Clustering,
+    own: &'a str,
+    heard: impl Iterator<Item = &'a Hello> + Clone,
+) -> impl Iterator<Item = &'a String> {
+    clustering.peers.iter().filter(move |peer| *peer != own && heard.clone().all(|hello| hello.name != **peer))
+}
+
+/// The standing that a node which is outside takes next, if it becomes a member.
+pub(super) fn enter<'a>(
+    now: &Clock,
+    clustering: &'a Clustering,
+    (own, has_listened): (&'a Hello, bool),
+    heard: impl Iterator<Item = &'a Hello> + Clone,
+) -> Option<(Founding, Vec<u64>)> {
+    if let Some(founding) = heard.clone().filter_map(|hello| hello.standing.founding()).min() {
+        let boots = heard.filter_map(|hello| match &hello.standing {
+            Standing::Member { founding: of, boots } if of == founding && boots.contains(&own.boot) => Some(boots),
+            _ => None,
+        });
+        return Some((founding.clone(), boots.last().cloned().unwrap_or_default()));
+    }
+    let may_found = |hello: &&Hello| hello.standing == Standing::Outside { may_found: true };
+    let founder = heard.clone().chain([own]).filter(may_found).min_by_key(|hello| ServerId::of(&hello.name))?;
+    let peers = heard.clone().filter(|hello| clustering.peers.contains(&hello.name));
+    let (nodes, boots): (Vec<_>, _) = [own].into_iter().chain(peers).map(|it| (it.name.clone(), it.boot)).unzip();
+    let is_ready = missing_peers(clustering, &own.name, heard).next().is_none() && (nodes.len() > 1 || has_listened);
+    (founder == own && is_ready).then(|| (Founding { time: now.time(), id: fastrand::u32(1..), nodes }, boots))
+}

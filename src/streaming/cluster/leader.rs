@@ -1,0 +1,242 @@
+//! The leader of the service group: it records which channels and nodes there are.
+
+use std::collections::{BTreeMap, HashMap};
+
+use super::directory::{self, CHANNEL, ChannelEntry, LAST_NUMBER, NODES, Nodes, Origin, channel_key};
+use super::{ADD_NODE, Context, Notice, REMOVE_NODE, subject, to_json};
+use crate::auth::AccountNo;
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::config::streaming::{NODES_MAX, is_node_id};
+use crate::shard::service::Subscription;
+use crate::storage::log::{Incarnation, Pending, Urgency, Waiting};
+use crate::streaming::home::{is_inbox, respond};
+use crate::streaming::protocol::errors;
+
+/// A channel that has had no leader for so long since its creation is created anew.
+const BIRTH_NS: i64 = 4_000_000_000;
+/// Between two looks whether a removal is complete.
+const ROUND_NS: i64 = 100_000_000;
+/// Removed nodes that are remembered.
+const REMOVED_MAX: usize = 64;
+
+/// What runs ahead of the committed directory.
+#[derive(Debug)]
+pub(super) struct Leader {
+    of: Incarnation,
+    me: ServerId,
+    nodes: Nodes,
+    last_number: u64,
+    /// The numbers of the channels, by their names in small letters.
+    numbers: HashMap<String, u64>,
+    /// When those that are unborn were created.
+    unborn: BTreeMap<u64, Tick>,
+    /// Requests to add a node.
+    replies: Waiting<Box<[u8]>>,
+    /// The last question to the shards, when it was asked, and how many have said that they are settled.
+    round: (u64, Tick, u16),
+}
+
+impl Leader {
+    /// `own` are the channels that this node had before the cluster.
+    pub(super) fn new(
+        context: &mut Context<'_>,
+        (of, me): (Incarnation, ServerId),
+        nodes: Nodes,
+        own: &[String],
+    ) -> Self {
+        let (store, groups) = (&context.log.store, &context.log.groups);
+        let entries = store.values_under(of, [CHANNEL]).filter_map(|(_, value)| directory::decode(Some(value)));
+        let entries: Vec<ChannelEntry> = entries.collect();
+        let numbers = entries.iter().map(|entry| entry.number).chain(directory::decode(store.value(of, LAST_NUMBER)));
+        let last_number = numbers.max().unwrap_or_else(|| groups.group_of(of).expect("it leads that group").number);
+        let is_first = store.value(of, NODES).is_none();
+        let mut leader = Self {
+            of,
+            me,
+            nodes,
+            last_number,
+            numbers: entries.iter().map(|entry| (entry.name.to_lowercase(), entry.number)).collect(),
+            unborn: BTreeMap::new(),
+            replies: Waiting::default(),
+            round: (fastrand::u32(..).into(), Tick::MIN, 0),
+        };
+        leader.put(context, LAST_NUMBER, &last_number);
+        entries.iter().filter(|entry| entry.is_unborn()).for_each(|entry| leader.remove(context, entry.number));
+        if is_first {
+            for name in own {
+                if !leader.numbers.contains_key(&name.to_lowercase()) {
+                    leader.add(context, name, (vec![me], Vec::new()), Origin::Adopted);
+                }
+            }
+            leader.put(context, NODES, &leader.nodes);
+        }
+        subscriptions(context).iter().for_each(|subscription| context.out.subscribe(subscription));
+        leader
+    }
+
+    pub(super) fn end(self, context: &mut Context<'_>) {
+        subscriptions(context).iter().for_each(|it| context.out.unsubscribe(it.account, it.tag, &it.pattern));
+    }
+
+    fn put(&self, context: &mut Context<'_>, key: &[u8], value: &impl serde::Serialize) -> Pending {
+        context.log.store.put(context.now, self.of, key, &to_json(value), Urgency::Now).expect("it leads")
+    }
+
+    fn entry(&self, context: &Context<'_>, number: u64) -> Option<ChannelEntry> {
+        directory::decode(context.log.store.value(self.of, &channel_key(number)))
+    }
+
+    /// Creates a channel unless there is one. `boots` are those of the running nodes.
+    pub(super) fn create(&mut self, context: &mut Context<'_>, name: &str, boots: Vec<u64>) {
+        if let Some(&number) = self.numbers.get(&name.to_lowercase()) {
+            if self.unborn.get(&number).is_none_or(|created| context.now.tick() - *created < BIRTH_NS) {
+                return;
+            }
+            self.remove(context, number);
+        }
+        if !context.options.limits.has_room(self.numbers.len() as u64) {
+            tracing::error!("STREAM: Creating channel {name:?} failed: {}", errors::TOO_MANY_CHANNELS);
+            let refusal = Notice::Refuse { name: name.to_owned(), error: errors::TOO_MANY_CHANNELS.to_owned() };
+            return context.tell_home(name, refusal);
+        }
+        let status = context.log.groups.status(context.now, &context.log.store, self.of).expect("it leads");
+        let others = status.others().filter(|member| member.is_voter).map(|member| member.id);
+        self.add(context, name, ([self.me].into_iter().chain(others).collect(), boots), Origin::Unborn);
+        self.unborn.insert(self.last_number, context.now.tick());
+    }
+
+    fn add(
+        &mut self,
+        context: &mut Context<'_>,
+        name: &str,
+        (voters, boots): (Vec<ServerId>, Vec<u64>),
+        origin: Origin,
+    ) {
+        self.last_number += 1;
+        let (number, created) = (self.last_number, context.now.time());
+        let entry = ChannelEntry { name: name.to_owned(), number, created, voters, boots, origin };
+        self.put(context, &channel_key(number), &entry);
+        self.put(context, LAST_NUMBER, &number);
+        self.numbers.insert(name.to_lowercase(), number);
+    }
+
+    pub(super) fn born(&mut self, context: &mut Context<'_>, number: u64) {
+        if let Some(entry) = self.unborn.remove(&number).and_then(|_| self.entry(context, number)) {
+            tracing::info!("STREAM: Channel {:?} has been created", entry.name);
+            self.put(context, &channel_key(number), &ChannelEntry { origin: Origin::Born, ..entry });
+        }
+    }
+
+    pub(super) fn remove(&mut self, context: &mut Context<'_>, number: u64) {
+        let Some(entry) = self.entry(context, number) else { return };
+        if !entry.is_unborn() {
+            tracing::info!("STREAM: Channel {:?} has been deleted", entry.name);
+        }
+        self.numbers.remove(&entry.name.to_lowercase());
+        self.unborn.remove(&number);
+        context.log.store.unset(context.now, self.of, &channel_key(number), Urgency::Now).expect("it leads");
+    }
+
+    /// Makes a member of a node that has come, unless it was removed.
+    pub(super) fn admit(&mut self, context: &mut Context<'_>, name: &str) {
+        if self.nodes.members.iter().chain(&self.nodes.removed).all(|known| known != name) {
+            _ = self.add_node(context, name);
+        }
+    }
+
+    fn add_node(&mut self, context: &mut Context<'_>, name: &str) -> Result<Pending, String> {
+        if self.nodes.members.iter().all(|member| member != name) {
+            if self.nodes.members.len() >= NODES_MAX {
+                return Err(format!("a cluster has at most {NODES_MAX} nodes"));
+            }
+            tracing::info!("STREAM: Added node {name:?}");
+            self.nodes.removed.retain(|removed| removed != name);
+            self.nodes.members.push(name.to_owned());
+            self.nodes.revision += 1;
+        }
+        Ok(self.put(context, NODES, &self.nodes))
+    }
+
+    fn remove_node(&mut self, name: &str, running: &[ServerId]) -> Result<(), String> {
+        let (leaving, staying): (Vec<_>, Vec<_>) = self.nodes.members.iter().cloned().partition(|it| it == name);
+        if leaving.is_empty() && self.nodes.removed.iter().all(|removed| removed != name) {
+            return Err("it is no node of the cluster".to_owned());
+        }
+        if 2 * staying.iter().filter(|other| running.contains(&ServerId::of(other))).count() <= staying.len() {
+            return Err("no majority of the other nodes is running".to_owned());
+        }
+        self.nodes.members = staying;
+        self.nodes.removed.retain(|removed| removed != name);
+        self.nodes.removed.push(name.to_owned());
+        self.nodes.removed.drain(..self.nodes.removed.len().saturating_sub(REMOVED_MAX));
+        self.nodes.revision += 1;
+        Ok(())
+    }
+
+    /// A request of an operator, by the tag of its subject.
+    pub(super) fn request(
+        &mut self,
+        context: &mut Context<'_>,
+        tag: u64,
+        (reply, payload): (&[u8], &[u8]),
+        running: &[ServerId],
+    ) {
+        let name = String::from_utf8_lossy(payload);
+        let name = name.trim();
+        let outcome = match tag {
+            _ if !is_node_id(name) => Err("that is no node id".to_owned()),
+            ADD_NODE => self.add_node(context, name).map(|pending| self.replies.push(pending, reply.into())),
+            _ => self.remove_node(name, running).map(|()| {
+                self.nodes.reply = Some(std::str::from_utf8(reply).unwrap_or_default().to_owned());
+                self.put(context, NODES, &self.nodes);
+            }),
+        };
+        if let Err(error) = outcome {
+            let action = if tag == ADD_NODE { "adding" } else { "removing" };
+            let name: String = name.chars().take(100).collect();
+            respond(context.out, reply, format!("-ERR {action} node {name:?}: {error}").as_bytes());
+        }
+    }
+
+    /// Answers what is committed. Returns when there is more to do.
+    pub(super) fn turn(&mut self, context: &mut Context<'_>, committed: &Nodes) -> Option<Tick> {
+        if let Some(proof) = context.log.store.proof_of(self.of) {
+            self.replies.release(&proof).for_each(|reply| respond(context.out, &reply, b"+OK"));
+        }
+        self.nodes.reply.as_ref().filter(|_| *committed == self.nodes)?;
+        let (round, asked, _) = self.round;
+        if asked + ROUND_NS <= context.now.tick() {
+            self.round = (round + 1, context.now.tick(), 0);
+            Notice::AskSettled { round: round + 1 }.send(None, context.out);
+        }
+        Some(self.round.1 + ROUND_NS)
+    }
+
+    /// No channel of a shard has a node that was removed.
+    pub(super) fn settled(&mut self, context: &mut Context<'_>, round: u64, committed: &Nodes) {
+        self.round.2 += u16::from(round == self.round.0);
+        let (status, voters) =
+            (context.log.groups.status(context.now, &context.log.store, self.of), committed.voters());
+        let is_settled = status.is_some_and(|status| status.members.iter().all(|member| voters.contains(&member.id)));
+        let is_complete = self.round.2 == context.places.shards() && is_settled && *committed == self.nodes;
+        if let Some(reply) = self.nodes.reply.take_if(|_| is_complete) {
+            self.nodes.removed.last().iter().for_each(|name| tracing::info!("STREAM: Removed node {name:?}"));
+            if is_inbox(&reply) {
+                respond(context.out, reply.as_bytes(), b"+OK");
+            }
+            self.put(context, NODES, &self.nodes);
+        }
+    }
+}
+
+/// For the requests of operators, if those are allowed.
+fn subscriptions(context: &Context<'_>) -> Vec<Subscription> {
+    let options = context.options;
+    let is_allowed = options.clustering.as_ref().is_some_and(|clustering| clustering.allow_add_remove_node);
+    let requests = [(ADD_NODE, "node.add"), (REMOVE_NODE, "node.remove")].into_iter().filter(|_| is_allowed);
+    let account = AccountNo::DEFAULT;
+    requests
+        .map(|(tag, it)| Subscription { account, pattern: subject(options, it), tag, of_own_shard: false })
+        .collect()
+}

@@ -1,0 +1,399 @@
+//! This server among the nodes: it follows what the service group commits and tells the shards, again after each start.
+
+use std::collections::BTreeMap;
+
+use super::directory::{self, ChannelEntry, LAST_NUMBER, NODES, Nodes};
+use super::founding::{self, Found, Founding, Standing};
+use super::leader::Leader;
+use super::links::{Hello, Links, hello_subject, link_subject};
+use super::{Context, HELLO, LINK, Notice};
+use crate::auth::AccountNo;
+use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
+use crate::config::streaming::{Clustering, Options, is_node_id};
+use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscription};
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::replication::{Birth, Event, Role};
+use crate::storage::shared::SharedLog;
+use crate::storage::stream;
+use crate::streaming::snapshot::NodeSnapshot;
+
+/// Between two hellos, and at least between two.
+const HELLO_NS: i64 = 250_000_000;
+const HELLO_NS_MIN: i64 = 10_000_000;
+/// A node listens so long for others before it founds or serves alone. Servers dial a lost route each second.
+const LISTEN_NS: i64 = 2_000_000_000;
+/// A node stands back for so long after it has heard an older process with its name.
+const TWIN_NS: i64 = 3_000_000_000;
+
+/// Why a node takes no part, and until when.
+#[derive(Debug)]
+struct Halt {
+    reason: String,
+    until: Option<Tick>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(in crate::streaming) struct Node {
+    me: ServerId,
+    hello: Hello,
+    started: Tick,
+    /// When the last hello was sent, and the next is due.
+    said: Tick,
+    say_at: Tick,
+    links: Links,
+    /// A hello has come that founding or the leader has to look at.
+    is_stirred: bool,
+    has_listened: bool,
+    halt: Option<Halt>,
+    /// The last later cluster that the operator was told of.
+    rival: Option<Founding>,
+    /// Of the service group. No hello is said before its creation is flushed.
+    replica: Option<Incarnation>,
+    creation: Pending,
+    /// What is committed, and the index up to which that is; `None` until it is read.
+    nodes: Nodes,
+    applied: Option<u64>,
+    /// The names of the channels that may have replicas here, by their numbers.
+    channels: BTreeMap<u64, String>,
+    /// Those of them that the store had at the start, until the directory has come as far.
+    unconfirmed: Vec<u64>,
+    /// The channels from before the cluster.
+    own: Vec<String>,
+    is_elected: bool,
+    leader: Option<Leader>,
+}
+
+fn clustering(options: &Options) -> &Clustering {
+    options.clustering.as_ref().expect("a node has the settings of a cluster")
+}
+
+impl Node {
+    pub(in crate::streaming) fn new(now: &Clock, options: &Options, name: String, found: Found) -> Self {
+        let (replica, founding) = found.replica.unzip();
+        let may_found = clustering(options).bootstrap || !clustering(options).peers.is_empty();
+        let first = founding.as_ref().map_or(0, |founding| founding.group().number);
+        let standing = founding
+            .map_or(Standing::Outside { may_found }, |founding| Standing::Member { founding, boots: Vec::new() });
+        let boot = fastrand::u64(1..);
+        Self {
+            me: ServerId::of(&name),
+            hello: Hello { name, boot, uptime_ns: 0, standing },
+            started: now.tick(),
+            said: Tick::MIN,
+            say_at: now.tick(),
+            links: Links::new(boot),
+            is_stirred: true,
+            has_listened: false,
+            halt: None,
+            rival: None,
+            replica,
+            creation: Pending::NONE,
+            nodes: Nodes::default(),
+            applied: None,
+            unconfirmed: found.replicated.range(first..).map(|(number, _)| *number).collect(),
+            channels: found.replicated,
+            own: found.own,
+            is_elected: false,
+            leader: None,
+        }
+    }
+
+    pub(in crate::streaming) fn subscriptions(&self, options: &Options) -> [Subscription; 2] {
+        [(HELLO, hello_subject(options)), (LINK, link_subject(options, self.hello.boot))]
+            .map(|(tag, pattern)| Subscription { account: AccountNo::DEFAULT, pattern, tag, of_own_shard: false })
+    }
+
+    /// The replica of the service group.
+    pub(in crate::streaming) fn replica(&self) -> Option<Incarnation> {
+        self.replica
+    }
+
+    /// Whether this is the node that clients are to reach.
+    pub(in crate::streaming) fn serves(&self) -> bool {
+        self.leader.is_some()
+    }
+
+    /// Why the service group cannot count on it.
+    pub(in crate::streaming) fn fault(&self, log: &SharedLog) -> Option<String> {
+        match (&self.halt, self.replica) {
+            (Some(halt), _) => Some(halt.reason.clone()),
+            (None, None) => Some("this node of NATS Streaming is in no cluster yet".to_owned()),
+            (None, Some(of)) if log.groups.is_current(of) && !self.goes_on(log) => None,
+            (None, Some(_)) => Some("this node of NATS Streaming has no leader, or has not caught up".to_owned()),
+        }
+    }
+
+    pub(in crate::streaming) fn snapshot(&self, now: &Clock, log: &SharedLog) -> NodeSnapshot {
+        let role = match self.replica.and_then(|of| log.groups.status(now, &log.store, of)).map(|status| status.role) {
+            _ if self.serves() => "Leader",
+            Some(Role::Candidate | Role::Leader) => "Candidate",
+            Some(Role::Follower) | None => "Follower",
+        };
+        NodeSnapshot { id: self.hello.name.clone(), role }
+    }
+
+    /// Takes a message to one of its subjects.
+    pub(in crate::streaming) fn message(&mut self, context: &mut Context<'_>, mail: &ServiceMessage<'_>) {
+        // Leats tell each other what is of a server. Behind another server, its permissions have to keep clients out.
+        let is_of_node =
+            mail.source.purpose_in_cluster() == Some(Purpose::Request) || !context.options.outer.urls.is_empty();
+        match mail.tag {
+            HELLO | LINK if !is_of_node => {}
+            HELLO => Hello::decode(mail.payload).into_iter().for_each(|hello| self.hear(context, hello)),
+            LINK => self.links.receive(context, mail.payload),
+            tag => {
+                let running = Vec::from_iter(self.members().map(|(id, _)| id).chain([self.me]));
+                if let Some(leader) = self.leader.as_mut().filter(|_| mail.source.may_request()) {
+                    leader.request(context, tag, (mail.reply, mail.payload), &running);
+                }
+            }
+        }
+    }
+
+    /// The other nodes of this cluster that are heard.
+    fn members(&self) -> impl Iterator<Item = (ServerId, &Hello)> {
+        self.links.hellos().filter(|(_, hello)| hello.standing.founding() == self.hello.standing.founding())
+    }
+
+    fn hear(&mut self, context: &mut Context<'_>, hello: Hello) {
+        if hello.boot == self.hello.boot || !is_node_id(&hello.name) {
+            return;
+        }
+        let (now, name) = (context.now.tick(), &hello.name);
+        match hello.standing.founding().zip(self.hello.standing.founding()) {
+            Some((theirs, own)) if theirs < own => {
+                let reason = format!(
+                    "node {name:?} is of an earlier cluster with the same id, and clusters never merge: to join that one, \
+                     start this node with an empty store"
+                );
+                return self.halt(context, reason, None);
+            }
+            Some((theirs, own)) if theirs > own => {
+                if self.rival.replace(theirs.clone()).as_ref() != Some(theirs) {
+                    tracing::error!(
+                        "STREAM: Node {name:?} is of a later cluster with the same id, and ceases to serve"
+                    );
+                }
+                return self.say_soon();
+            }
+            _ => {}
+        }
+        if ServerId::of(name) == self.me {
+            if hello.uptime_ns > now - self.started {
+                self.halt(context, format!("another server has the node id {name:?}"), Some(now + TWIN_NS));
+            }
+            self.say_soon();
+        } else if self.halt.is_none() && self.links.hear(context, hello) {
+            self.is_stirred = true;
+            self.say_soon();
+        }
+    }
+
+    fn say_soon(&mut self) {
+        self.say_at = self.say_at.min(self.said + HELLO_NS_MIN);
+    }
+
+    fn halt(&mut self, context: &mut Context<'_>, reason: String, until: Option<Tick>) {
+        match &self.halt {
+            Some(Halt { until: None, .. }) => return,
+            Some(_) if until.is_some() => {}
+            _ => tracing::error!("STREAM: This node takes no part: {reason}"),
+        }
+        self.halt = Some(Halt { reason, until });
+        self.links.close_all(context.out);
+        self.retire(context);
+    }
+
+    /// Sends the frame of a shard.
+    pub(in crate::streaming) fn send(&mut self, shard: u16, to: (ServerId, u64), frame: &[u8], out: &mut Outbox) {
+        self.links.send(shard, to, frame, out);
+    }
+
+    /// Takes what has happened to the replica of the service group.
+    pub(in crate::streaming) fn group_event(&mut self, context: &mut Context<'_>, event: Event) {
+        match event {
+            Event::Leads(of) => {
+                self.is_elected = true;
+                self.follow_directory(context);
+                context.log.groups.set_goal(of, self.nodes.revision, &self.nodes.voters());
+            }
+            Event::Yields(_) | Event::Follows(_) => {
+                self.is_elected = false;
+                self.retire(context);
+            }
+            Event::LeaderChanged(of) => Notice::Leader(context.log.groups.leader(of)).send(None, context.out),
+            Event::QuorumLost(_) => tracing::warn!("STREAM: The cluster has no leader"),
+            Event::GoalReached { .. } => {}
+        }
+    }
+
+    fn retire(&mut self, context: &mut Context<'_>) {
+        if let Some(leader) = self.leader.take() {
+            tracing::info!("STREAM: server lost leadership, performing leader stepdown actions");
+            leader.end(context);
+        }
+    }
+
+    /// Takes what a shard tells.
+    pub(in crate::streaming) fn notice(&mut self, context: &mut Context<'_>, notice: Notice) {
+        let boots = Vec::from_iter(self.members().map(|(_, hello)| hello.boot).chain([self.hello.boot]));
+        let Some((leader, of)) = self.leader.as_mut().zip(self.replica) else { return };
+        match notice {
+            Notice::Create { name } => leader.create(context, &name, boots),
+            Notice::Born { number } => leader.born(context, number),
+            Notice::Closed { number } => leader.remove(context, number),
+            Notice::Settled { round } => leader.settled(context, round, &self.nodes),
+            // Without a successor it goes on.
+            Notice::Unfit => _ = context.log.groups.step_down(context.now, of, None),
+            _ => unreachable!("{notice:?} is for shards"),
+        }
+    }
+
+    /// Does what is due, and returns when there is more.
+    pub(in crate::streaming) fn turn(
+        &mut self,
+        context: &mut Context<'_>,
+        interest: &mut dyn Interest,
+    ) -> Option<Tick> {
+        let now = context.now.tick();
+        self.follow_directory(context);
+        self.halt.take_if(|halt| halt.until.is_some_and(|until| until <= now));
+        if let Some(halt) = &self.halt {
+            return halt.until;
+        }
+        self.links.review(now, interest, context.out);
+        if !self.has_listened && now >= self.started + LISTEN_NS {
+            (self.has_listened, self.is_stirred) = (true, true);
+            self.report_waiting(context.options);
+        }
+        let may_serve = self.is_elected && (self.has_listened || self.nodes.members.len() > 1);
+        if let Some(of) = self.replica.filter(|_| may_serve && self.leader.is_none()) {
+            tracing::info!("STREAM: server became leader, performing leader promotion actions");
+            let nodes = directory::decode(context.log.store.value(of, NODES)).unwrap_or_else(|| self.nodes.clone());
+            (self.leader, self.is_stirred) = (Some(Leader::new(context, (of, self.me), nodes, &self.own)), true);
+        }
+        if std::mem::take(&mut self.is_stirred) {
+            self.review(context);
+        }
+        let is_flushed = context.log.store.is_flushed(self.creation);
+        if self.say_at <= now && is_flushed && self.halt.is_none() {
+            (self.said, self.say_at, self.hello.uptime_ns) = (now, now + HELLO_NS, now - self.started);
+            self.hello.send(context.options, context.out);
+        }
+        let leader = self.leader.as_mut().and_then(|leader| leader.turn(context, &self.nodes));
+        leader.into_iter().chain(is_flushed.then_some(self.say_at)).min()
+    }
+
+    fn report_waiting(&self, options: &Options) {
+        let heard = self.links.hellos().map(|(_, hello)| hello);
+        let missing = Vec::from_iter(founding::missing_peers(clustering(options), &self.hello.name, heard));
+        match self.hello.standing {
+            Standing::Outside { may_found: false } => tracing::warn!(
+                "STREAM: Waiting for a cluster to join: one of its nodes needs cluster_bootstrap or cluster_peers"
+            ),
+            Standing::Outside { .. } if !missing.is_empty() => {
+                tracing::warn!("STREAM: Waiting for the nodes {missing:?}: a new cluster needs all of its peers");
+            }
+            _ => {}
+        }
+    }
+
+    /// Draws the conclusions from the hellos.
+    fn review(&mut self, context: &mut Context<'_>) {
+        let names = Vec::from_iter(self.members().map(|(_, hello)| hello.name.clone()));
+        if let Some(leader) = &mut self.leader {
+            names.iter().for_each(|name| leader.admit(context, name));
+        }
+        if self.replica.is_some() {
+            return;
+        }
+        let (own, heard) = ((&self.hello, self.has_listened), self.links.hellos().map(|(_, hello)| hello));
+        let Some((founding, boots)) = founding::enter(context.now, clustering(context.options), own, heard) else {
+            return;
+        };
+        let is_fresh = boots.contains(&self.hello.boot);
+        let is_alone = is_fresh && founding.nodes.len() == 1;
+        if !self.own.is_empty() && !is_alone {
+            let reason = "it has channels of its own, and there is a cluster already: start it with an empty store";
+            return self.halt(context, reason.to_owned(), None);
+        }
+        let founders = founding.nodes.iter().map(|name| ServerId::of(name)).collect();
+        let (group, meta) = (founding.group(), founding.meta());
+        self.hello.standing = Standing::Member { founding, boots };
+        let (servers, birth): (Vec<_>, _) =
+            if is_fresh { (founders, Birth::Fresh) } else { (self.members().map(|(id, _)| id).collect(), Birth::Late) };
+        let SharedLog { store, groups, .. } = &mut *context.log;
+        self.replica =
+            Some(groups.create(context.now, store, group, &servers, birth, stream::Config::default(), &meta));
+        self.creation = store.log().pending();
+        self.unconfirmed.retain(|number| *number > group.number);
+        self.say_at = context.now.tick();
+    }
+
+    /// Whether the service group has committed what the shards were not told yet.
+    pub(in crate::streaming) fn goes_on(&self, log: &SharedLog) -> bool {
+        self.applied != self.readable(log)
+    }
+
+    /// The index of the service group's state, unless a transfer is replacing that.
+    fn readable(&self, log: &SharedLog) -> Option<u64> {
+        let replica = log.store.replica(self.replica?)?;
+        if replica.is_incomplete() { self.applied } else { Some(replica.applied().index) }
+    }
+
+    fn follow_directory(&mut self, context: &mut Context<'_>) {
+        let readable = self.readable(context.log);
+        let Some(of) = self.replica.filter(|_| readable != self.applied) else { return };
+        let store = &mut context.log.store;
+        let keys: Vec<_> = match std::mem::replace(&mut self.applied, readable) {
+            Some(_) => store.take_changed_values(of).into_iter().collect(),
+            None => {
+                store.watch_values(of);
+                store.committed_values(of).map(|(key, _)| key.to_vec()).chain([NODES.to_vec()]).collect()
+            }
+        };
+        if keys.iter().any(|key| key == NODES) {
+            self.follow_nodes(context, of);
+        }
+        let mut numbers = Vec::from_iter(keys.iter().filter_map(|key| directory::number_of(key)));
+        if !self.unconfirmed.is_empty() {
+            let last: u64 = directory::decode(context.log.store.committed_value(of, LAST_NUMBER)).unwrap_or(0);
+            numbers.extend(self.unconfirmed.extract_if(.., |number| *number <= last));
+            // A deletion comes before the next channel of its name.
+            numbers.sort_unstable();
+            numbers.dedup();
+        }
+        numbers.into_iter().for_each(|number| self.follow_channel(context, of, number));
+    }
+
+    fn follow_nodes(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let founders = self.hello.standing.founding().map(|founding| founding.nodes.clone()).unwrap_or_default();
+        let nodes = directory::decode(context.log.store.committed_value(of, NODES));
+        let nodes = nodes.unwrap_or(Nodes { members: founders, ..Nodes::default() });
+        let former = std::mem::replace(&mut self.nodes, nodes);
+        let (revision, voters) = (self.nodes.revision, self.nodes.voters());
+        if (former.revision, &former.members) != (revision, &self.nodes.members) {
+            context.log.groups.set_goal(of, revision, &voters);
+            Notice::Goal { revision, voters }.send(None, context.out);
+        }
+        if self.nodes.removed.contains(&self.hello.name) && !former.removed.contains(&self.hello.name) {
+            tracing::warn!("STREAM: This node is being removed from the cluster");
+        }
+    }
+
+    fn follow_channel(&mut self, context: &mut Context<'_>, of: Incarnation, number: u64) {
+        let Some(value) = context.log.store.committed_value(of, &directory::channel_key(number)) else {
+            if let Some(name) = self.channels.remove(&number) {
+                context.tell_home(&name.clone(), Notice::Withdraw { name, number });
+            }
+            return;
+        };
+        let Some(entry) = directory::decode::<ChannelEntry>(Some(value)) else { return };
+        let is_fresh = entry.boots.contains(&self.hello.boot) && entry.voters.contains(&self.me);
+        let servers = self.members().map(|(id, _)| id).chain(self.nodes.voters()).collect();
+        self.channels.insert(number, entry.name.clone());
+        context.tell_home(&entry.name.clone(), Notice::Assign { entry, is_fresh, servers });
+    }
+}

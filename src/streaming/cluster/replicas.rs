@@ -1,0 +1,193 @@
+//! The channels of one shard: their replicas follow the directory, and their leaders follow that of the service.
+
+use std::collections::{BTreeMap, HashMap};
+
+use super::directory::{ChannelEntry, Origin, group_of};
+use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
+use crate::config::streaming::Options;
+use crate::storage::log::Incarnation;
+use crate::storage::replication::{Birth, Status};
+use crate::storage::shared::{Places, SharedLog};
+use crate::streaming::home::{Home, channel_of};
+
+/// Between two attempts to give the leads of channels to the leader of the service.
+const HANDOVER_NS: i64 = 100_000_000;
+
+/// The place of a log among those of the shard, and a stream in it.
+pub(in crate::streaming) type Replica = (usize, Incarnation);
+
+/// See the module.
+#[derive(Debug)]
+pub(in crate::streaming) struct Replicas {
+    me: ServerId,
+    /// The committed channels, by their names in small letters.
+    channels: HashMap<String, ChannelEntry>,
+    /// The streams from before the cluster, by their channels; and those of them that are becoming replicas.
+    own: HashMap<String, Incarnation>,
+    converting: Vec<(Replica, ChannelEntry)>,
+    /// Those that lead, and whether they were asked to hand over.
+    led: BTreeMap<Replica, bool>,
+    /// Of the service.
+    leader: Option<ServerId>,
+    handover_at: Option<Tick>,
+    /// What all groups are to have.
+    revision: u64,
+    voters: Vec<ServerId>,
+}
+
+impl Replicas {
+    pub(in crate::streaming) fn new(me: ServerId, logs: &[SharedLog]) -> Self {
+        let own = logs.iter().flat_map(|SharedLog { store, .. }| {
+            let streams = store.streams().filter(|of| store.replica(*of).is_none());
+            streams.filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, of)))
+        });
+        Self {
+            me,
+            channels: HashMap::new(),
+            own: own.collect(),
+            converting: Vec::new(),
+            led: BTreeMap::new(),
+            leader: None,
+            handover_at: None,
+            revision: 0,
+            voters: Vec::new(),
+        }
+    }
+
+    pub(in crate::streaming) fn me(&self) -> ServerId {
+        self.me
+    }
+
+    /// Whether the cluster has a channel of this name, in whatever case of letters.
+    pub(in crate::streaming) fn has(&self, lowercase: &str) -> bool {
+        self.channels.contains_key(lowercase)
+    }
+
+    /// The channel of a replica, if the directory has it.
+    pub(in crate::streaming) fn entry(&self, log: &SharedLog, of: Incarnation) -> Option<&ChannelEntry> {
+        let entry = self.channels.get(&channel_of(log.store.stream_meta(of)?)?.to_lowercase())?;
+        Some(entry).filter(|entry| log.groups.group_of(of) == Some(entry.group()))
+    }
+
+    pub(in crate::streaming) fn led(&self) -> Vec<Replica> {
+        self.led.keys().copied().collect()
+    }
+
+    /// A channel is committed. Returns its replica if that leads.
+    pub(in crate::streaming) fn assign(
+        &mut self,
+        (now, options): (&Clock, &Options),
+        (place, log): (usize, &mut SharedLog),
+        entry: ChannelEntry,
+        (is_fresh, servers): (bool, &[ServerId]),
+    ) -> Option<Replica> {
+        let known = self.channels.insert(entry.name.to_lowercase(), entry.clone());
+        if let Some(of) = log.groups.find(entry.group()) {
+            return Some((place, of)).filter(|replica| self.led.contains_key(replica));
+        }
+        if entry.origin == Origin::Adopted && entry.voters == [self.me] {
+            self.converting.extend(self.own.remove(&entry.name).map(|of| ((place, of), entry.clone())));
+        }
+        if self.converting.iter().all(|(_, converted)| converted.number != entry.number) {
+            debug_assert!(known.is_none_or(|known| known.number != entry.number), "a replica is created once");
+            let (members, birth) = if is_fresh { (&entry.voters[..], Birth::Fresh) } else { (servers, Birth::Late) };
+            let (config, meta) = Home::new_replica(&entry.name, entry.created, options);
+            log.groups.create(now, &mut log.store, entry.group(), members, birth, config, &meta);
+        }
+        None
+    }
+
+    /// The deletion of a channel is committed. Returns its replica, which has left its group.
+    pub(in crate::streaming) fn withdraw(
+        &mut self,
+        (place, log): (usize, &mut SharedLog),
+        name: &str,
+        number: u64,
+    ) -> Option<Incarnation> {
+        let lowercase = name.to_lowercase();
+        if self.channels.get(&lowercase).is_some_and(|entry| entry.number == number) {
+            self.channels.remove(&lowercase);
+        }
+        let of = log.groups.find(group_of(name, number))?;
+        self.led.remove(&(place, of));
+        log.groups.remove(of);
+        Some(of)
+    }
+
+    pub(in crate::streaming) fn elected(&mut self, now: &Clock, log: &mut SharedLog, replica: Replica) {
+        let is_wanted = |status: Status| {
+            let voters = status.members.iter().filter(|member| member.is_voter && self.voters.contains(&member.id));
+            voters.count() == self.voters.len() && status.members.len() == self.voters.len()
+        };
+        if !log.groups.status(now, &log.store, replica.1).is_some_and(is_wanted) {
+            log.groups.set_goal(replica.1, self.revision, &self.voters);
+        }
+        self.led.insert(replica, self.successor().is_some_and(|leader| hand_over(now, log, replica.1, leader)));
+        self.handover_at = self.handover_at.or(Some(now.tick() + HANDOVER_NS));
+    }
+
+    /// A replica ceases to lead. Returns whether that is not what it was asked to do.
+    pub(in crate::streaming) fn deposed(&mut self, replica: Replica) -> bool {
+        self.led.remove(&replica) == Some(false)
+    }
+
+    pub(in crate::streaming) fn set_leader(&mut self, now: &Clock, leader: Option<ServerId>) {
+        (self.leader, self.handover_at) = (leader, Some(now.tick()));
+    }
+
+    fn successor(&self) -> Option<ServerId> {
+        self.leader.filter(|leader| *leader != self.me)
+    }
+
+    pub(in crate::streaming) fn set_goal(&mut self, logs: &mut [SharedLog], revision: u64, voters: Vec<ServerId>) {
+        self.led.keys().for_each(|(place, of)| logs[*place].groups.set_goal(*of, revision, &voters));
+        (self.revision, self.voters) = (revision, voters);
+    }
+
+    /// Whether all channels are led here, and have no members beside those of the goal.
+    pub(in crate::streaming) fn is_settled(&self, now: &Clock, logs: &[SharedLog]) -> bool {
+        let settled = self.led.keys().filter(|(place, of)| {
+            let log = &logs[*place];
+            let mut members = log.groups.status(now, &log.store, *of).into_iter().flat_map(|status| status.members);
+            members.all(|member| self.voters.contains(&member.id)) && self.entry(log, *of).is_some()
+        });
+        settled.count() == self.channels.len()
+    }
+
+    /// Names a channel whose group cannot count on this node.
+    pub(in crate::streaming) fn fault(&self, places: &Places, logs: &[SharedLog]) -> Option<String> {
+        let is_current = |entry: &ChannelEntry| {
+            let log = logs.iter().find(|log| log.id == places.of(entry.name.as_bytes()).1);
+            log.is_some_and(|log| log.groups.find(entry.group()).is_some_and(|of| log.groups.is_current(of)))
+        };
+        let name = &self.channels.values().find(|entry| !entry.is_unborn() && !is_current(entry))?.name;
+        Some(format!("channel {name:?} has no leader, or has not caught up"))
+    }
+
+    /// Does what is due, and returns when there is more.
+    pub(in crate::streaming) fn turn(&mut self, now: &Clock, logs: &mut [SharedLog], homes: &[Home]) -> Option<Tick> {
+        self.converting.retain(|((place, of), entry)| {
+            let SharedLog { store, groups, .. } = &mut logs[*place];
+            !homes[*place].convert(now, store, *of, |store, values| {
+                groups.convert(now, store, (*of, entry.group()), &entry.voters, values)
+            })
+        });
+        if self.handover_at.take_if(|at| *at <= now.tick()).is_some()
+            && let Some(leader) = self.successor().filter(|_| !self.led.is_empty())
+        {
+            for ((place, of), is_asked) in &mut self.led {
+                *is_asked |= hand_over(now, &mut logs[*place], *of, leader);
+            }
+            self.handover_at = Some(now.tick() + HANDOVER_NS);
+        }
+        self.handover_at.into_iter().chain((!self.converting.is_empty()).then(|| now.tick() + HANDOVER_NS)).min()
+    }
+}
+
+/// Has a replica give its lead to `successor`, if that one can have it now. Returns whether it does.
+fn hand_over(now: &Clock, log: &mut SharedLog, of: Incarnation, successor: ServerId) -> bool {
+    let mut members = log.groups.status(now, &log.store, of).into_iter().flat_map(|status| status.members);
+    members.any(|member| member.id == successor && member.is_current && member.is_voter)
+        && log.groups.step_down(now, of, Some(successor)).is_ok()
+}

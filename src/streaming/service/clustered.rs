@@ -1,0 +1,317 @@
+//! The instance of a node: joins the [cluster](crate::streaming::cluster) to the homes and the client manager.
+//!
+//! Events of groups reach the homes before anything else does, so that they never take a follower for a leader.
+
+use super::{CLUSTER_ACK, Streaming};
+use crate::auth::AccountNo;
+use crate::base::clock::{Clock, Tick};
+use crate::base::server_id::ServerId;
+use crate::shard::service::{Due, Interest, Outbox, Source, Subscription};
+use crate::storage::log::{Incarnation, LogId};
+use crate::storage::replication::Event;
+use crate::storage::shared::{ChannelChange, SharedLog};
+use crate::streaming::clients::{ClientManager, FROM_SERVICE};
+use crate::streaming::cluster::{Context, NODE_SHARD, Node, Notice, Replicas, ShardLinks};
+use crate::streaming::early_requests::{EarlyRequests, Request};
+use crate::streaming::home::{self, HomeContext};
+use crate::streaming::protocol::errors;
+use crate::streaming::registry::Registry;
+use crate::streaming::relay::RelayMessage;
+
+/// What only the instance of a node has.
+#[derive(Debug)]
+pub(in crate::streaming) struct Clustered {
+    /// On one shard.
+    pub(super) node: Option<Node>,
+    links: ShardLinks,
+    replicas: Replicas,
+    /// Whether clients reach this node.
+    pub(super) is_serving: bool,
+    /// By the names of their channels in small letters.
+    waiting: EarlyRequests,
+}
+
+impl Clustered {
+    pub(in crate::streaming) fn new(shard: u16, me: ServerId, node: Option<Node>, logs: &[SharedLog]) -> Box<Self> {
+        let (links, replicas) = (ShardLinks::new(shard), Replicas::new(me, logs));
+        Box::new(Self { node, links, replicas, is_serving: false, waiting: EarlyRequests::for_channels() })
+    }
+}
+
+impl Streaming {
+    fn clustered(&mut self) -> &mut Clustered {
+        self.clustered.as_mut().expect("the server is a node")
+    }
+
+    /// What the groups of the logs know this server by, if it is a node.
+    pub(crate) fn node_id(&self) -> Option<ServerId> {
+        self.clustered.as_ref().map(|clustered| clustered.replicas.me())
+    }
+
+    /// Why the cluster cannot count on this node.
+    pub(crate) fn fault(&self, logs: &[SharedLog]) -> Option<String> {
+        let Clustered { node, replicas, .. } = self.clustered.as_deref()?;
+        node.as_ref().and_then(|node| node.fault(&logs[0])).or_else(|| replicas.fault(&self.places, logs))
+    }
+
+    /// Lets the node work, if it is of this shard, and has the service begin or end as it says.
+    pub(super) fn with_node<T>(
+        &mut self,
+        (now, logs): (&Clock, &mut [SharedLog]),
+        out: &mut Outbox,
+        work: impl FnOnce(&mut Node, &mut Context<'_>) -> T,
+    ) -> Option<T> {
+        let node = self.clustered.as_mut()?.node.as_mut()?;
+        let context = &mut Context { now, options: &self.options, places: &self.places, log: &mut logs[0], out };
+        let result = work(node, context);
+        match node.replica().filter(|_| node.serves()) {
+            Some(of) if self.clients.is_none() => {
+                self.homes[0].keep_clients_in(of);
+                let records = self.homes[0].clients(&logs[0].store);
+                for record in &records {
+                    out.relay(None, FROM_SERVICE, |bytes| RelayMessage::Up(record.clone()).encode(bytes));
+                }
+                self.clients = Some(ClientManager::new(now, &self.options, self.places.shards(), records));
+                Notice::Serve.send(None, out);
+                tracing::info!("STREAM: finished leader promotion actions");
+            }
+            None if self.clients.take().is_some() => Notice::Retire.send(None, out),
+            _ => {}
+        }
+        Some(result)
+    }
+
+    /// Takes a frame of a peer.
+    pub(super) fn take_frame(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        (peer, log): (ServerId, LogId),
+        frame: &[u8],
+        out: &mut Outbox,
+    ) {
+        let Some(place) = logs.iter().position(|known| known.id == log) else { return };
+        let SharedLog { groups, store, .. } = &mut logs[place];
+        groups.receive(now, store, peer, frame);
+        self.take_events(now, logs, place, out);
+    }
+
+    pub(super) fn take_notice(&mut self, now: &Clock, logs: &mut [SharedLog], notice: Notice, out: &mut Outbox) {
+        match notice {
+            Notice::Link { peer, session } => {
+                let was_up = self.clustered().links.set(peer, session);
+                for is_up in [was_up.then_some(false), session.map(|_| true)].into_iter().flatten() {
+                    for place in 0..logs.len() {
+                        let SharedLog { groups, store, .. } = &mut logs[place];
+                        groups.link_changed(now, store, peer, is_up);
+                        self.take_events(now, logs, place, out);
+                    }
+                }
+            }
+            Notice::Received { peer, bytes } => self.clustered().links.received(peer, bytes),
+            Notice::Assign { entry, is_fresh, servers } => {
+                let place = self.home_of(entry.name.as_bytes()).expect("it is told to the channel's shard");
+                let (options, log) = (self.options.clone(), (place, &mut logs[place]));
+                if let Some(led) = self.clustered().replicas.assign((now, &options), log, entry, (is_fresh, &servers)) {
+                    self.take_over(now, logs, led, out);
+                }
+            }
+            Notice::Withdraw { name, number } => {
+                let place = self.home_of(name.as_bytes()).expect("it is told to the channel's shard");
+                if let Some(of) = self.clustered().replicas.withdraw((place, &mut logs[place]), &name, number) {
+                    self.homes[place].delete_replica(now, &mut logs[place].store, of);
+                }
+                let waiting = self.take_waiting(&name);
+                self.carry_out_early(now, logs, waiting, out);
+            }
+            Notice::Refuse { name, error } => refuse_all(self.take_waiting(&name), &error, out),
+            Notice::Goal { revision, voters } => self.clustered().replicas.set_goal(logs, revision, voters),
+            Notice::AskSettled { round } if self.clustered().replicas.is_settled(now, logs) => {
+                Notice::Settled { round }.send(Some(NODE_SHARD), out);
+            }
+            Notice::AskSettled { .. } => {}
+            Notice::Leader(leader) => self.clustered().replicas.set_leader(now, leader),
+            Notice::Serve => self.serve(now, logs, out),
+            Notice::Retire => self.retire(logs, out),
+            Notice::Create { .. }
+            | Notice::Born { .. }
+            | Notice::Closed { .. }
+            | Notice::Unfit
+            | Notice::Settled { .. } => {
+                self.with_node((now, logs), out, |node, context| node.notice(context, notice));
+            }
+        }
+    }
+
+    /// The subjects to which only the node that serves listens.
+    fn leader_subscriptions(&self) -> impl Iterator<Item = Subscription> {
+        let pattern = format!("{}.*", home::cluster_ack_prefix(&self.options)).into_bytes();
+        let acks = Subscription { account: AccountNo::DEFAULT, pattern, tag: CLUSTER_ACK, of_own_shard: true };
+        // A client that finds the service finds all of it.
+        [acks].into_iter().chain(self.request_subscriptions().into_iter().rev())
+    }
+
+    fn serve(&mut self, now: &Clock, logs: &mut [SharedLog], out: &mut Outbox) {
+        self.clustered().is_serving = true;
+        self.leader_subscriptions().for_each(|subscription| out.subscribe(&subscription));
+        for (home, log) in self.homes.iter_mut().zip(&mut *logs) {
+            home.drop_strangers(context!(self, now, log, out));
+        }
+        self.review_presence(logs);
+        self.clustered().replicas.led().into_iter().for_each(|replica| self.take_over(now, logs, replica, out));
+    }
+
+    /// Requests that wait get no answer: the next leader may have had them too.
+    fn retire(&mut self, logs: &mut [SharedLog], out: &mut Outbox) {
+        (self.clustered().is_serving, self.clustered().waiting) = (false, EarlyRequests::for_channels());
+        self.leader_subscriptions().for_each(|it| out.unsubscribe(it.account, it.tag, &it.pattern));
+        self.registry = Registry::default();
+        self.review_presence(logs);
+    }
+
+    /// Gives a home a channel that is led here, if this node serves, and the requests that have waited for it.
+    fn take_over(&mut self, now: &Clock, logs: &mut [SharedLog], (place, of): (usize, Incarnation), out: &mut Outbox) {
+        let Some(Clustered { replicas, is_serving: true, .. }) = self.clustered.as_deref() else { return };
+        let Some(entry) = replicas.entry(&logs[place], of) else { return };
+        if entry.is_unborn() {
+            return Notice::Born { number: entry.number }.send(Some(NODE_SHARD), out);
+        }
+        let (name, is_reached) = (entry.name.clone(), self.reaches_clients());
+        let presence = |client: &str| self.registry.presence(client, is_reached);
+        self.homes[place].take_over(context!(self, now, logs[place], out), of, presence);
+        if self.homes[place].has_channel(name.as_bytes()) {
+            let waiting = self.take_waiting(&name);
+            self.carry_out_early(now, logs, waiting, out);
+        }
+    }
+
+    fn take_waiting(&mut self, channel: &str) -> Vec<Request> {
+        self.clustered().waiting.take(channel.to_lowercase().as_bytes())
+    }
+
+    /// Whether the cluster has a channel that its home has not taken over.
+    pub(super) fn is_led_elsewhere(&self, home: usize, channel: &[u8]) -> bool {
+        self.clustered.as_ref().is_some_and(|clustered| {
+            !self.homes[home].has_channel(channel)
+                && clustered.replicas.has(&String::from_utf8_lossy(channel).to_lowercase())
+        })
+    }
+
+    /// Keeps a request until its channel is led here, and has that created if the cluster lacks it.
+    pub(super) fn await_channel(
+        &mut self,
+        now: &Clock,
+        source: Source,
+        (channel, request): (&[u8], &RelayMessage<'_>),
+        out: &mut Outbox,
+    ) {
+        let (name, waiting) = (String::from_utf8_lossy(channel), &mut self.clustered().waiting);
+        let key = name.to_lowercase().into_bytes();
+        let is_first = !waiting.has(&key);
+        if !waiting.hold(now.tick(), &key, source, request) {
+            refuse(request, errors::NO_LEADER, out);
+        } else if is_first && matches!(request, RelayMessage::Publish { .. } | RelayMessage::Subscribe { .. }) {
+            Notice::Create { name: name.into_owned() }.send(Some(NODE_SHARD), out);
+        }
+    }
+
+    /// One at a time, as a notice may remove a group, and the events of that with it.
+    fn take_events(&mut self, now: &Clock, logs: &mut [SharedLog], place: usize, out: &mut Outbox) {
+        while let Some(event) = logs[place].groups.take_event() {
+            let of = event.of();
+            if matches!(event, Event::Follows(_)) {
+                self.homes[place].abandon(of);
+            }
+            if place == 0 && self.clustered().node.as_ref().is_some_and(|node| node.replica() == Some(of)) {
+                self.with_node((now, logs), out, |node, context| node.group_event(context, event));
+                continue;
+            }
+            match event {
+                Event::Leads(_) => {
+                    self.clustered().replicas.elected(now, &mut logs[place], (place, of));
+                    self.take_over(now, logs, (place, of), out);
+                }
+                Event::Yields(_) | Event::Follows(_) => {
+                    self.homes[place].give_up(&mut logs[place].store, of);
+                    // The channel would be handed back, so the service goes too.
+                    if self.clustered().replicas.deposed((place, of)) && matches!(event, Event::Yields(_)) {
+                        Notice::Unfit.send(Some(NODE_SHARD), out);
+                    }
+                }
+                Event::QuorumLost(_) if self.clustered().is_serving => {
+                    let name = logs[place].store.stream_meta(of).and_then(home::channel_of).unwrap_or_default();
+                    tracing::warn!("STREAM: Channel {name:?} has no leader");
+                }
+                Event::QuorumLost(_) | Event::LeaderChanged(_) | Event::GoalReached { .. } => {}
+            }
+        }
+    }
+
+    /// Before the turns of the homes, which then answer what was committed. Returns when there is more to do.
+    pub(super) fn begin_cluster_turn(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        interest: &mut dyn Interest,
+        out: &mut Outbox,
+    ) -> Option<Tick> {
+        for place in 0..logs.len() {
+            let SharedLog { groups, store, .. } = &mut logs[place];
+            groups.begin_turn(now, store);
+            self.take_events(now, logs, place, out);
+        }
+        let node = self.with_node((now, logs), out, |node, context| node.turn(context, interest)).flatten();
+        let Clustered { replicas, waiting, .. } = self.clustered.as_deref_mut()?;
+        refuse_all(waiting.take_overdue(now.tick()), errors::NO_LEADER, out);
+        [node, replicas.turn(now, logs, &self.homes), waiting.deadline()].into_iter().flatten().min()
+    }
+
+    /// After the turns of the homes, and before those of the stores, which then write the new entries.
+    pub(crate) fn end_cluster_turn(&mut self, now: &Clock, logs: &mut [SharedLog], due: &mut Due, out: &mut Outbox) {
+        for place in 0..logs.len() {
+            let Some(Clustered { links, replicas, .. }) = self.clustered.as_deref_mut() else { return };
+            for change in self.homes[place].take_changes() {
+                if let ChannelChange::Deleted(of) = change
+                    && let Some(entry) = replicas.entry(&logs[place], of)
+                {
+                    Notice::Closed { number: entry.number }.send(Some(NODE_SHARD), out);
+                }
+            }
+            let SharedLog { groups, store, .. } = &mut logs[place];
+            let next = groups.end_turn(now, store, &mut links.transport(out));
+            due.again |= next.again;
+            due.deadline = due.deadline.into_iter().chain(next.deadline).min();
+            self.take_events(now, logs, place, out);
+        }
+        let node = self.clustered.as_ref().and_then(|clustered| clustered.node.as_ref());
+        due.again |= node.is_some_and(|node| node.goes_on(&logs[0]));
+    }
+
+    /// The replicas of a log that the directory has.
+    pub(super) fn replicas_in<'a>(&'a self, log: &'a SharedLog) -> impl Iterator<Item = Incarnation> + 'a {
+        self.clustered.iter().flat_map(move |clustered| {
+            let is_served =
+                move |of: &Incarnation| clustered.replicas.entry(log, *of).is_some_and(|it| !it.is_unborn());
+            log.store.streams().filter(is_served)
+        })
+    }
+}
+
+fn refuse_all(requests: Vec<Request>, error: &str, out: &mut Outbox) {
+    for (_, request) in requests {
+        refuse(&RelayMessage::decode(&request).expect("it was encoded here"), error, out);
+    }
+}
+
+fn refuse(request: &RelayMessage<'_>, error: &str, out: &mut Outbox) {
+    match *request {
+        RelayMessage::Publish { reply, request } => {
+            let guid = crate::streaming::protocol::wire::PubMsg::decode(request).map(|message| message.guid);
+            home::acknowledge(out, reply, guid.unwrap_or_default(), error.as_bytes());
+        }
+        RelayMessage::Subscribe { reply, .. }
+        | RelayMessage::Unsubscribe { reply, .. }
+        | RelayMessage::CloseSubscription { reply, .. } => home::refuse_subscription(out, reply, error),
+        _ => {}
+    }
+}

@@ -1,0 +1,143 @@
+//! Nodes that end, freeze or lose their stores.
+
+use super::stan::{channel_state, is_registered, sequences};
+use super::{Cluster, PEERS, WAYS, Way, assert_numbers, others};
+use crate::nodes::Kind;
+use crate::scripts::run_case_with;
+use crate::streaming::takeover;
+use crate::support::{PATIENCE, side_by_side, wait_until};
+
+#[test]
+fn clients_keep_their_durables_and_groups() {
+    let cases = [
+        ("node", Way::Routes, libc::SIGKILL),
+        ("python", Way::Behind(Kind::Reference), libc::SIGKILL),
+        ("c", Way::Routes, libc::SIGTERM),
+        ("c", Way::Behind(Kind::Leat(2)), libc::SIGSTOP),
+    ];
+    side_by_side(cases, |(client, way, signal)| {
+        let cluster = Cluster::start(way, &[]);
+        let leader = cluster.leader();
+        let urls = [leader, others(leader)[0]].map(|place| cluster.entry(place).url()).join(",");
+        run_case_with(&mut takeover(client, &urls), |_| {
+            cluster.node(leader).signal(signal);
+            cluster.leader_among(&others(leader));
+        });
+    });
+}
+
+/// Each node leads in turn, with whatever it has got from the others.
+#[test]
+fn nodes_that_were_away_or_wiped_catch_up() {
+    side_by_side(WAYS, |way| {
+        let mut cluster = Cluster::start(way, &["-mc", "0"]);
+        let channels = Vec::from_iter((0..20).map(|number| format!("orders.{number}")));
+        for round in 1..=3 {
+            let leader = cluster.leader();
+            cluster.node_mut(leader).kill();
+            let successor = cluster.leader_among(&others(leader));
+            let mut client = cluster.connect(successor, &format!("c{round}"));
+            channels.iter().for_each(|channel| client.publish_numbers(channel, [round]));
+            client.publish(&format!("new.{round}"), vec![7; 900_000]);
+            if round == 2 {
+                cluster.node_mut(leader).restart_same_port();
+            } else {
+                cluster.add(leader, &PEERS);
+            }
+            channels.iter().for_each(|channel| cluster.await_channel(leader, channel, |it| it["last_seq"] == round));
+            (1..=round).for_each(|new| cluster.await_channel(leader, &format!("new.{new}"), |it| it["msgs"] == 1));
+            wait_until("the node is healthy", PATIENCE, || cluster.node(leader).get("/healthz").status == 200);
+        }
+        (0..3).for_each(|place| cluster.node_mut(place).kill());
+        (0..3).for_each(|place| cluster.node_mut(place).restart_same_port());
+        let mut client = cluster.connect(cluster.leader(), "reader");
+        channels.iter().for_each(|channel| assert_numbers(&mut client, channel, 3));
+    });
+}
+
+#[test]
+fn a_leader_alone_acknowledges_nothing() {
+    let mut cluster = Cluster::start(Way::Routes, &[]);
+    let leader = cluster.leader();
+    let mut client = cluster.connect(leader, "c");
+    client.publish_numbers("orders", 1..=2);
+    others(leader).into_iter().for_each(|place| cluster.node(place).signal(libc::SIGSTOP));
+    client.publish_later("orders", "unacknowledged");
+    cluster.node(leader).await_stderr("server lost leadership");
+    cluster.node_mut(leader).kill();
+    assert_eq!(client.acks_to_end().len(), 0);
+}
+
+/// Its answer to the ping would end the client's connection.
+#[test]
+fn a_leader_that_was_frozen_does_not_disown_a_later_client() {
+    let cluster = Cluster::start(Way::Behind(Kind::Reference), &[]);
+    let leader = cluster.leader();
+    cluster.node(leader).signal(libc::SIGSTOP);
+    let mut client = cluster.connect(cluster.leader_among(&others(leader)), "later");
+    let mut observer = cluster.entry(0).client();
+    observer.subscribe("_INBOX.*.r.*", "1");
+    observer.expect_nothing();
+    assert_eq!(client.ping(), "");
+    cluster.node(leader).signal(libc::SIGCONT);
+    wait_until("the former leader follows", PATIENCE, || is_registered(cluster.node(leader), "later"));
+    assert_eq!(client.ping_as(b"nobody".to_vec()), "client has been replaced or is no longer registered");
+    let refusals = std::iter::repeat_with(|| observer.next_msg()).take(2).filter(|answer| !answer.payload.is_empty());
+    assert_eq!(refusals.count(), 1);
+    observer.expect_nothing();
+}
+
+#[test]
+fn the_nodes_go_on_after_a_restart_of_the_server_between_them() {
+    let mut cluster = Cluster::start(Way::Behind(Kind::Reference), &[]);
+    let mut client = cluster.connect(0, "c");
+    client.publish_numbers("orders", 1..=2);
+    let request = client.wants("orders");
+    let subscription = client.subscribe(&request);
+    assert_eq!(sequences(&client.take_messages(&subscription, 2)), [1, 2]);
+    let outer = cluster.outer.as_mut().expect("the nodes are behind it");
+    outer.kill();
+    let leads = |place| cluster.node(place).get_json("/streaming/serverz")["role"] == "Leader";
+    wait_until("the leader resigns", PATIENCE, || !(0..3).any(leads));
+    cluster.outer.iter_mut().for_each(|outer| outer.restart_same_port());
+    client.reconnect(cluster.entry(0));
+    cluster.leader();
+    client.publish_numbers("orders", [3]);
+    assert_eq!(client.next(&subscription).sequence, 3);
+}
+
+#[test]
+fn a_leader_in_lame_duck_mode_hands_over() {
+    let cluster = Cluster::start(Way::Routes, &[]);
+    let leader = cluster.leader();
+    let mut client = cluster.connect(others(leader)[0], "c");
+    client.publish_numbers("orders", [1]);
+    // With a client, the mode lasts.
+    let _lingering = cluster.node(leader).client();
+    cluster.node(leader).signal(libc::SIGUSR2);
+    cluster.node(leader).await_stderr("server lost leadership");
+    cluster.leader_among(&others(leader));
+    client.publish_numbers("orders", [2]);
+    assert_numbers(&mut client, "orders", 2);
+}
+
+#[test]
+fn an_idle_channel_is_deleted_also_on_a_node_that_was_away() {
+    let mut cluster = Cluster::start(Way::Routes, &["-mi", "1s"]);
+    let leader = cluster.leader();
+    let (away, mut client) = (others(leader)[0], cluster.connect(leader, "c"));
+    let request = client.wants("orders");
+    let subscription = client.subscribe(&request);
+    client.publish_numbers("orders", 1..=3);
+    cluster.await_channel(away, "orders", |it| it["last_seq"] == 3);
+    cluster.node_mut(away).kill();
+    assert_eq!(client.unsubscribe(&subscription), "");
+    wait_until("the channel is deleted", PATIENCE, || channel_state(cluster.node(leader), "orders").is_none());
+    let request = client.wants("orders");
+    let subscription = client.subscribe(&request);
+    client.publish_numbers("orders", [1]);
+    assert_eq!(client.next(&subscription).sequence, 1);
+    cluster.node_mut(away).restart_same_port();
+    cluster.await_channel(away, "orders", |it| it["last_seq"] == 1);
+    assert_eq!(cluster.node(away).get_json("/streaming/serverz")["total_msgs"], 1);
+}

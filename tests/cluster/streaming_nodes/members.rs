@@ -1,0 +1,131 @@
+//! How a cluster begins, and how its nodes change.
+
+use tempfile::TempDir;
+
+use super::stan::{Stan, command, sequences};
+use super::{Cluster, NAMES, PEERS, WAYS, Way, assert_numbers};
+use crate::nodes::Kind;
+use crate::streaming::assert_refused;
+use crate::support::{PATIENCE, side_by_side, wait_until};
+use crate::wire::SubscriptionRequest;
+
+const BOOTSTRAP: [&str; 1] = ["--cluster_bootstrap"];
+
+/// The answer to a request to add or remove a node.
+fn ask(cluster: &Cluster, place: usize, action: &str, node: &str) -> String {
+    let mut client = cluster.entry(place).requester();
+    client.subscribe("_INBOX.admin", "1");
+    client.send(command(&format!("_STAN.raft.test-cluster.node.{action}"), Some("_INBOX.admin"), node.as_bytes()));
+    client.next_msg().text().to_owned()
+}
+
+#[test]
+fn a_cluster_grows_from_one_node_and_shrinks_to_another() {
+    side_by_side(WAYS, |way| {
+        let mut cluster = Cluster::empty(way, &["--cluster_allow_add_remove_node"]);
+        cluster.add(0, &BOOTSTRAP);
+        cluster.connect(0, "first").publish_numbers("orders", 1..=3);
+        for place in [1, 2] {
+            cluster.add(place, &[]);
+            cluster.await_channel(place, "orders", |it| it["last_seq"] == 3);
+        }
+        assert_eq!(ask(&cluster, 2, "remove", "x"), "-ERR removing node \"x\": it is no node of the cluster");
+        for place in [0, 1] {
+            assert_eq!(ask(&cluster, 2, "remove", NAMES[place]), "+OK");
+            cluster.nodes[place] = None;
+            cluster.leader();
+        }
+        assert!(ask(&cluster, 2, "remove", "c").ends_with("no majority of the other nodes is running"));
+        let mut client = cluster.connect(2, "second");
+        client.publish_numbers("orders", [4]);
+        assert_numbers(&mut client, "orders", 4);
+        cluster.add(0, &BOOTSTRAP);
+        assert_eq!(ask(&cluster, 2, "add", "a\n"), "+OK");
+        cluster.await_channel(0, "orders", |it| it["last_seq"] == 4);
+    });
+}
+
+#[test]
+fn peers_wait_for_each_other() {
+    let mut cluster = Cluster::empty(Way::Routes, &[]);
+    [2, 0].into_iter().for_each(|place| cluster.add(place, &PEERS));
+    cluster.node(0).await_stderr("Waiting for the nodes [\"b\"]");
+    assert_eq!(cluster.node(0).get_json("/streaming/serverz")["role"], "Follower");
+    cluster.add(1, &[]);
+    cluster.connect(1, "c").publish_numbers("orders", [1]);
+}
+
+#[test]
+fn a_second_server_with_a_node_id_takes_no_part() {
+    let cluster = Cluster::start(Way::Behind(Kind::Reference), &[]);
+    let twin = cluster.server(3).args(&["--clustered", "--cluster_node_id", NAMES[cluster.leader()]]).start();
+    twin.await_stderr("another server has the node id");
+    assert_ne!(twin.get("/healthz").status, 200);
+    cluster.connect(0, "c").publish_numbers("orders", [1]);
+    assert_eq!(twin.get_json("/streaming/serverz")["channels"], 0);
+}
+
+#[test]
+fn a_later_cluster_gives_way() {
+    let mut cluster = Cluster::empty(Way::Behind(Kind::Reference), &[]);
+    for place in [0, 1] {
+        cluster.add(place, &BOOTSTRAP);
+        cluster.connect(place, "c").publish_numbers(NAMES[place], [1]);
+        if place == 0 {
+            cluster.node_mut(0).kill();
+        }
+    }
+    cluster.node_mut(0).restart_same_port();
+    cluster.node(1).await_stderr("is of an earlier cluster with the same id");
+    cluster.leader_among(&[0]);
+    assert_ne!(cluster.node(1).get("/healthz").status, 200);
+    assert_numbers(&mut cluster.connect(0, "reader"), "a", 1);
+}
+
+#[test]
+fn the_channels_of_a_single_server_begin_a_cluster() {
+    let (mut cluster, store) = (Cluster::empty(Way::Routes, &[]), TempDir::new().expect("a directory"));
+    let dir = ["-dir", store.path().to_str().expect("temporary paths are text")];
+    let channels = ["orders.0", "orders.1", "orders.2", "orders.3"];
+    let durable =
+        |client: &mut Stan, channel| SubscriptionRequest { durable_name: "d".into(), ..client.wants(channel) };
+    let mut single = cluster.server(1).arg("--streaming").args(&dir).start();
+    let mut client = Stan::connect(&single, "c");
+    for channel in channels {
+        client.publish_numbers(channel, 1..=3);
+        let request = durable(&mut client, channel);
+        let subscription = client.subscribe(&request);
+        client.take_messages(&subscription, 3);
+        client.ack(&subscription, 1);
+        client.expect_nothing(&subscription);
+    }
+    single.signal(libc::SIGTERM);
+    single.wait_exit(PATIENCE).expect("it ends");
+    assert_refused(cluster.server(1).args(&dir).arg("--clustered").args(&PEERS), "with --cluster_bootstrap");
+    cluster.add(1, &[dir[0], dir[1], BOOTSTRAP[0]]);
+    for place in [0, 2] {
+        cluster.add(place, &[]);
+    }
+    let mut client = cluster.connect(0, "c");
+    for channel in channels {
+        client.publish_numbers(channel, [4]);
+        [0, 2].into_iter().for_each(|place| cluster.await_channel(place, channel, |it| it["last_seq"] == 4));
+    }
+    let is_ready = |place| cluster.node(place).get("/healthz").status == 200;
+    wait_until("the new nodes vote", PATIENCE, || [0, 2].into_iter().all(is_ready));
+    cluster.nodes[1] = None;
+    cluster.leader();
+    for channel in channels {
+        let request = durable(&mut client, channel);
+        let subscription = client.subscribe(&request);
+        assert_eq!(sequences(&client.take_messages(&subscription, 3)), [2, 3, 4]);
+    }
+    assert_refused(cluster.server(1).args(&dir).arg("--streaming"), "start it with --clustered");
+}
+
+#[test]
+fn a_node_has_its_store_for_itself() {
+    let cluster = Cluster::empty(Way::Routes, &["--clustered"]);
+    assert_refused(cluster.server(0).arg("-js"), "a node of a cluster cannot have JetStream");
+    assert_refused(cluster.server(0).args(&["--ft_group", "g"]), "cannot be in an ft_group");
+}
