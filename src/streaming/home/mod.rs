@@ -114,8 +114,8 @@ struct Channel {
     offline: u64,
     /// The last message, or the end of a subscription.
     active_at: Tick,
-    /// It stands in [`Home::idle`].
-    is_watched: bool,
+    /// Its time in [`Home::idle`], if it stands there.
+    watched: Option<Tick>,
     fullness: Fullness,
     /// The last message when it was looked whether the channel is idle.
     seen: u64,
@@ -470,7 +470,7 @@ impl Home {
             online: 0,
             offline: 0,
             active_at: now,
-            is_watched: false,
+            watched: None,
             fullness: Fullness::default(),
             seen: 0,
         }));
@@ -484,16 +484,16 @@ impl Home {
         let watched = &mut self.channels[channel];
         watched.active_at = now;
         let limit = nanos(watched.limits.max_inactivity);
-        if limit > 0 && watched.online == 0 && !std::mem::replace(&mut watched.is_watched, true) {
-            self.idle.insert((now + limit, channel));
+        if limit > 0 && watched.online == 0 && watched.watched.is_none() {
+            self.idle.insert((*watched.watched.insert(now + limit), channel));
         }
     }
 
     fn look_for_idle(&mut self, context: &mut HomeContext<'_>) {
         while let Some((at, channel)) = self.idle.first().copied().filter(|(at, _)| *at <= context.now.tick()) {
             self.idle.remove(&(at, channel));
-            let Some(idle) = self.channels.get_mut(channel) else { continue };
-            idle.is_watched = false;
+            let idle = &mut self.channels[channel];
+            assert_eq!(idle.watched.take(), Some(at), "another channel was watched at the place of {:?}", idle.name);
             // Clients of JetStream publish too, and have consumers of their own.
             let last = context.store.draft(idle.stream).map_or(0, crate::storage::stream::Draft::last_seq);
             let is_others = |key: &ConsumerKey| !self.groups.contains_key(key);
@@ -508,7 +508,7 @@ impl Home {
                 continue;
             }
             if due > context.now.tick() {
-                idle.is_watched = true;
+                idle.watched = Some(due);
                 self.idle.insert((due, channel));
                 continue;
             }
@@ -521,6 +521,9 @@ impl Home {
 
     fn remove_channel(&mut self, channel: usize) -> Box<Channel> {
         let gone = self.channels.remove(channel);
+        if let Some(at) = gone.watched {
+            self.idle.remove(&(at, channel));
+        }
         self.by_name.remove(&*gone.name.to_lowercase());
         self.by_exact_name.remove(gone.name.as_bytes());
         gone
