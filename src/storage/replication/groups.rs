@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::frame::{self, Fitness, Item, Sender};
-use super::group::{Common, Context, Group, Repairer};
+use super::group::{Common, Context, Group, Load, Repairer};
 use super::links::{Links, PIECE_BYTES_MAX};
 use super::message::{Body, Message};
 use super::state::{Members, State};
@@ -105,6 +105,7 @@ impl Groups {
             is_stalled: false,
             exhausted_until: None,
             free_transfers: 0,
+            load: Load::NONE,
             has_advanced: false,
         };
         Self {
@@ -387,7 +388,10 @@ impl Groups {
             let (Proposal::Entry(of, _) | Proposal::Read(of)) = proposal;
             let Some(slot) = self.slots.get_mut(&of) else { continue };
             match proposal {
-                Proposal::Entry(_, data) => slot.group.propose(self.common.turn, data),
+                Proposal::Entry(_, data) => {
+                    self.common.load.add(now.tick(), data.len());
+                    slot.group.propose(self.common.turn, data);
+                }
                 Proposal::Read(_) => slot.group.ask_read(self.common.turn),
             }
             self.touch(of);

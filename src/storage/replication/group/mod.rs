@@ -41,6 +41,7 @@ use election::Following;
 use leading::Leading;
 use receiving::Receiving;
 pub(super) use repair::Repairer;
+pub(super) use sending::Load;
 use space::Blockage;
 
 /// What the groups of a log have in common.
@@ -62,6 +63,7 @@ pub(super) struct Common {
     pub(super) exhausted_until: Option<Tick>,
     /// Transfers that may still be begun.
     pub(super) free_transfers: usize,
+    pub(super) load: Load,
     /// A leader has applied entries or confirmed reads: answers may be waiting.
     pub(super) has_advanced: bool,
 }

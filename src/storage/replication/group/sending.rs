@@ -14,6 +14,9 @@
 //! transfer are the last to be dropped from memory. If they are dropped all the same, another transfer follows, of only
 //! the messages that have come since; so a follower catches up whenever it takes messages faster than they come.
 //!
+//! While the log's leaders propose entries, a transfer is *paced*, so that their publishers keep most of the disk, the
+//! processor and the link. It still gains on them.
+//!
 //! A new leader may need the follower for its first commit, so it does not wait for that. But it first applies what the
 //! follower knows to be committed, so that no transfer ends before an earlier one that was broken off.
 
@@ -23,11 +26,52 @@ use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::message::{Body, Step};
-use crate::storage::replication::timing::{CHUNK_DELAY_NS, RETRY_NS, TRANSFER_NS};
+use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
 
 /// What a chunk counts beyond its bytes, so that a window of small ones is bounded too.
 pub(super) const CHUNK_WEIGHT: usize = 64;
+
+/// A transfer that is paced sends so many bytes in a millisecond, and half as many again as the log's new entries have.
+const PACED_BYTES_PER_MS: u64 = 32 << 10;
+const AHEAD_BYTES_MAX: u64 = 2 << 20;
+
+/// What the leaders of a log have proposed.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::storage::replication) struct Load {
+    bytes: u64,
+    /// Until then it counts as busy.
+    until: Tick,
+}
+
+impl Load {
+    pub(in crate::storage::replication) const NONE: Self = Self { bytes: 0, until: Tick::MIN };
+
+    pub(in crate::storage::replication) fn add(&mut self, now: Tick, bytes: usize) {
+        *self = Self { bytes: self.bytes + bytes as u64, until: now + BUSY_NS };
+    }
+}
+
+/// How far a transfer is ahead of its pace, as of a time and of the [`Load`] then.
+#[derive(Debug)]
+struct Pace {
+    ahead: u64,
+    at: Tick,
+    proposed: u64,
+}
+
+impl Pace {
+    /// When the next chunk may be sent, unless that is now.
+    fn due(&mut self, now: Tick, load: Load) -> Option<Tick> {
+        let by_time = (now - self.at).unsigned_abs().saturating_mul(PACED_BYTES_PER_MS) / 1_000_000;
+        let allowed = by_time + (load.bytes - self.proposed) * 3 / 2;
+        let ahead = if now < load.until { self.ahead.saturating_sub(allowed) } else { 0 };
+        *self = Self { ahead, at: now, proposed: load.bytes };
+        // What it has not used of its allowance is gone, so it is let ahead by what large entries bring at once.
+        let excess = ahead.checked_sub(AHEAD_BYTES_MAX)?;
+        Some(load.until.min(now + (1 + excess / PACED_BYTES_PER_MS) as i64 * 1_000_000))
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Sending {
@@ -40,6 +84,7 @@ pub(super) struct Sending {
     untaken: VecDeque<(usize, Tick)>,
     /// Another chunk is sent while those weigh no more.
     window: usize,
+    pace: Pace,
 }
 
 #[derive(Debug)]
@@ -61,7 +106,8 @@ enum Phase {
 
 impl Sending {
     fn new(now: Tick, phase: Phase) -> Self {
-        Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new(), window: 0 }
+        let pace = Pace { ahead: 0, at: now, proposed: 0 };
+        Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new(), window: 0, pace }
     }
 
     fn note_taken(&mut self, now: Tick, count: u64, window_max: usize) {
@@ -208,8 +254,13 @@ impl Group {
         while let Phase::Running(outgoing) = &mut sending.phase
             && sending.untaken.iter().map(|(weight, _)| weight).sum::<usize>() <= sending.window
         {
+            if let Some(due) = sending.pace.due(cx.now, cx.common.load) {
+                wants.wake_at(due);
+                break;
+            }
             match cx.store.next_chunk(outgoing) {
                 Chunk::Bytes(data) => {
+                    sending.pace.ahead += data.len() as u64;
                     let number = sending.taken + sending.untaken.len() as u64;
                     sending.untaken.push_back((data.len() + CHUNK_WEIGHT, cx.now));
                     sending.since = cx.now;
