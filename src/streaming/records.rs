@@ -7,7 +7,7 @@
 //! | the set of each log, key [`IDENTITY`] | [`ServiceIdentity`] |
 //! | the set of log 0, keys from [`CLIENT`] on | [`ClientRecord`] by client id |
 //! | the set of each log, keys from [`MEMBER`] on | [`MemberRecord`] by stream, consumer and number |
-//! | the set of log 0, key [`NODE_NAME`] | the node id, in a cluster |
+//! | the set of log 0, keys [`NODE_NAME`] and [`ERA`] | in a cluster: the node id, and the [era](super::cluster::era) of the store |
 //!
 //! In a cluster, clients are values of the service group, and members are values of their channel's group.
 //!
@@ -23,6 +23,7 @@ pub(super) const IDENTITY: &[u8] = b"I";
 pub(super) const CLIENT: u8 = b'C';
 pub(super) const MEMBER: u8 = b'M';
 pub(super) const NODE_NAME: &[u8] = b"N";
+pub(super) const ERA: &[u8] = b"E";
 /// In the values of a channel's group: it is to be deleted, and takes nothing more.
 pub(super) const CLOSED: &[u8] = b"X";
 

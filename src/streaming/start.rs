@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::cluster::{Found, NODE_SHARD, Node, node_name};
+use super::cluster::{Found, NODE_SHARD, Node, era, node_name};
 use super::home::{Home, SharedCounters, channel_of};
 use super::records::ClientRecord;
 use super::service::{Clustered, Streaming};
@@ -82,7 +82,7 @@ impl Recovered {
             let found = Found::in_logs(logs);
             let name = node_name(now, clustering, &found, (&mut logs[0].store, homes[0].set()));
             tracing::info!("STREAM: Cluster Node ID : {name}");
-            (ServerId::of(&name), Some(Node::new(now, options, name, found)))
+            (ServerId::of(&name), Some(Node::new(now, options, (name, era(now, logs, homes[0].set())), found)))
         });
         Ok(Self { options: Arc::new(options.clone()), homes, clients, node })
     }

@@ -193,7 +193,7 @@ impl Groups {
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = Group::first_state(id, me, members, birth);
         let (of, pending) = store.create_replica(now, config, meta, &state.encode());
-        self.add(now, store, (of, pending), state, members);
+        self.add(now, store, (of, pending), state, (members, birth));
         of
     }
 
@@ -211,13 +211,20 @@ impl Groups {
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = State { members: Members::new(0, &[me], servers), ..Group::first_state(id, me, &[], Birth::Fresh) };
         let pending = store.convert_to_replica(now, of, &state.encode(), values);
-        pending.map(|pending| self.add(now, store, (of, pending), state, &[me])).is_some()
+        pending.map(|pending| self.add(now, store, (of, pending), state, (&[me], Birth::Fresh))).is_some()
     }
 
-    fn add(&mut self, now: &Clock, store: &mut Store, new: (Incarnation, Pending), state: State, members: &[ServerId]) {
+    fn add(
+        &mut self,
+        now: &Clock,
+        store: &mut Store,
+        new: (Incarnation, Pending),
+        state: State,
+        beginning: (&[ServerId], Birth),
+    ) {
         let (of, _) = new;
         self.by_id.insert(state.id, of);
-        let group = Group::create(&mut context(now, store, &mut self.common), new, state, members);
+        let group = Group::create(&mut context(now, store, &mut self.common), new, state, beginning);
         self.insert(of, group);
         self.touch(of);
     }

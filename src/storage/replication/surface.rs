@@ -31,10 +31,13 @@ impl GroupId {
 }
 
 /// Why a replica is created, which decides whether its being empty can be trusted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Birth {
     /// The group is new, and this server has never had a replica of it.
     Fresh,
+    /// The group may have been at work for long, but the store shows no sign of having lost a replica of it. The replica
+    /// begins as a fresh one does after a restart.
+    Delayed,
     /// This server joins a group that exists, or may have had a replica of it and lost that. The replica is in doubt, and
     /// learns the members from the others.
     Late,

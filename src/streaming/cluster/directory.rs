@@ -6,6 +6,8 @@
 //! | `H` and a number of eight bytes, highest first | the [`ChannelEntry`] with that number |
 //! | `L` | the highest number that was given. It is set after the entry, so a channel up to it without one is deleted |
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::clock::Time;
@@ -25,8 +27,10 @@ pub(super) struct Nodes {
     pub(super) members: Vec<String>,
     /// They do not join by themselves. Oldest first.
     pub(super) removed: Vec<String>,
-    /// Where the last removal is answered when no group has that node any more, by whoever leads then.
-    pub(super) reply: Option<String>,
+    /// The [era](super::founding::era) of each member's store, as last heard.
+    pub(super) eras: BTreeMap<String, u64>,
+    /// The nodes that are being removed, and where whoever leads answers when no group has them any more.
+    pub(super) leaving: BTreeMap<String, String>,
 }
 
 /// A channel of the cluster.
@@ -40,6 +44,8 @@ pub(in crate::streaming) struct ChannelEntry {
     pub(super) voters: Vec<ServerId>,
     /// The processes that ran when it was created, and so know that they have had no replica of it.
     pub(super) boots: Vec<u64>,
+    /// The eras of all stores then. In one of those, a store that lacks a replica has never had one.
+    pub(super) eras: Vec<u64>,
     pub(in crate::streaming) origin: Origin,
 }
 

@@ -3,7 +3,8 @@
 //! - A node that hears a member of a cluster joins that cluster, whatever its settings say. So does one that was wiped.
 //! - Otherwise a node with `peers` founds one when it hears all of them, and one with `bootstrap` after it has listened
 //!   for a while. Of several that could, the one with the lowest id does.
-//! - Each founding has an id of its own, so two clusters never merge. The later one ceases to serve when they meet.
+//! - Each founding has an id of its own, so two clusters never merge. When they meet, the one of lower [rank](Hello::rank)
+//!   ceases to serve if the other has a leader.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::storage::shared::SharedLog;
 use crate::storage::store::Store;
 use crate::streaming::WrongStore;
 use crate::streaming::home::channel_of;
-use crate::streaming::records::{CHANNEL, NODE_NAME};
+use crate::streaming::records::{CHANNEL, ERA, NODE_NAME};
 
 /// What the meta of the service group's replica begins with. The [`Founding`] follows.
 const META: &[u8] = b"stan cluster\0";
@@ -134,6 +135,24 @@ pub(in crate::streaming) fn node_name(
     }
 }
 
+/// A random number that a store keeps for as long as it shows no sign of having lost anything.
+pub(in crate::streaming) fn era(now: &Clock, logs: &mut [SharedLog], set: Incarnation) -> u64 {
+    let is_sound = logs.iter().all(|SharedLog { store, .. }| {
+        !store.was_damaged() && store.streams().filter_map(|of| store.replica(of)).all(|it| !it.may_have_lost())
+    });
+    let store = &mut logs[0].store;
+    store
+        .value(set, ERA)
+        .filter(|_| is_sound)
+        .and_then(|era| era.try_into().ok())
+        .map(u64::from_le_bytes)
+        .unwrap_or_else(|| {
+            let era = fastrand::u64(..);
+            store.put(now, set, ERA, &era.to_le_bytes(), Urgency::Now).expect("a home has its set");
+            era
+        })
+}
+
 /// The configured peers that have not been heard.
 pub(super) fn missing_peers<'a>(
     clustering: &'a Clustering,
@@ -150,7 +169,8 @@ pub(super) fn enter<'a>(
     (own, has_listened): (&'a Hello, bool),
     heard: impl Iterator<Item = &'a Hello> + Clone,
 ) -> Option<(Founding, Vec<u64>)> {
-    if let Some(founding) = heard.clone().filter_map(|hello| hello.standing.founding()).min() {
+    let best = heard.clone().max_by_key(|hello| (hello.has_leader, hello.rank()));
+    if let Some(founding) = best.and_then(|hello| hello.standing.founding()) {
         let boots = heard.filter_map(|hello| match &hello.standing {
             Standing::Member { founding: of, boots } if of == founding && boots.contains(&own.boot) => Some(boots),
             _ => None,

@@ -1,8 +1,9 @@
 //! The leader of the service group: it records which channels and nodes there are.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use super::directory::{self, CHANNEL, ChannelEntry, LAST_NUMBER, NODES, Nodes, Origin, channel_key};
+use super::links::Hello;
 use super::{ADD_NODE, Context, Notice, REMOVE_NODE, subject, to_json};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
@@ -13,8 +14,12 @@ use crate::storage::log::{Incarnation, Pending, Urgency, Waiting};
 use crate::streaming::home::{is_inbox, respond};
 use crate::streaming::protocol::errors;
 
-/// A channel that has had no leader for so long since its creation is created anew.
+/// A channel that has had no leader for so long since its creation is deleted.
 const BIRTH_NS: i64 = 4_000_000_000;
+/// More first elections at a time would all be late together.
+const UNBORN_MAX: usize = 64;
+/// Channels that wait for their turn beyond those.
+const WANTED_MAX: usize = 65_536;
 /// Between two looks whether a removal is complete.
 const ROUND_NS: i64 = 100_000_000;
 /// Removed nodes that are remembered.
@@ -31,6 +36,9 @@ pub(super) struct Leader {
     numbers: HashMap<String, u64>,
     /// When those that are unborn were created.
     unborn: BTreeMap<u64, Tick>,
+    /// The names of those that are to be created, by the same in small letters; and the order of that.
+    wanted: HashMap<String, String>,
+    queue: VecDeque<String>,
     /// Requests to add a node.
     replies: Waiting<Box<[u8]>>,
     /// The last question to the shards, when it was asked, and how many have said that they are settled.
@@ -58,6 +66,8 @@ impl Leader {
             last_number,
             numbers: entries.iter().map(|entry| (entry.name.to_lowercase(), entry.number)).collect(),
             unborn: BTreeMap::new(),
+            wanted: HashMap::new(),
+            queue: VecDeque::new(),
             replies: Waiting::default(),
             round: (fastrand::u32(..).into(), Tick::MIN, 0),
         };
@@ -87,23 +97,42 @@ impl Leader {
         directory::decode(context.log.store.value(self.of, &channel_key(number)))
     }
 
-    /// Creates a channel unless there is one. `boots` are those of the running nodes.
-    pub(super) fn create(&mut self, context: &mut Context<'_>, name: &str, boots: Vec<u64>) {
-        if let Some(&number) = self.numbers.get(&name.to_lowercase()) {
-            if self.unborn.get(&number).is_none_or(|created| context.now.tick() - *created < BIRTH_NS) {
-                return;
-            }
+    /// Has a channel created unless there is one.
+    pub(super) fn create(&mut self, context: &mut Context<'_>, name: String) {
+        let lowercase = name.to_lowercase();
+        if self.numbers.contains_key(&lowercase) || self.wanted.contains_key(&lowercase) {
+            return;
+        }
+        let error = if !context.options.limits.has_room((self.numbers.len() + self.wanted.len()) as u64) {
+            errors::TOO_MANY_CHANNELS
+        } else if self.wanted.len() >= WANTED_MAX {
+            errors::NO_LEADER
+        } else {
+            self.wanted.insert(lowercase.clone(), name);
+            return self.queue.push_back(lowercase);
+        };
+        tracing::error!("STREAM: Creating channel {name:?} failed: {error}");
+        context.tell_home(&name.clone(), Notice::Refuse { name, error: error.to_owned() });
+    }
+
+    /// Gives up the births that are overdue, and begins others. Returns when the next is overdue.
+    fn review_births(&mut self, context: &mut Context<'_>, boots: impl Iterator<Item = u64> + Clone) -> Option<Tick> {
+        let now = context.now.tick();
+        while let Some((number, _)) =
+            self.unborn.first_entry().filter(|it| now - *it.get() >= BIRTH_NS).map(|it| it.remove_entry())
+        {
             self.remove(context, number);
         }
-        if !context.options.limits.has_room(self.numbers.len() as u64) {
-            tracing::error!("STREAM: Creating channel {name:?} failed: {}", errors::TOO_MANY_CHANNELS);
-            let refusal = Notice::Refuse { name: name.to_owned(), error: errors::TOO_MANY_CHANNELS.to_owned() };
-            return context.tell_home(name, refusal);
+        while self.unborn.len() < UNBORN_MAX
+            && let Some(name) = self.queue.pop_front().and_then(|lowercase| self.wanted.remove(&lowercase))
+        {
+            let status = context.log.groups.status(context.now, &context.log.store, self.of).expect("it leads");
+            let others = status.others().filter(|member| member.is_voter).map(|member| member.id);
+            let voters = [self.me].into_iter().chain(others).collect();
+            self.add(context, &name, (voters, boots.clone().collect()), Origin::Unborn);
+            self.unborn.insert(self.last_number, now);
         }
-        let status = context.log.groups.status(context.now, &context.log.store, self.of).expect("it leads");
-        let others = status.others().filter(|member| member.is_voter).map(|member| member.id);
-        self.add(context, name, ([self.me].into_iter().chain(others).collect(), boots), Origin::Unborn);
-        self.unborn.insert(self.last_number, context.now.tick());
+        self.unborn.first_key_value().map(|(_, created)| *created + BIRTH_NS)
     }
 
     fn add(
@@ -115,7 +144,9 @@ impl Leader {
     ) {
         self.last_number += 1;
         let (number, created) = (self.last_number, context.now.time());
-        let entry = ChannelEntry { name: name.to_owned(), number, created, voters, boots, origin };
+        // An empty replica of a channel that was adopted is not the first.
+        let eras = self.nodes.eras.values().copied().filter(|_| origin != Origin::Adopted).collect();
+        let entry = ChannelEntry { name: name.to_owned(), number, created, voters, boots, eras, origin };
         self.put(context, &channel_key(number), &entry);
         self.put(context, LAST_NUMBER, &number);
         self.numbers.insert(name.to_lowercase(), number);
@@ -138,27 +169,39 @@ impl Leader {
         context.log.store.unset(context.now, self.of, &channel_key(number), Urgency::Now).expect("it leads");
     }
 
-    /// Makes a member of a node that has come, unless it was removed.
-    pub(super) fn admit(&mut self, context: &mut Context<'_>, name: &str) {
-        if self.nodes.members.iter().chain(&self.nodes.removed).all(|known| known != name) {
-            _ = self.add_node(context, name);
+    /// Makes a member of a node that has come, unless it was removed, and notes its era.
+    pub(super) fn admit(&mut self, context: &mut Context<'_>, Hello { name, era, .. }: &Hello) {
+        let is_new = !self.nodes.members.contains(name);
+        if is_new && (self.nodes.removed.contains(name) || self.nodes.members.len() >= NODES_MAX) {
+            return;
+        }
+        if is_new {
+            tracing::info!("STREAM: Added node {name:?}");
+            self.nodes.members.push(name.clone());
+            self.nodes.revision += 1;
+        }
+        if self.nodes.eras.insert(name.clone(), *era) != Some(*era) || is_new {
+            self.put(context, NODES, &self.nodes);
         }
     }
 
-    fn add_node(&mut self, context: &mut Context<'_>, name: &str) -> Result<Pending, String> {
-        if self.nodes.members.iter().all(|member| member != name) {
-            if self.nodes.members.len() >= NODES_MAX {
-                return Err(format!("a cluster has at most {NODES_MAX} nodes"));
-            }
-            tracing::info!("STREAM: Added node {name:?}");
-            self.nodes.removed.retain(|removed| removed != name);
-            self.nodes.members.push(name.to_owned());
-            self.nodes.revision += 1;
+    /// Lets a node join when it is heard. As a member that does not run it would hold up removals.
+    fn allow_node(&mut self, context: &mut Context<'_>, name: &str) -> Result<Pending, String> {
+        if self.nodes.members.len() >= NODES_MAX {
+            return Err(format!("a cluster has at most {NODES_MAX} nodes"));
         }
+        self.nodes.removed.retain(|removed| removed != name);
+        self.nodes.leaving.remove(name);
         Ok(self.put(context, NODES, &self.nodes))
     }
 
-    fn remove_node(&mut self, name: &str, running: &[ServerId]) -> Result<(), String> {
+    fn remove_node(
+        &mut self,
+        context: &mut Context<'_>,
+        name: &str,
+        reply: &str,
+        running: &[ServerId],
+    ) -> Result<(), String> {
         let (leaving, staying): (Vec<_>, Vec<_>) = self.nodes.members.iter().cloned().partition(|it| it == name);
         if leaving.is_empty() && self.nodes.removed.iter().all(|removed| removed != name) {
             return Err("it is no node of the cluster".to_owned());
@@ -171,6 +214,10 @@ impl Leader {
         self.nodes.removed.push(name.to_owned());
         self.nodes.removed.drain(..self.nodes.removed.len().saturating_sub(REMOVED_MAX));
         self.nodes.revision += 1;
+        self.nodes.eras.remove(name);
+        self.nodes.leaving.insert(name.to_owned(), reply.to_owned());
+        self.nodes.leaving.retain(|leaving, _| self.nodes.removed.contains(leaving));
+        self.put(context, NODES, &self.nodes);
         Ok(())
     }
 
@@ -182,29 +229,41 @@ impl Leader {
         (reply, payload): (&[u8], &[u8]),
         running: &[ServerId],
     ) {
+        // Clients can have answers and deliveries sent to any subject, but those have no reply subject.
+        let Some(reply) = std::str::from_utf8(reply).ok().filter(|reply| is_inbox(reply)) else { return };
         let name = String::from_utf8_lossy(payload);
-        let name = name.trim();
+        let name = name.trim_end();
         let outcome = match tag {
             _ if !is_node_id(name) => Err("that is no node id".to_owned()),
-            ADD_NODE => self.add_node(context, name).map(|pending| self.replies.push(pending, reply.into())),
-            _ => self.remove_node(name, running).map(|()| {
-                self.nodes.reply = Some(std::str::from_utf8(reply).unwrap_or_default().to_owned());
-                self.put(context, NODES, &self.nodes);
-            }),
+            ADD_NODE => {
+                self.allow_node(context, name).map(|pending| self.replies.push(pending, reply.as_bytes().into()))
+            }
+            _ => self.remove_node(context, name, reply, running),
         };
         if let Err(error) = outcome {
             let action = if tag == ADD_NODE { "adding" } else { "removing" };
             let name: String = name.chars().take(100).collect();
-            respond(context.out, reply, format!("-ERR {action} node {name:?}: {error}").as_bytes());
+            respond(context.out, reply.as_bytes(), format!("-ERR {action} node {name:?}: {error}").as_bytes());
         }
     }
 
-    /// Answers what is committed. Returns when there is more to do.
-    pub(super) fn turn(&mut self, context: &mut Context<'_>, committed: &Nodes) -> Option<Tick> {
+    /// Does what is due, and returns when there is more. `boots` are those of the running nodes.
+    pub(super) fn turn(
+        &mut self,
+        context: &mut Context<'_>,
+        committed: &Nodes,
+        boots: impl Iterator<Item = u64> + Clone,
+    ) -> Option<Tick> {
         if let Some(proof) = context.log.store.proof_of(self.of) {
             self.replies.release(&proof).for_each(|reply| respond(context.out, &reply, b"+OK"));
         }
-        self.nodes.reply.as_ref().filter(|_| *committed == self.nodes)?;
+        [self.review_births(context, boots), self.watch_removals(context, committed)].into_iter().flatten().min()
+    }
+
+    fn watch_removals(&mut self, context: &mut Context<'_>, committed: &Nodes) -> Option<Tick> {
+        if self.nodes.leaving.is_empty() || *committed != self.nodes {
+            return None;
+        }
         let (round, asked, _) = self.round;
         if asked + ROUND_NS <= context.now.tick() {
             self.round = (round + 1, context.now.tick(), 0);
@@ -220,9 +279,9 @@ impl Leader {
             (context.log.groups.status(context.now, &context.log.store, self.of), committed.voters());
         let is_settled = status.is_some_and(|status| status.members.iter().all(|member| voters.contains(&member.id)));
         let is_complete = self.round.2 == context.places.shards() && is_settled && *committed == self.nodes;
-        if let Some(reply) = self.nodes.reply.take_if(|_| is_complete) {
-            self.nodes.removed.last().iter().for_each(|name| tracing::info!("STREAM: Removed node {name:?}"));
-            if is_inbox(&reply) {
+        if is_complete && !self.nodes.leaving.is_empty() {
+            for (name, reply) in std::mem::take(&mut self.nodes.leaving) {
+                tracing::info!("STREAM: Removed node {name:?}");
                 respond(context.out, reply.as_bytes(), b"+OK");
             }
             self.put(context, NODES, &self.nodes);

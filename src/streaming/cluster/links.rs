@@ -14,11 +14,12 @@
 //!
 //! All links are on one shard. The others send through it ([`ShardLinks`]).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::founding::Standing;
+use super::founding::{Founding, Standing};
 use super::{Context, NODE_SHARD, Notice, subject, to_json};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
@@ -54,10 +55,24 @@ pub(super) struct Hello {
     /// Random, and new at each start.
     pub(super) boot: u64,
     pub(super) uptime_ns: i64,
+    /// See [`era`](super::era).
+    pub(super) era: u64,
     pub(super) standing: Standing,
+    /// Of its cluster.
+    pub(super) members: usize,
+    pub(super) has_leader: bool,
 }
 
 impl Hello {
+    pub(super) fn new(name: String, era: u64, standing: Standing) -> Self {
+        Self { name, boot: fastrand::u64(1..), uptime_ns: 0, era, standing, members: 0, has_leader: false }
+    }
+
+    /// Of two clusters the larger one counts, else the earlier: a node that has founded one by mistake is alone in it.
+    pub(super) fn rank(&self) -> Option<(usize, Reverse<&Founding>)> {
+        Some((self.members, Reverse(self.standing.founding()?)))
+    }
+
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         serde_json::from_slice(payload.strip_prefix(&[MARK])?).ok()
     }

@@ -31,10 +31,8 @@ impl Side {
         let store = Store::in_memory(LogId(0), StoreId([0; 16]), store::Options::default());
         let (links, shard, log) = (Links::new(boot), ShardLinks::new(0), SharedLog::new(LogId(0), store));
         let mut side = Self { links, shard, log, out: Outbox::default(), sent: VecDeque::new(), made: 0, last: None };
-        let standing = Standing::Outside { may_found: false };
-        side.act(|links, context| {
-            _ = links.hear(context, Hello { name: "other".into(), boot: 3 - boot, uptime_ns: 0, standing })
-        });
+        let hello = Hello { boot: 3 - boot, ..Hello::new("other".into(), 0, Standing::Outside { may_found: false }) };
+        side.act(|links, context| _ = links.hear(context, hello));
         side
     }
 

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::directory::ChannelEntry;
 pub(crate) use self::founding::check_store;
-pub(super) use self::founding::{Found, node_name};
+pub(super) use self::founding::{Found, era, node_name};
 pub(super) use self::links::ShardLinks;
 pub(super) use self::node::Node;
 pub(super) use self::replicas::Replicas;
@@ -42,6 +42,7 @@ use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
 use crate::shard::service::Outbox;
+use crate::storage::replication::Birth;
 use crate::storage::shared::{Places, SharedLog};
 
 /// The shard of the [`Node`].
@@ -60,8 +61,8 @@ pub(super) enum Notice {
     Link { peer: ServerId, session: Option<u64> },
     /// A peer has received so many more bytes of the shard's frames.
     Received { peer: ServerId, bytes: usize },
-    /// A channel is committed. A replica that is not `fresh` asks the `servers` for the members.
-    Assign { entry: ChannelEntry, is_fresh: bool, servers: Vec<ServerId> },
+    /// A channel is committed. Its replica, unless it is there, is created so.
+    Assign { entry: ChannelEntry, birth: Birth, servers: Vec<ServerId> },
     /// Its deletion is.
     Withdraw { name: String, number: u64 },
     /// The channel is not created.

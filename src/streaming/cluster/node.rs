@@ -47,7 +47,7 @@ pub(in crate::streaming) struct Node {
     is_stirred: bool,
     has_listened: bool,
     halt: Option<Halt>,
-    /// The last later cluster that the operator was told of.
+    /// The last other cluster that the operator was told of.
     rival: Option<Founding>,
     /// Of the service group. No hello is said before its creation is flushed.
     replica: Option<Incarnation>,
@@ -70,20 +70,20 @@ fn clustering(options: &Options) -> &Clustering {
 }
 
 impl Node {
-    pub(in crate::streaming) fn new(now: &Clock, options: &Options, name: String, found: Found) -> Self {
+    pub(in crate::streaming) fn new(now: &Clock, options: &Options, (name, era): (String, u64), found: Found) -> Self {
         let (replica, founding) = found.replica.unzip();
         let may_found = clustering(options).bootstrap || !clustering(options).peers.is_empty();
         let first = founding.as_ref().map_or(0, |founding| founding.group().number);
         let standing = founding
             .map_or(Standing::Outside { may_found }, |founding| Standing::Member { founding, boots: Vec::new() });
-        let boot = fastrand::u64(1..);
+        let hello = Hello::new(name, era, standing);
         Self {
-            me: ServerId::of(&name),
-            hello: Hello { name, boot, uptime_ns: 0, standing },
+            me: ServerId::of(&hello.name),
+            links: Links::new(hello.boot),
+            hello,
             started: now.tick(),
             said: Tick::MIN,
             say_at: now.tick(),
-            links: Links::new(boot),
             is_stirred: true,
             has_listened: false,
             halt: None,
@@ -147,6 +147,7 @@ impl Node {
                 let running = Vec::from_iter(self.members().map(|(id, _)| id).chain([self.me]));
                 if let Some(leader) = self.leader.as_mut().filter(|_| mail.source.may_request()) {
                     leader.request(context, tag, (mail.reply, mail.payload), &running);
+                    self.is_stirred = true;
                 }
             }
         }
@@ -162,23 +163,21 @@ impl Node {
             return;
         }
         let (now, name) = (context.now.tick(), &hello.name);
-        match hello.standing.founding().zip(self.hello.standing.founding()) {
-            Some((theirs, own)) if theirs < own => {
+        if let Some((theirs, own)) = hello.standing.founding().zip(self.hello.standing.founding())
+            && theirs != own
+        {
+            if hello.has_leader && hello.rank() > self.hello.rank() {
                 let reason = format!(
-                    "node {name:?} is of an earlier cluster with the same id, and clusters never merge: to join that one, \
-                     start this node with an empty store"
+                    "node {name:?} is of a larger or earlier cluster with the same id, and clusters never merge: stop that \
+                     one and restart this node, or join it with an empty store"
                 );
                 return self.halt(context, reason, None);
             }
-            Some((theirs, own)) if theirs > own => {
-                if self.rival.replace(theirs.clone()).as_ref() != Some(theirs) {
-                    tracing::error!(
-                        "STREAM: Node {name:?} is of a later cluster with the same id, and ceases to serve"
-                    );
-                }
-                return self.say_soon();
+            if self.rival.replace(theirs.clone()).as_ref() != Some(theirs) {
+                tracing::error!("STREAM: Node {name:?} is of another cluster with the same id, and is ignored");
+                self.say_soon();
             }
-            _ => {}
+            return;
         }
         if ServerId::of(name) == self.me {
             if hello.uptime_ns > now - self.started {
@@ -223,7 +222,11 @@ impl Node {
                 self.is_elected = false;
                 self.retire(context);
             }
-            Event::LeaderChanged(of) => Notice::Leader(context.log.groups.leader(of)).send(None, context.out),
+            Event::LeaderChanged(of) => {
+                let leader = context.log.groups.leader(of);
+                self.hello.has_leader = leader.is_some();
+                Notice::Leader(leader).send(None, context.out);
+            }
             Event::QuorumLost(_) => tracing::warn!("STREAM: The cluster has no leader"),
             Event::GoalReached { .. } => {}
         }
@@ -238,10 +241,9 @@ impl Node {
 
     /// Takes what a shard tells.
     pub(in crate::streaming) fn notice(&mut self, context: &mut Context<'_>, notice: Notice) {
-        let boots = Vec::from_iter(self.members().map(|(_, hello)| hello.boot).chain([self.hello.boot]));
         let Some((leader, of)) = self.leader.as_mut().zip(self.replica) else { return };
         match notice {
-            Notice::Create { name } => leader.create(context, &name, boots),
+            Notice::Create { name } => leader.create(context, name),
             Notice::Born { number } => leader.born(context, number),
             Notice::Closed { number } => leader.remove(context, number),
             Notice::Settled { round } => leader.settled(context, round, &self.nodes),
@@ -282,7 +284,8 @@ impl Node {
             (self.said, self.say_at, self.hello.uptime_ns) = (now, now + HELLO_NS, now - self.started);
             self.hello.send(context.options, context.out);
         }
-        let leader = self.leader.as_mut().and_then(|leader| leader.turn(context, &self.nodes));
+        let boots = self.links.hellos().map(|(_, hello)| hello.boot).chain([self.hello.boot]);
+        let leader = self.leader.as_mut().and_then(|leader| leader.turn(context, &self.nodes, boots));
         leader.into_iter().chain(is_flushed.then_some(self.say_at)).min()
     }
 
@@ -302,9 +305,9 @@ impl Node {
 
     /// Draws the conclusions from the hellos.
     fn review(&mut self, context: &mut Context<'_>) {
-        let names = Vec::from_iter(self.members().map(|(_, hello)| hello.name.clone()));
+        let members = Vec::from_iter(self.members().map(|(_, hello)| hello).chain([&self.hello]).cloned());
         if let Some(leader) = &mut self.leader {
-            names.iter().for_each(|name| leader.admit(context, name));
+            members.iter().for_each(|hello| leader.admit(context, hello));
         }
         if self.replica.is_some() {
             return;
@@ -374,6 +377,7 @@ impl Node {
         let nodes = nodes.unwrap_or(Nodes { members: founders, ..Nodes::default() });
         let former = std::mem::replace(&mut self.nodes, nodes);
         let (revision, voters) = (self.nodes.revision, self.nodes.voters());
+        self.hello.members = voters.len();
         if (former.revision, &former.members) != (revision, &self.nodes.members) {
             context.log.groups.set_goal(of, revision, &voters);
             Notice::Goal { revision, voters }.send(None, context.out);
@@ -391,9 +395,16 @@ impl Node {
             return;
         };
         let Some(entry) = directory::decode::<ChannelEntry>(Some(value)) else { return };
-        let is_fresh = entry.boots.contains(&self.hello.boot) && entry.voters.contains(&self.me);
-        let servers = self.members().map(|(id, _)| id).chain(self.nodes.voters()).collect();
+        let birth = match entry.voters.contains(&self.me) {
+            true if entry.boots.contains(&self.hello.boot) => Birth::Fresh,
+            true if entry.eras.contains(&self.hello.era) => Birth::Delayed,
+            _ => Birth::Late,
+        };
+        let servers = match birth {
+            Birth::Late => self.members().map(|(id, _)| id).chain(self.nodes.voters()).collect(),
+            Birth::Fresh | Birth::Delayed => entry.voters.clone(),
+        };
         self.channels.insert(number, entry.name.clone());
-        context.tell_home(&entry.name.clone(), Notice::Assign { entry, is_fresh, servers });
+        context.tell_home(&entry.name.clone(), Notice::Assign { entry, birth, servers });
     }
 }

@@ -64,6 +64,11 @@ impl Replicas {
         self.channels.contains_key(lowercase)
     }
 
+    /// Whether the directory has a channel of this number that has not been born.
+    pub(in crate::streaming) fn is_unborn(&self, name: &str, number: u64) -> bool {
+        self.channels.get(&name.to_lowercase()).is_some_and(|entry| entry.number == number && entry.is_unborn())
+    }
+
     /// The channel of a replica, if the directory has it.
     pub(in crate::streaming) fn entry(&self, log: &SharedLog, of: Incarnation) -> Option<&ChannelEntry> {
         let entry = self.channels.get(&channel_of(log.store.stream_meta(of)?)?.to_lowercase())?;
@@ -80,7 +85,7 @@ impl Replicas {
         (now, options): (&Clock, &Options),
         (place, log): (usize, &mut SharedLog),
         entry: ChannelEntry,
-        (is_fresh, servers): (bool, &[ServerId]),
+        (birth, servers): (Birth, &[ServerId]),
     ) -> Option<Replica> {
         let known = self.channels.insert(entry.name.to_lowercase(), entry.clone());
         if let Some(of) = log.groups.find(entry.group()) {
@@ -91,9 +96,8 @@ impl Replicas {
         }
         if self.converting.iter().all(|(_, converted)| converted.number != entry.number) {
             debug_assert!(known.is_none_or(|known| known.number != entry.number), "a replica is created once");
-            let (members, birth) = if is_fresh { (&entry.voters[..], Birth::Fresh) } else { (servers, Birth::Late) };
             let (config, meta) = Home::new_replica(&entry.name, entry.created, options);
-            log.groups.create(now, &mut log.store, entry.group(), members, birth, config, &meta);
+            log.groups.create(now, &mut log.store, entry.group(), servers, birth, config, &meta);
         }
         None
     }

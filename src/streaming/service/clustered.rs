@@ -109,15 +109,18 @@ impl Streaming {
                 }
             }
             Notice::Received { peer, bytes } => self.clustered().links.received(peer, bytes),
-            Notice::Assign { entry, is_fresh, servers } => {
+            Notice::Assign { entry, birth, servers } => {
                 let place = self.home_of(entry.name.as_bytes()).expect("it is told to the channel's shard");
                 let (options, log) = (self.options.clone(), (place, &mut logs[place]));
-                if let Some(led) = self.clustered().replicas.assign((now, &options), log, entry, (is_fresh, &servers)) {
+                if let Some(led) = self.clustered().replicas.assign((now, &options), log, entry, (birth, &servers)) {
                     self.take_over(now, logs, led, out);
                 }
             }
             Notice::Withdraw { name, number } => {
                 let place = self.home_of(name.as_bytes()).expect("it is told to the channel's shard");
+                if self.clustered().replicas.is_unborn(&name, number) {
+                    refuse_all(self.take_waiting(&name), errors::NO_LEADER, out);
+                }
                 if let Some(of) = self.clustered().replicas.withdraw((place, &mut logs[place]), &name, number) {
                     self.homes[place].delete_replica(now, &mut logs[place].store, of);
                 }

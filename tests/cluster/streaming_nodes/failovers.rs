@@ -1,11 +1,15 @@
 //! Nodes that end, freeze or lose their stores.
 
+use prost::Message as _;
+
 use super::stan::{channel_state, is_registered, sequences};
 use super::{Cluster, PEERS, WAYS, Way, assert_numbers, others};
 use crate::nodes::Kind;
 use crate::scripts::run_case_with;
 use crate::streaming::takeover;
+use crate::support::config::Config;
 use crate::support::{PATIENCE, side_by_side, wait_until};
+use crate::wire::CloseRequest;
 
 #[test]
 fn clients_keep_their_durables_and_groups() {
@@ -46,13 +50,49 @@ fn nodes_that_were_away_or_wiped_catch_up() {
             }
             channels.iter().for_each(|channel| cluster.await_channel(leader, channel, |it| it["last_seq"] == round));
             (1..=round).for_each(|new| cluster.await_channel(leader, &format!("new.{new}"), |it| it["msgs"] == 1));
-            wait_until("the node is healthy", PATIENCE, || cluster.node(leader).get("/healthz").status == 200);
+            cluster.await_health();
         }
         (0..3).for_each(|place| cluster.node_mut(place).kill());
         (0..3).for_each(|place| cluster.node_mut(place).restart_same_port());
         let mut client = cluster.connect(cluster.leader(), "reader");
         channels.iter().for_each(|channel| assert_numbers(&mut client, channel, 3));
     });
+}
+
+#[test]
+fn a_node_that_has_missed_a_creation_is_part_of_the_majority() {
+    let mut cluster = Cluster::start(Way::Routes, &[]);
+    let leader = cluster.leader();
+    let away = others(leader)[0];
+    cluster.connect(leader, "first").publish_numbers("before", [1]);
+    cluster.await_channel(away, "before", |it| it["last_seq"] == 1);
+    cluster.node_mut(away).kill();
+    cluster.connect(leader, "second").publish_numbers("orders", 1..=2);
+    cluster.nodes[leader] = None;
+    cluster.node_mut(away).restart_same_port();
+    cluster.await_health();
+    assert_numbers(&mut cluster.connect(cluster.leader(), "reader"), "orders", 2);
+}
+
+/// The second time, a node knows its channels in another order.
+#[test]
+fn a_node_that_leads_again_deletes_only_what_is_idle() {
+    let config = Config::new("streaming { store_limits { channels { \"tmp.>\": { max_inactivity: \"6s\" } } } }");
+    let cluster = Cluster::start(Way::Routes, &["-c", config.path()]);
+    let first = cluster.leader();
+    let mut client = cluster.connect(first, "c");
+    let channels = |prefix| (0..8).map(move |number| format!("{prefix}.{number}"));
+    channels("tmp").chain(channels("keep")).for_each(|channel| client.publish_numbers(&channel, [1]));
+    others(first).into_iter().for_each(|place| cluster.node(place).signal(libc::SIGSTOP));
+    client.ask("_STAN.close.test-cluster", &CloseRequest { client_id: "c".into() }.encode_to_vec());
+    cluster.node(first).await_stderr("server lost leadership");
+    // It has the longer log, unless that entry was on its way to the other.
+    cluster.node(others(first)[0]).signal(libc::SIGCONT);
+    let leader = cluster.leader_among(&[first, others(first)[0]]);
+    let count = || cluster.node(leader).get_json("/streaming/serverz")["channels"].as_u64();
+    wait_until("the idle channels are deleted", PATIENCE, || count() <= Some(8));
+    let mut reader = cluster.connect(leader, "reader");
+    channels("keep").for_each(|channel| assert_numbers(&mut reader, &channel, 1));
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! How a cluster begins, and how its nodes change.
 
+use prost::Message as _;
 use tempfile::TempDir;
 
 use super::stan::{Stan, command, sequences};
 use super::{Cluster, NAMES, PEERS, WAYS, Way, assert_numbers};
 use crate::nodes::Kind;
 use crate::streaming::assert_refused;
-use crate::support::{PATIENCE, side_by_side, wait_until};
-use crate::wire::SubscriptionRequest;
+use crate::support::{PATIENCE, side_by_side};
+use crate::wire::{PubMsg, SubscriptionRequest};
 
 const BOOTSTRAP: [&str; 1] = ["--cluster_bootstrap"];
 
@@ -30,6 +31,7 @@ fn a_cluster_grows_from_one_node_and_shrinks_to_another() {
             cluster.await_channel(place, "orders", |it| it["last_seq"] == 3);
         }
         assert_eq!(ask(&cluster, 2, "remove", "x"), "-ERR removing node \"x\": it is no node of the cluster");
+        assert_eq!(ask(&cluster, 2, "add", "never-runs"), "+OK");
         for place in [0, 1] {
             assert_eq!(ask(&cluster, 2, "remove", NAMES[place]), "+OK");
             cluster.nodes[place] = None;
@@ -76,10 +78,36 @@ fn a_later_cluster_gives_way() {
         }
     }
     cluster.node_mut(0).restart_same_port();
-    cluster.node(1).await_stderr("is of an earlier cluster with the same id");
+    cluster.node(1).await_stderr("is of a larger or earlier cluster with the same id");
     cluster.leader_among(&[0]);
     assert_ne!(cluster.node(1).get("/healthz").status, 200);
     assert_numbers(&mut cluster.connect(0, "reader"), "a", 1);
+}
+
+#[test]
+fn a_node_of_an_earlier_cluster_stops_nothing() {
+    let mut cluster = Cluster::start(Way::Behind(Kind::Reference), &[]);
+    let mut earlier = cluster.nodes[0].take().expect("it was started");
+    earlier.kill();
+    cluster.nodes.fill_with(|| None);
+    (0..3).for_each(|place| cluster.add(place, &PEERS));
+    let mut client = cluster.connect(cluster.leader(), "c");
+    earlier.restart_same_port();
+    (0..3).for_each(|place| cluster.node(place).await_stderr("is of another cluster with the same id, and is ignored"));
+    client.publish_numbers("orders", [1]);
+}
+
+/// The acknowledgement is a line feed, a blank and the guid.
+#[test]
+fn an_answer_of_the_service_removes_no_node() {
+    let cluster = Cluster::start(Way::Behind(Kind::Reference), &["--cluster_allow_add_remove_node"]);
+    let mut client = cluster.connect(0, "c");
+    let message = PubMsg { guid: format!("{:32}", "a"), ..client.message("orders", "m1") };
+    let reply = Some("_STAN.raft.test-cluster.node.remove");
+    client.raw().send(command("_STAN.pub.test-cluster.orders", reply, &message.encode_to_vec()));
+    client.publish_numbers("orders", [2]);
+    assert_eq!(ask(&cluster, 0, "remove", "b"), "+OK");
+    (0..3).for_each(|place| assert!(!cluster.node(place).stderr().contains("Removed node \"a\"")));
 }
 
 #[test]
@@ -111,8 +139,7 @@ fn the_channels_of_a_single_server_begin_a_cluster() {
         client.publish_numbers(channel, [4]);
         [0, 2].into_iter().for_each(|place| cluster.await_channel(place, channel, |it| it["last_seq"] == 4));
     }
-    let is_ready = |place| cluster.node(place).get("/healthz").status == 200;
-    wait_until("the new nodes vote", PATIENCE, || [0, 2].into_iter().all(is_ready));
+    cluster.await_health();
     cluster.nodes[1] = None;
     cluster.leader();
     for channel in channels {

@@ -105,6 +105,12 @@ impl Cluster {
         leader
     }
 
+    /// Waits until all nodes vote and have caught up.
+    fn await_health(&self) {
+        let is_healthy = |node: &Server| node.get("/healthz").status == 200;
+        wait_until("all nodes are healthy", PATIENCE, || self.nodes.iter().flatten().all(is_healthy));
+    }
+
     /// Waits until a node has a channel, and something holds of it.
     fn await_channel(&self, place: usize, channel: &str, holds: impl Fn(&Value) -> bool) {
         wait_until(&format!("node {} has caught up with {channel}", NAMES[place]), PATIENCE, || {

@@ -63,12 +63,20 @@ fn a_client_cannot_speak_as_a_node() {
     let cluster = Cluster::start(Way::Routes, &[]);
     let leader = cluster.leader();
     let founding = json!({"time": 0, "id": 1, "nodes": ["x"]});
-    let hello =
-        json!({"name": "x", "boot": 1, "uptime_ns": 1, "standing": {"Member": {"founding": founding, "boots": []}}});
+    let hello = json!({"name": "x", "boot": 1, "uptime_ns": 1, "era": 1, "members": 9, "has_leader": true, "standing": {"Member": {"founding": founding, "boots": []}}});
     let mut clients: [Stan; 2] = [leader, others(leader)[0]].map(|place| cluster.connect(place, NAMES[place]));
     for client in &mut clients {
         client.raw().publish("_STAN.raft.test-cluster.nodes", [&[0xff], hello.to_string().as_bytes()].concat());
         client.publish("orders", "x");
     }
     (0..3).for_each(|place| assert!(!cluster.node(place).stderr().contains("takes no part")));
+}
+
+#[test]
+fn more_channels_than_are_created_at_a_time_wait_for_their_turn() {
+    let cluster = Cluster::start(Way::Routes, &["-mc", "0"]);
+    let leader = cluster.leader();
+    let mut client = cluster.connect(leader, "c");
+    (0..150).for_each(|number| _ = client.publish_later(&format!("orders.{number}"), "x"));
+    wait_until("all are there", PATIENCE, || cluster.node(leader).get_json("/streaming/serverz")["channels"] == 150);
 }

@@ -149,7 +149,7 @@ impl Group {
     /// The state of a replica that is about to be created.
     pub(super) fn first_state(id: GroupId, me: ServerId, members: &[ServerId], birth: Birth) -> State {
         let members = if birth == Birth::Late { Members::default() } else { Members::new(0, members, &[]) };
-        State { id, me, term: 1, vote: None, is_in_doubt: birth != Birth::Fresh, committed: ORIGIN, members }
+        State { id, me, term: 1, vote: None, is_in_doubt: birth == Birth::Late, committed: ORIGIN, members }
     }
 
     /// A new replica, whose record waits for `pending`.
@@ -157,12 +157,12 @@ impl Group {
         cx: &mut Context<'_>,
         (of, pending): (Incarnation, Pending),
         state: State,
-        members: &[ServerId],
+        (members, birth): (&[ServerId], Birth),
     ) -> Self {
         let applied = cx.store.replica(of).map_or(ORIGIN, Replica::applied);
         let mut group = Self::new(cx.now, of, state, Entries::new(applied, []));
         group.await_flush(cx, pending, None);
-        if group.state.is_in_doubt {
+        if birth != Birth::Fresh {
             group.begin_doubt(cx, members);
         } else if let Some(first) = members.first() {
             group.await_first_election(cx, *first);
