@@ -32,8 +32,9 @@ use crate::storage::store::{Chunk, EntryId, Outgoing};
 /// What a chunk counts beyond its bytes, so that a window of small ones is bounded too.
 pub(super) const CHUNK_WEIGHT: usize = 64;
 
-/// A transfer that is paced sends so many bytes in a millisecond, and half as many again as the log's new entries have.
-const PACED_BYTES_PER_MS: u64 = 32 << 10;
+/// A transfer that is paced sends so many bytes in a millisecond, beyond as many as the log's new entries have.
+const PACED_BYTES_PER_MS: u64 = 16 << 10;
+/// It may be so far ahead. Entries come in bursts, and an allowance that finds it behind is lost.
 const AHEAD_BYTES_MAX: u64 = 2 << 20;
 
 /// What the leaders of a log have proposed.
@@ -64,10 +65,9 @@ impl Pace {
     /// When the next chunk may be sent, unless that is now.
     fn due(&mut self, now: Tick, load: Load) -> Option<Tick> {
         let by_time = (now - self.at).unsigned_abs().saturating_mul(PACED_BYTES_PER_MS) / 1_000_000;
-        let allowed = by_time + (load.bytes - self.proposed) * 3 / 2;
+        let allowed = by_time + (load.bytes - self.proposed);
         let ahead = if now < load.until { self.ahead.saturating_sub(allowed) } else { 0 };
         *self = Self { ahead, at: now, proposed: load.bytes };
-        // What it has not used of its allowance is gone, so it is let ahead by what large entries bring at once.
         let excess = ahead.checked_sub(AHEAD_BYTES_MAX)?;
         Some(load.until.min(now + (1 + excess / PACED_BYTES_PER_MS) as i64 * 1_000_000))
     }
