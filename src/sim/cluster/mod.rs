@@ -116,7 +116,8 @@ fn mostly_damaged(seed: u64) -> World {
 
 #[test]
 fn damage_on_a_majority() {
-    for mut world in seeds(3).map(mostly_damaged) {
+    // Two followers with later entries find that they owe an account which their former leader did not.
+    for mut world in seeds_with(&[9_107_185]).map(mostly_damaged) {
         world.suffer(&[Fault::StepDown, Fault::Cleaning, Fault::Isolation]);
         world.recover();
     }

@@ -529,6 +529,9 @@ impl Group {
             self.told = index;
             cx.store.commit_entries(cx.clock, self.of, index);
         }
+        if self.leader().is_some_and(|leader| leader != self.state.me) {
+            cx.store.settle_by_transfer(self.of, self.node.term());
+        }
         let Some(replica) = cx.store.replica(self.of) else { return false };
         let was_incomplete = std::mem::replace(&mut self.is_incomplete, replica.is_incomplete());
         let applied = replica.applied().index.min(self.told);

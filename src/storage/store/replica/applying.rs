@@ -50,6 +50,7 @@ impl StreamSlot {
                 _ => {}
             }
         }
+        committed.owes_more &= self.stream.owed() > 0;
         let other = leaders.filter(|leaders| *leaders != own);
         if !matches!(role, Role::Follower) {
             debug_assert!(other.is_none(), "the leader has decided {other:?}, and applied {own:?}");
@@ -207,6 +208,16 @@ impl Store {
             stream.settle_account(&message, &mut observer);
         }
         stream.end_entry(&mut observer);
+    }
+
+    /// Has a follower get a transfer if it owes accounts that its leader may never send. It cannot lead meanwhile, so this
+    /// is only for one that has applied an entry of its present leader: with later entries than all that could send the
+    /// transfer, it would keep those from being elected.
+    pub(crate) fn settle_by_transfer(&mut self, of: Incarnation, leader_term: u64) {
+        let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return };
+        if replica.committed.owes_more && replica.applied.term == leader_term && !replica.is_incomplete() {
+            replica.awaits_transfer = Some(replica.applied.index);
+        }
     }
 
     /// Tells the operator, once until a transfer succeeds.

@@ -25,6 +25,10 @@ pub(in crate::storage::store) struct Committed {
     pub(super) last_erasure: u64,
     /// Other replicas may owe accounts that this one does not: a transfer brings no message that has gone.
     pub(super) may_owe_less: bool,
+    /// This replica owes accounts that a leader has not known of: see [`Store::settle_by_transfer`].
+    ///
+    /// [`Store::settle_by_transfer`]: crate::storage::store::Store::settle_by_transfer
+    pub(super) owes_more: bool,
     /// The keys of values that have changed, if somebody wants to know.
     pub(super) changed: Option<BTreeSet<Vec<u8>>>,
 }
@@ -39,20 +43,24 @@ impl Committed {
             values: Set::new(),
             last_erasure: 0,
             may_owe_less: false,
+            owes_more: false,
             changed: None,
         }
     }
 
     /// Applies a record of an entry that the stream has gone through. `None` if it makes no sense.
     pub(super) fn replay(&mut self, stream: &Stream, Control { kind, content, .. }: Control<'_>) -> Option<()> {
-        let Self { meta, consumers, next_consumer, doubtful, values, changed, may_owe_less, .. } = self;
+        let Self { meta, consumers, next_consumer, doubtful, values, changed, may_owe_less, owes_more, .. } = self;
         match kind {
             Kind::StreamMeta => *meta = decode_meta(content)?.1.into(),
             Kind::Consumer => ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content)?,
             Kind::Face => key_values::apply(values, content, &mut |key| {
                 changed.as_mut().map(|changed| changed.insert(key.to_vec()));
             })?,
-            Kind::RaftMark => *may_owe_less = stream.owes_less_than(content)?,
+            Kind::RaftMark => match stream.owes_less_than(content) {
+                Some(owes_less) => (*may_owe_less, *owes_more) = (owes_less, false),
+                None => *owes_more = true,
+            },
             _ => {}
         }
         Some(())
@@ -64,7 +72,7 @@ impl Committed {
         let mut part = Vec::new();
         put_bytes(out, &self.meta);
         put(out, self.last_erasure);
-        put(out, (self.may_owe_less || stream.owed() > 0).into());
+        put(out, u64::from(self.may_owe_less || stream.owed() > 0) | u64::from(self.owes_more) << 1);
         put(out, self.next_consumer.into());
         put(out, self.consumers.len() as u64);
         for (number, slot) in &mut self.consumers {
@@ -90,7 +98,8 @@ impl Committed {
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut committed = Self::new(reader.bytes().ok()?);
         committed.last_erasure = reader.number().ok()?;
-        committed.may_owe_less = reader.number().ok()? != 0;
+        let flags = reader.number().ok()?;
+        (committed.may_owe_less, committed.owes_more) = (flags & 1 != 0, flags & 2 != 0);
         committed.next_consumer = reader.small().ok()?;
         for _ in 0..reader.count().ok()? {
             let (number, meta) = (reader.small().ok()?, reader.bytes().ok()?);
@@ -113,7 +122,7 @@ impl Committed {
 
     /// Gives way to what a transfer has brought.
     pub(super) fn replace(&mut self, new: Self) {
-        let old = std::mem::replace(self, new);
+        let old = std::mem::replace(self, Self { owes_more: false, ..new });
         self.changed = old.changed.map(|mut changed| {
             let keys = old.values.keys().chain(self.values.keys());
             changed.extend(keys.filter(|key| old.values.get(*key) != self.values.get(*key)).cloned());

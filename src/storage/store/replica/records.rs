@@ -245,7 +245,8 @@ impl Recovery {
             }
             TRANSFER => {
                 let (index, start) = (reader.number().ok()?, reader.number().ok()?);
-                if index > replica.applied.index || replica.is_incomplete() {
+                let settles = replica.committed.owes_more && index == replica.applied.index;
+                if index > replica.applied.index || replica.is_incomplete() || settles {
                     replica.awaits_transfer = replica.awaits_transfer.max(Some(index));
                     slot.stream.end_stretch();
                     if start <= slot.stream.last_seq() {
