@@ -10,6 +10,7 @@ Exit code: 0 if Leat has passed; 1 if it has lost a message, broken a promise or
 """
 
 import argparse
+import functools
 import itertools
 import random
 import sys
@@ -20,7 +21,7 @@ from faults.cluster import Product
 from faults.disks import Disks, NbdDisk, loses_what_is_not_flushed, need_nbd
 from faults.kinds import KINDS
 from faults.machine import ROOT, Missing, need, program
-from faults.sandbox import isolated
+from faults.sandbox import isolated, side_by_side
 from faults.stage import SHORTEST_FAULT_SECONDS
 from faults.table import table
 from faults.trial import Outcome, Settings, run_trial
@@ -36,6 +37,7 @@ def parse() -> tuple[argparse.Namespace, dict[str, Product], Settings]:
     add("kinds", nargs="*", metavar="kind", help=f"which ones (all): {', '.join(KINDS)}")
     add("--servers", nargs="+", choices=SERVERS, default=SERVERS, help="nats-sync has `sync_interval: always` (all)")
     add("--faults", type=int, default=1, metavar="N", help="of each kind, for each of the servers (1)")
+    add("--jobs", type=int, default=1, metavar="N", help="clusters that run at the same time (1)")
     add("--minutes", type=float, default=240, metavar="N", help="no fault is begun after that time (240)")
     add("--seed", type=int, default=random.randrange(1_000_000), metavar="N", help="of the first pass (random)")
     add("--replicas", type=int, choices=(3, 5), default=3, help="of each stream, and servers of a cluster (3)")
@@ -49,7 +51,8 @@ def parse() -> tuple[argparse.Namespace, dict[str, Product], Settings]:
     options = parser.parse_args()
     if unknown := set(options.kinds) - set(KINDS):
         parser.error(f"{', '.join(sorted(unknown))}: not one of {', '.join(KINDS)}")
-    for name, least in ("faults", 1), ("minutes", 0), ("longest_fault", SHORTEST_FAULT_SECONDS), ("patience", 1):
+    lowest = {"faults": 1, "jobs": 1, "minutes": 0, "longest_fault": SHORTEST_FAULT_SECONDS, "patience": 1}
+    for name, least in lowest.items():
         if not least <= getattr(options, name) <= 1_000_000:
             parser.error(f"--{name.replace('_', '-')} has to be from {least} to 1000000")
     if not 0 <= options.seed < 1 << 31:
@@ -95,6 +98,15 @@ def obstacles(kinds: list[str]) -> dict[str, str]:
     return found
 
 
+def deal(
+    settings: Settings, products: dict[str, Product], lacking: dict[str, str], trial: tuple[int, str, str]
+) -> Outcome:
+    seed, kind, name = trial
+    if kind in lacking:
+        return Outcome(misses=[lacking[kind]])
+    return run_trial(settings, products[name], kind, seed, f"{name}-{kind}-{seed}")
+
+
 def deal_all(options: argparse.Namespace, products: dict[str, Product], settings: Settings) -> int:
     kinds = list(dict.fromkeys(options.kinds or KINDS))
     outcomes: dict[str, dict[str, list[Outcome]]] = {name: {kind: [] for kind in kinds} for name in products}
@@ -102,20 +114,18 @@ def deal_all(options: argparse.Namespace, products: dict[str, Product], settings
     try:
         lacking = obstacles(kinds)
         # Pass by pass, so that a run that ends early has about as many faults of each kind.
-        for seed, kind, name in itertools.product(range(options.seed, options.seed + options.faults), kinds, products):
-            if time.monotonic() > begun + 60 * options.minutes:
-                break
-            if kind in lacking:
-                outcome = Outcome(misses=[lacking[kind]])
-            else:
-                outcome = run_trial(settings, products[name], kind, seed, f"{name}-{kind}-{seed}")
+        trials = itertools.product(range(options.seed, options.seed + options.faults), kinds, products)
+        in_time = itertools.takewhile(lambda _: time.monotonic() <= begun + 60 * options.minutes, trials)
+        work = functools.partial(deal, settings, products, lacking)
+        for (seed, kind, name), outcome in side_by_side(options.jobs, work, in_time):
             outcomes[name][kind].append(outcome)
             print(f"{time.monotonic() - begun:5.0f} s  {name} {kind} --seed {seed}: {outcome}", file=sys.stderr)
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
     for name, of_product in outcomes.items():
         print(table(products[name].title, of_product))
-    print(f"Seed {options.seed}, {options.replicas} replicas, {(time.monotonic() - begun) / 60:.0f} minutes.")
+    minutes = (time.monotonic() - begun) / 60
+    print(f"Seed {options.seed}, {options.replicas} replicas, {options.jobs} at a time, {minutes:.0f} minutes.")
     rows = [of_kind for of_product in outcomes.values() for of_kind in of_product.values()]
     if any(outcome.is_bad() for of_kind in rows for outcome in of_kind):
         print(f"The logs of what went wrong are in {settings.evidence}", file=sys.stderr)

@@ -2,14 +2,17 @@
 
 import contextlib
 import ctypes
+import itertools
+import multiprocessing
 import os
 import resource
 import signal
 import sys
 import tempfile
 import traceback
-from collections.abc import Callable
-from typing import NoReturn
+from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+from typing import NoReturn, TypeVar
 
 from .machine import Missing, need, need_root, run
 
@@ -17,6 +20,9 @@ CLONE_NEWNS, CLONE_NEWPID, CLONE_NEWNET = 0x20000, 0x20000000, 0x40000000
 PR_SET_PDEATHSIG = 1
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 LIBC = ctypes.CDLL(None, use_errno=True)
+
+Task = TypeVar("Task")
+Result = TypeVar("Result")
 
 
 def isolated(work: Callable[[], int]) -> int:
@@ -59,6 +65,22 @@ def inside(work: Callable[[], int], folder: str) -> NoReturn:
         with contextlib.suppress(OSError):
             sys.stdout.flush()
         os._exit(code)
+
+
+def side_by_side(jobs: int, work: Callable[[Task], Result], tasks: Iterator[Task]) -> Iterator[tuple[Task, Result]]:
+    """Does the tasks in so many processes, each with a network and mounts of its own, and yields them as they end."""
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), unshare, (CLONE_NEWNS | CLONE_NEWNET,)) as pool:
+        try:
+            running = {pool.submit(work, task): task for task in itertools.islice(tasks, jobs)}
+            while running:
+                for done in wait(running, return_when=FIRST_COMPLETED).done:
+                    yield running.pop(done), done.result()
+                    running |= {pool.submit(work, task): task for task in itertools.islice(tasks, 1)}
+        except KeyboardInterrupt:
+            for worker in multiprocessing.active_children():
+                assert worker.pid
+                os.kill(worker.pid, signal.SIGINT)
+            raise
 
 
 def unshare(flags: int) -> None:
