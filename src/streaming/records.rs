@@ -7,7 +7,7 @@
 //! | the set of each log, key [`IDENTITY`] | [`ServiceIdentity`] |
 //! | the set of log 0, keys from [`CLIENT`] on | [`ClientRecord`] by client id |
 //! | the set of each log, keys from [`MEMBER`] on | [`MemberRecord`] by stream, consumer and number |
-//! | the set of log 0, keys [`NODE_NAME`] and [`ERA`] | in a cluster: the node id, and the [era](super::cluster::era) of the store |
+//! | the set of each log, keys [`NODE_NAME`] and [`ERA`] | in a cluster: the [identity](super::cluster::Identity) of the node |
 //!
 //! In a cluster, clients are values of the service group, and members are values of their channel's group.
 //!

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::cluster::{Found, NODE_SHARD, Node, era, node_name};
+use super::cluster::{Found, Identity, NODE_SHARD, Node};
 use super::home::{Home, SharedCounters, channel_of};
 use super::records::ClientRecord;
 use super::service::{Clustered, Streaming};
@@ -79,10 +79,9 @@ impl Recovered {
                     tracing::warn!("STREAM: log {}: stream {} is kept and not served: it has a twin", id.0, of.get());
                 }
             }
-            let found = Found::in_logs(logs);
-            let name = node_name(now, clustering, &found, (&mut logs[0].store, homes[0].set()));
-            tracing::info!("STREAM: Cluster Node ID : {name}");
-            (ServerId::of(&name), Some(Node::new(now, options, (name, era(now, logs, homes[0].set())), found)))
+            let identity = Identity::open(now, clustering, logs, &Vec::from_iter(homes.iter().map(Home::set)));
+            tracing::info!("STREAM: Cluster Node ID : {}", identity.name);
+            (ServerId::of(&identity.name), Some(Node::new(now, options, identity, Found::in_logs(logs))))
         });
         Ok(Self { options: Arc::new(options.clone()), homes, clients, node })
     }

@@ -27,7 +27,7 @@ pub(super) struct Nodes {
     pub(super) members: Vec<String>,
     /// They do not join by themselves. Oldest first.
     pub(super) removed: Vec<String>,
-    /// The [era](super::founding::era) of each member's store, as last heard.
+    /// The [era](super::Identity::era) of each member's store, as last heard.
     pub(super) eras: BTreeMap<String, u64>,
     /// The nodes that are being removed, and where whoever leads answers when no group has them any more.
     pub(super) leaving: BTreeMap<String, String>,

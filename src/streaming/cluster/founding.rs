@@ -18,7 +18,7 @@ use crate::config::streaming::{Clustering, Options};
 use crate::storage::log::{Incarnation, Urgency};
 use crate::storage::replication::GroupId;
 use crate::storage::shared::SharedLog;
-use crate::storage::store::Store;
+use crate::storage::store::{Replica, Store};
 use crate::streaming::WrongStore;
 use crate::streaming::home::channel_of;
 use crate::streaming::records::{CHANNEL, ERA, NODE_NAME};
@@ -112,45 +112,46 @@ pub(crate) fn check_store(options: Option<&Options>, logs: &[SharedLog]) -> Resu
     }
 }
 
-/// The name of this node. A store that has replicas keeps its own, since their votes are of that node.
-pub(in crate::streaming) fn node_name(
-    now: &Clock,
-    clustering: &Clustering,
-    found: &Found,
-    (store, set): (&mut Store, Incarnation),
-) -> String {
-    let stored = store.value(set, NODE_NAME).map(|name| String::from_utf8_lossy(name).into_owned());
-    match (stored, &clustering.node_id) {
-        (Some(stored), Some(given)) if stored != *given && found.replica.is_some() => {
-            tracing::warn!("STREAM: The store is that of node {stored:?}, so the node id {given:?} has no effect");
-            stored
-        }
-        (Some(stored), given) if given.as_ref().is_none_or(|given| *given == stored) => stored,
-        (_, given) => {
-            let name =
-                given.clone().unwrap_or_else(|| std::iter::repeat_with(fastrand::alphanumeric).take(22).collect());
-            store.put(now, set, NODE_NAME, name.as_bytes(), Urgency::Now).expect("a home has its set");
-            name
-        }
-    }
+/// Who a node is. Each log has a copy, so that the loss of one is noticed, and takes no name along.
+#[derive(Debug)]
+pub(in crate::streaming) struct Identity {
+    pub(in crate::streaming) name: String,
+    /// A random number that a store keeps for as long as it shows no sign of having lost anything.
+    pub(super) era: u64,
 }
 
-/// A random number that a store keeps for as long as it shows no sign of having lost anything.
-pub(in crate::streaming) fn era(now: &Clock, logs: &mut [SharedLog], set: Incarnation) -> u64 {
-    let is_sound = logs.iter().all(|SharedLog { store, .. }| {
-        !store.was_damaged() && store.streams().filter_map(|of| store.replica(of)).all(|it| !it.may_have_lost())
-    });
-    let store = &mut logs[0].store;
-    store
-        .value(set, ERA)
-        .filter(|_| is_sound)
-        .and_then(|era| era.try_into().ok())
-        .map(u64::from_le_bytes)
-        .unwrap_or_else(|| {
-            let era = fastrand::u64(..);
-            store.put(now, set, ERA, &era.to_le_bytes(), Urgency::Now).expect("a home has its set");
-            era
-        })
+impl Identity {
+    /// `sets` are those of the logs. A store with replicas keeps its name, since their votes are of that node.
+    pub(in crate::streaming) fn open(
+        now: &Clock,
+        clustering: &Clustering,
+        logs: &mut [SharedLog],
+        sets: &[Incarnation],
+    ) -> Self {
+        let copies = |key| logs.iter().zip(sets).map(move |(log, set)| log.store.value(*set, key));
+        let replicas = logs.iter().flat_map(|log| log.store.streams().filter_map(|of| log.store.replica(of)));
+        let signs_of_loss = Vec::from_iter(replicas.map(Replica::may_have_lost));
+        let stored = copies(NODE_NAME).flatten().next().map(|name| String::from_utf8_lossy(name).into_owned());
+        let name = match (stored, clustering.node_id.clone()) {
+            (Some(stored), Some(given)) if stored != given && !signs_of_loss.is_empty() => {
+                tracing::warn!("STREAM: The store is that of node {stored:?}, so the node id {given:?} has no effect");
+                stored
+            }
+            (_, Some(name)) | (Some(name), None) => name,
+            (None, None) => std::iter::repeat_with(fastrand::alphanumeric).take(22).collect(),
+        };
+        let is_sound = !signs_of_loss.contains(&true) && logs.iter().all(|log| !log.store.was_damaged());
+        let era = copies(ERA).reduce(|one, other| one.filter(|_| one == other)).flatten().filter(|_| is_sound);
+        let era = era.and_then(|era| era.try_into().ok()).map_or_else(|| fastrand::u64(..), u64::from_le_bytes);
+        for (SharedLog { store, .. }, set) in logs.iter_mut().zip(sets) {
+            for (key, value) in [(NODE_NAME, name.as_bytes()), (ERA, &era.to_le_bytes())] {
+                if store.value(*set, key) != Some(value) {
+                    store.put(now, *set, key, value, Urgency::Now).expect("a home has its set");
+                }
+            }
+        }
+        Self { name, era }
+    }
 }
 
 /// The configured peers that have not been heard.
@@ -175,7 +176,10 @@ pub(super) fn enter<'a>(
             Standing::Member { founding: of, boots } if of == founding && boots.contains(&own.boot) => Some(boots),
             _ => None,
         });
-        return Some((founding.clone(), boots.last().cloned().unwrap_or_default()));
+        let boots = boots.last().cloned().unwrap_or_default();
+        // One without a leader may be what is left of an earlier cluster.
+        let is_certain = has_listened || !boots.is_empty() || best.is_some_and(|hello| hello.has_leader);
+        return is_certain.then(|| (founding.clone(), boots));
     }
     let may_found = |hello: &&Hello| hello.standing == Standing::Outside { may_found: true };
     let founder = heard.clone().chain([own]).filter(may_found).min_by_key(|hello| ServerId::of(&hello.name))?;

@@ -55,7 +55,7 @@ pub(super) struct Hello {
     /// Random, and new at each start.
     pub(super) boot: u64,
     pub(super) uptime_ns: i64,
-    /// See [`era`](super::era).
+    /// See [`Identity::era`](super::Identity::era).
     pub(super) era: u64,
     pub(super) standing: Standing,
     /// Of its cluster.
@@ -166,7 +166,8 @@ impl Links {
         match self.links.get_mut(&peer) {
             Some(link) if link.hello.boot == hello.boot => {
                 link.heard = heard;
-                return std::mem::replace(&mut link.hello, hello).standing != link.hello.standing;
+                let former = std::mem::replace(&mut link.hello, hello);
+                return former.standing != link.hello.standing || former.has_leader != link.hello.has_leader;
             }
             // Two processes of one name would vote as one replica.
             Some(link) if heard - link.heard < SUCCESSION_NS => return false,

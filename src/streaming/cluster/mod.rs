@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::directory::ChannelEntry;
 pub(crate) use self::founding::check_store;
-pub(super) use self::founding::{Found, era, node_name};
+pub(super) use self::founding::{Found, Identity};
 pub(super) use self::links::ShardLinks;
 pub(super) use self::node::Node;
 pub(super) use self::replicas::Replicas;
@@ -86,6 +86,8 @@ pub(super) enum Notice {
     Closed { number: u64 },
     /// To the node: a channel gives up its lead because of this node's disk.
     Unfit,
+    /// To the node: it cannot lead a channel, which may have this leader.
+    Lagging { leader: Option<ServerId> },
     /// To the node: the answer to `AskSettled`, if that is yes.
     Settled { round: u64 },
 }

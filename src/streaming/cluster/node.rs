@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::directory::{self, ChannelEntry, LAST_NUMBER, NODES, Nodes};
-use super::founding::{self, Found, Founding, Standing};
+use super::founding::{self, Found, Founding, Identity, Standing};
 use super::leader::Leader;
 use super::links::{Hello, Links, hello_subject, link_subject};
 use super::{Context, HELLO, LINK, Notice};
@@ -25,6 +25,8 @@ const HELLO_NS_MIN: i64 = 10_000_000;
 const LISTEN_NS: i64 = 2_000_000_000;
 /// A node stands back for so long after it has heard an older process with its name.
 const TWIN_NS: i64 = 3_000_000_000;
+/// A node that has stepped down for a channel does not do so again for so long. It may be no better at the others.
+const LAG_PAUSE_NS: i64 = 15_000_000_000;
 
 /// Why a node takes no part, and until when.
 #[derive(Debug)]
@@ -62,6 +64,7 @@ pub(in crate::streaming) struct Node {
     /// The channels from before the cluster.
     own: Vec<String>,
     is_elected: bool,
+    lag_pause_end: Tick,
     leader: Option<Leader>,
 }
 
@@ -70,7 +73,12 @@ fn clustering(options: &Options) -> &Clustering {
 }
 
 impl Node {
-    pub(in crate::streaming) fn new(now: &Clock, options: &Options, (name, era): (String, u64), found: Found) -> Self {
+    pub(in crate::streaming) fn new(
+        now: &Clock,
+        options: &Options,
+        Identity { name, era }: Identity,
+        found: Found,
+    ) -> Self {
         let (replica, founding) = found.replica.unzip();
         let may_found = clustering(options).bootstrap || !clustering(options).peers.is_empty();
         let first = founding.as_ref().map_or(0, |founding| founding.group().number);
@@ -96,6 +104,7 @@ impl Node {
             channels: found.replicated,
             own: found.own,
             is_elected: false,
+            lag_pause_end: Tick::MIN,
             leader: None,
         }
     }
@@ -166,7 +175,8 @@ impl Node {
         if let Some((theirs, own)) = hello.standing.founding().zip(self.hello.standing.founding())
             && theirs != own
         {
-            if hello.has_leader && hello.rank() > self.hello.rank() {
+            // A node that has just joined does not know how large its cluster is.
+            if hello.has_leader && hello.rank() > self.hello.rank() && self.applied > Some(0) {
                 let reason = format!(
                     "node {name:?} is of a larger or earlier cluster with the same id, and clusters never merge: stop that \
                      one and restart this node, or join it with an empty store"
@@ -249,6 +259,13 @@ impl Node {
             Notice::Settled { round } => leader.settled(context, round, &self.nodes),
             // Without a successor it goes on.
             Notice::Unfit => _ = context.log.groups.step_down(context.now, of, None),
+            Notice::Lagging { leader } if self.lag_pause_end <= context.now.tick() => {
+                let successor = leader.or_else(|| fastrand::choice(Vec::from_iter(self.members().map(|(id, _)| id))));
+                if context.log.groups.step_down(context.now, of, successor).is_ok() {
+                    self.lag_pause_end = context.now.tick() + LAG_PAUSE_NS;
+                }
+            }
+            Notice::Lagging { .. } => {}
             _ => unreachable!("{notice:?} is for shards"),
         }
     }

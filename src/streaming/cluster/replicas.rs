@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::directory::{ChannelEntry, Origin, group_of};
+use super::{NODE_SHARD, Notice};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
+use crate::shard::service::Outbox;
 use crate::storage::log::Incarnation;
 use crate::storage::replication::{Birth, Status};
 use crate::storage::shared::{Places, SharedLog};
@@ -13,6 +15,8 @@ use crate::streaming::home::{Home, channel_of};
 
 /// Between two attempts to give the leads of channels to the leader of the service.
 const HANDOVER_NS: i64 = 100_000_000;
+/// Between two looks at the channels that the node which serves does not lead.
+const LOOK_NS: i64 = 1_000_000_000;
 
 /// The place of a log among those of the shard, and a stream in it.
 pub(in crate::streaming) type Replica = (usize, Incarnation);
@@ -31,6 +35,8 @@ pub(in crate::streaming) struct Replicas {
     /// Of the service.
     leader: Option<ServerId>,
     handover_at: Option<Tick>,
+    /// The next look for channels that cannot be led here, and whether the last one has found any.
+    look: Option<(Tick, bool)>,
     /// What all groups are to have.
     revision: u64,
     voters: Vec<ServerId>,
@@ -50,6 +56,7 @@ impl Replicas {
             led: BTreeMap::new(),
             leader: None,
             handover_at: None,
+            look: None,
             revision: 0,
             voters: Vec::new(),
         }
@@ -137,7 +144,7 @@ impl Replicas {
     }
 
     pub(in crate::streaming) fn set_leader(&mut self, now: &Clock, leader: Option<ServerId>) {
-        (self.leader, self.handover_at) = (leader, Some(now.tick()));
+        (self.leader, self.handover_at, self.look) = (leader, Some(now.tick()), None);
     }
 
     fn successor(&self) -> Option<ServerId> {
@@ -161,12 +168,37 @@ impl Replicas {
 
     /// Names a channel whose group cannot count on this node.
     pub(in crate::streaming) fn fault(&self, places: &Places, logs: &[SharedLog]) -> Option<String> {
-        let is_current = |entry: &ChannelEntry| {
-            let log = logs.iter().find(|log| log.id == places.of(entry.name.as_bytes()).1);
-            log.is_some_and(|log| log.groups.find(entry.group()).is_some_and(|of| log.groups.is_current(of)))
-        };
+        let is_current = |entry| replica_of(entry, places, logs).is_some_and(|(log, of)| log.groups.is_current(of));
         let name = &self.channels.values().find(|entry| !entry.is_unborn() && !is_current(entry))?.name;
         Some(format!("channel {name:?} has no leader, or has not caught up"))
+    }
+
+    /// For the node that serves: has it step down if it is too far behind to lead a channel. Returns when to look again.
+    pub(in crate::streaming) fn look_for_lag(
+        &mut self,
+        now: &Clock,
+        places: &Places,
+        logs: &[SharedLog],
+        out: &mut Outbox,
+    ) -> Option<Tick> {
+        if self.led.len() >= self.channels.len() {
+            self.look = None;
+            return None;
+        }
+        let (due, was_lagging) = *self.look.get_or_insert((now.tick() + LOOK_NS, false));
+        if now.tick() < due {
+            return Some(due);
+        }
+        let replicas = self.channels.values().filter_map(|entry| replica_of(entry, places, logs));
+        let mut statuses = replicas.filter_map(|(log, of)| log.groups.status(now, &log.store, of));
+        let lagging = statuses.find(|status| {
+            let votes = status.members.iter().any(|member| member.id == self.me && member.is_voter);
+            status.is_in_doubt || status.is_catching_up || !votes
+        });
+        if let Some(status) = lagging.as_ref().filter(|_| was_lagging) {
+            Notice::Lagging { leader: status.leader }.send(Some(NODE_SHARD), out);
+        }
+        Some(self.look.insert((now.tick() + LOOK_NS, lagging.is_some())).0)
     }
 
     /// Does what is due, and returns when there is more.
@@ -187,6 +219,15 @@ impl Replicas {
         }
         self.handover_at.into_iter().chain((!self.converting.is_empty()).then(|| now.tick() + HANDOVER_NS)).min()
     }
+}
+
+fn replica_of<'a>(
+    entry: &ChannelEntry,
+    places: &Places,
+    logs: &'a [SharedLog],
+) -> Option<(&'a SharedLog, Incarnation)> {
+    let log = logs.iter().find(|log| log.id == places.of(entry.name.as_bytes()).1)?;
+    Some((log, log.groups.find(entry.group())?))
 }
 
 /// Has a replica give its lead to `successor`, if that one can have it now. Returns whether it does.

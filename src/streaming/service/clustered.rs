@@ -140,6 +140,7 @@ impl Streaming {
             | Notice::Born { .. }
             | Notice::Closed { .. }
             | Notice::Unfit
+            | Notice::Lagging { .. }
             | Notice::Settled { .. } => {
                 self.with_node((now, logs), out, |node, context| node.notice(context, notice));
             }
@@ -241,11 +242,11 @@ impl Streaming {
                         Notice::Unfit.send(Some(NODE_SHARD), out);
                     }
                 }
-                Event::QuorumLost(_) if self.clustered().is_serving => {
+                Event::QuorumLost(_) => {
                     let name = logs[place].store.stream_meta(of).and_then(home::channel_of).unwrap_or_default();
                     tracing::warn!("STREAM: Channel {name:?} has no leader");
                 }
-                Event::QuorumLost(_) | Event::LeaderChanged(_) | Event::GoalReached { .. } => {}
+                Event::LeaderChanged(_) | Event::GoalReached { .. } => {}
             }
         }
     }
@@ -264,9 +265,10 @@ impl Streaming {
             self.take_events(now, logs, place, out);
         }
         let node = self.with_node((now, logs), out, |node, context| node.turn(context, interest)).flatten();
-        let Clustered { replicas, waiting, .. } = self.clustered.as_deref_mut()?;
+        let Clustered { replicas, waiting, is_serving, .. } = self.clustered.as_deref_mut()?;
         refuse_all(waiting.take_overdue(now.tick()), errors::NO_LEADER, out);
-        [node, replicas.turn(now, logs, &self.homes), waiting.deadline()].into_iter().flatten().min()
+        let look = is_serving.then(|| replicas.look_for_lag(now, &self.places, logs, out)).flatten();
+        [node, look, replicas.turn(now, logs, &self.homes), waiting.deadline()].into_iter().flatten().min()
     }
 
     /// After the turns of the homes, and before those of the stores, which then write the new entries.

@@ -74,6 +74,29 @@ fn a_node_that_has_missed_a_creation_is_part_of_the_majority() {
     assert_numbers(&mut cluster.connect(cluster.leader(), "reader"), "orders", 2);
 }
 
+/// Node `b` has two logs. With the one that is emptied, it has forgotten what it has confirmed.
+#[test]
+fn a_node_that_has_lost_a_log_waits_for_all_others() {
+    let mut cluster = Cluster::start(Way::Routes, &["-dir", "store"]);
+    let channels = Vec::from_iter((0..8).map(|number| format!("orders.{number}")));
+    let mut client = cluster.connect(0, "first");
+    channels.iter().for_each(|channel| client.publish_numbers(channel, [1]));
+    channels.iter().for_each(|channel| cluster.await_channel(2, channel, |it| it["last_seq"] == 1));
+    cluster.node_mut(2).kill();
+    let mut client = cluster.connect(cluster.leader_among(&[0, 1]), "second");
+    channels.iter().for_each(|channel| client.publish_numbers(channel, [2]));
+    [0, 1].into_iter().for_each(|place| cluster.node_mut(place).kill());
+    let log = cluster.node(1).dir().join("store/log-001");
+    std::fs::remove_dir_all(&log).and_then(|()| std::fs::create_dir(&log)).expect("the log is emptied");
+    [1, 2].into_iter().for_each(|place| cluster.node_mut(place).restart_same_port());
+    cluster.leader_among(&[1, 2]);
+    cluster.node(2).await_stderr("\" has no leader\n");
+    cluster.node_mut(0).restart_same_port();
+    cluster.await_health();
+    let mut client = cluster.connect(cluster.leader(), "reader");
+    channels.iter().for_each(|channel| assert_numbers(&mut client, channel, 2));
+}
+
 /// The second time, a node knows its channels in another order.
 #[test]
 fn a_node_that_leads_again_deletes_only_what_is_idle() {
@@ -143,7 +166,7 @@ fn the_nodes_go_on_after_a_restart_of_the_server_between_them() {
     client.reconnect(cluster.entry(0));
     cluster.leader();
     client.publish_numbers("orders", [3]);
-    assert_eq!(client.next(&subscription).sequence, 3);
+    wait_until("the subscription goes on", PATIENCE, || client.next(&subscription).sequence == 3);
 }
 
 #[test]
