@@ -41,8 +41,9 @@ pub(super) const CAUTION_NS: i64 = 3000 * MS;
 pub(super) const RETRY_NS: i64 = 1000 * MS;
 /// A transfer sends less ahead if a chunk takes longer until the follower has confirmed it.
 pub(super) const CHUNK_DELAY_NS: i64 = 400 * MS;
-/// Transfers are paced for so long after a leader in their log has proposed an entry.
+/// Transfers are paced for so long after two entries of their log's leaders that were proposed within the second time.
 pub(super) const BUSY_NS: i64 = 50 * MS;
+pub(super) const SUCCESSION_NS: i64 = 10 * MS;
 /// A transfer that does not advance for so long is given up.
 pub(super) const TRANSFER_NS: i64 = 10_000 * MS;
 

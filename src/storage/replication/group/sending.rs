@@ -14,8 +14,8 @@
 //! transfer are the last to be dropped from memory. If they are dropped all the same, another transfer follows, of only
 //! the messages that have come since; so a follower catches up whenever it takes messages faster than they come.
 //!
-//! While the log's leaders propose entries, a transfer is *paced*, so that their publishers keep most of the disk, the
-//! processor and the link. It still gains on them.
+//! While the log's leaders propose entries in quick succession, a transfer is *paced*, so that their publishers keep most of
+//! the disk, the processor and the link. It still gains on them. One that a majority waits for is never paced.
 //!
 //! A new leader may need the follower for its first commit, so it does not wait for that. But it first applies what the
 //! follower knows to be committed, so that no transfer ends before an earlier one that was broken off.
@@ -26,7 +26,7 @@ use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::message::{Body, Step};
-use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, TRANSFER_NS};
+use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, SUCCESSION_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
 
 /// What a chunk counts beyond its bytes, so that a window of small ones is bounded too.
@@ -41,15 +41,21 @@ const AHEAD_BYTES_MAX: u64 = 2 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage::replication) struct Load {
     bytes: u64,
+    last: Tick,
     /// Until then it counts as busy.
     until: Tick,
 }
 
 impl Load {
-    pub(in crate::storage::replication) const NONE: Self = Self { bytes: 0, until: Tick::MIN };
+    pub(in crate::storage::replication) const NONE: Self = Self { bytes: 0, last: Tick::MIN, until: Tick::MIN };
 
     pub(in crate::storage::replication) fn add(&mut self, now: Tick, bytes: usize) {
-        *self = Self { bytes: self.bytes + bytes as u64, until: now + BUSY_NS };
+        let until = if now < self.last + SUCCESSION_NS { now + BUSY_NS } else { self.until };
+        *self = Self { bytes: self.bytes + bytes as u64, last: now, until };
+    }
+
+    fn ignored(self) -> Self {
+        Self { until: Tick::MIN, ..self }
     }
 }
 
@@ -251,10 +257,12 @@ impl Group {
             }
             _ => {}
         }
+        let commits = |id| id == self.state.me || id != to && self.keeps_up(cx.now, &cx.common.links, id);
+        let load = if self.node.members().is_majority(commits) { cx.common.load } else { cx.common.load.ignored() };
         while let Phase::Running(outgoing) = &mut sending.phase
             && sending.untaken.iter().map(|(weight, _)| weight).sum::<usize>() <= sending.window
         {
-            if let Some(due) = sending.pace.due(cx.now, cx.common.load) {
+            if let Some(due) = sending.pace.due(cx.now, load) {
                 wants.wake_at(due);
                 break;
             }
