@@ -140,7 +140,10 @@ impl Identity {
             (_, Some(name)) | (Some(name), None) => name,
             (None, None) => std::iter::repeat_with(fastrand::alphanumeric).take(22).collect(),
         };
-        let is_sound = !signs_of_loss.contains(&true) && logs.iter().all(|log| !log.store.was_damaged());
+        // A store without replicas may be an image from before the node has joined.
+        let is_sound = !signs_of_loss.is_empty()
+            && !signs_of_loss.contains(&true)
+            && logs.iter().all(|log| !log.store.was_damaged());
         let era = copies(ERA).reduce(|one, other| one.filter(|_| one == other)).flatten().filter(|_| is_sound);
         let era = era.and_then(|era| era.try_into().ok()).map_or_else(|| fastrand::u64(..), u64::from_le_bytes);
         for (SharedLog { store, .. }, set) in logs.iter_mut().zip(sets) {
@@ -172,13 +175,14 @@ pub(super) fn enter<'a>(
 ) -> Option<(Founding, Vec<u64>)> {
     let best = heard.clone().max_by_key(|hello| (hello.has_leader, hello.rank()));
     if let Some(founding) = best.and_then(|hello| hello.standing.founding()) {
+        let is_only = heard.clone().filter_map(|hello| hello.standing.founding()).all(|other| other == founding);
         let boots = heard.filter_map(|hello| match &hello.standing {
             Standing::Member { founding: of, boots } if of == founding && boots.contains(&own.boot) => Some(boots),
             _ => None,
         });
         let boots = boots.last().cloned().unwrap_or_default();
         // One without a leader may be what is left of an earlier cluster.
-        let is_certain = has_listened || !boots.is_empty() || best.is_some_and(|hello| hello.has_leader);
+        let is_certain = has_listened && is_only || !boots.is_empty() || best.is_some_and(|hello| hello.has_leader);
         return is_certain.then(|| (founding.clone(), boots));
     }
     let may_found = |hello: &&Hello| hello.standing == Standing::Outside { may_found: true };

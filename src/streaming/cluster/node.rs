@@ -25,8 +25,10 @@ const HELLO_NS_MIN: i64 = 10_000_000;
 const LISTEN_NS: i64 = 2_000_000_000;
 /// A node stands back for so long after it has heard an older process with its name.
 const TWIN_NS: i64 = 3_000_000_000;
-/// A node that has stepped down for a channel does not do so again for so long. It may be no better at the others.
-const LAG_PAUSE_NS: i64 = 15_000_000_000;
+/// A node that has stepped down for a channel does not do so again for so long, and twice as long each time that it soon
+/// has to: the channel may be no better off at the others.
+const LAG_PAUSE_NS: i64 = 5_000_000_000;
+const LAG_PAUSE_NS_MAX: i64 = 300_000_000_000;
 
 /// Why a node takes no part, and until when.
 #[derive(Debug)]
@@ -64,7 +66,8 @@ pub(in crate::streaming) struct Node {
     /// The channels from before the cluster.
     own: Vec<String>,
     is_elected: bool,
-    lag_pause_end: Tick,
+    /// The end of the last [pause](LAG_PAUSE_NS), and its length.
+    lag_pause: Option<(Tick, i64)>,
     leader: Option<Leader>,
 }
 
@@ -104,7 +107,7 @@ impl Node {
             channels: found.replicated,
             own: found.own,
             is_elected: false,
-            lag_pause_end: Tick::MIN,
+            lag_pause: None,
             leader: None,
         }
     }
@@ -259,10 +262,12 @@ impl Node {
             Notice::Settled { round } => leader.settled(context, round, &self.nodes),
             // Without a successor it goes on.
             Notice::Unfit => _ = context.log.groups.step_down(context.now, of, None),
-            Notice::Lagging { leader } if self.lag_pause_end <= context.now.tick() => {
+            Notice::Lagging { leader } if self.lag_pause.is_none_or(|(end, _)| end <= context.now.tick()) => {
                 let successor = leader.or_else(|| fastrand::choice(Vec::from_iter(self.members().map(|(id, _)| id))));
                 if context.log.groups.step_down(context.now, of, successor).is_ok() {
-                    self.lag_pause_end = context.now.tick() + LAG_PAUSE_NS;
+                    let recent = self.lag_pause.filter(|(end, _)| context.now.tick() < *end + LAG_PAUSE_NS_MAX);
+                    let pause = recent.map_or(LAG_PAUSE_NS, |(_, pause)| LAG_PAUSE_NS_MAX.min(2 * pause));
+                    self.lag_pause = Some((context.now.tick() + pause, pause));
                 }
             }
             Notice::Lagging { .. } => {}

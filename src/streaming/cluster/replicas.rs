@@ -17,6 +17,9 @@ use crate::streaming::home::{Home, channel_of};
 const HANDOVER_NS: i64 = 100_000_000;
 /// Between two looks at the channels that the node which serves does not lead.
 const LOOK_NS: i64 = 1_000_000_000;
+/// It steps down after so many that find it behind. If it only knows of no leader, an election may be slow.
+const LOOKS_BEHIND: u32 = 2;
+const LOOKS_LEADERLESS: u32 = 6;
 
 /// The place of a log among those of the shard, and a stream in it.
 pub(in crate::streaming) type Replica = (usize, Incarnation);
@@ -35,8 +38,8 @@ pub(in crate::streaming) struct Replicas {
     /// Of the service.
     leader: Option<ServerId>,
     handover_at: Option<Tick>,
-    /// The next look for channels that cannot be led here, and whether the last one has found any.
-    look: Option<(Tick, bool)>,
+    /// The next look for channels that cannot be led here, and how many in a row have found any.
+    look: Option<(Tick, u32)>,
     /// What all groups are to have.
     revision: u64,
     voters: Vec<ServerId>,
@@ -185,20 +188,20 @@ impl Replicas {
             self.look = None;
             return None;
         }
-        let (due, was_lagging) = *self.look.get_or_insert((now.tick() + LOOK_NS, false));
+        let (due, looks) = *self.look.get_or_insert((now.tick() + LOOK_NS, 0));
         if now.tick() < due {
             return Some(due);
         }
         let replicas = self.channels.values().filter_map(|entry| replica_of(entry, places, logs));
-        let mut statuses = replicas.filter_map(|(log, of)| log.groups.status(now, &log.store, of));
-        let lagging = statuses.find(|status| {
-            let votes = status.members.iter().any(|member| member.id == self.me && member.is_voter);
-            status.is_in_doubt || status.is_catching_up || !votes
-        });
-        if let Some(status) = lagging.as_ref().filter(|_| was_lagging) {
+        let lagging = replicas.filter(|(log, of)| !log.groups.is_current(*of));
+        let is_behind = |status: &Status| status.leader.is_some() || status.is_in_doubt || status.is_catching_up;
+        let statuses = lagging.filter_map(|(log, of)| log.groups.status(now, &log.store, of));
+        let worst = statuses.filter(|status| status.leader != Some(self.me)).max_by_key(is_behind);
+        let looks = worst.as_ref().map_or(0, |_| looks.saturating_add(1));
+        if let Some(status) = worst.filter(|it| looks >= if is_behind(it) { LOOKS_BEHIND } else { LOOKS_LEADERLESS }) {
             Notice::Lagging { leader: status.leader }.send(Some(NODE_SHARD), out);
         }
-        Some(self.look.insert((now.tick() + LOOK_NS, lagging.is_some())).0)
+        Some(self.look.insert((now.tick() + LOOK_NS, looks)).0)
     }
 
     /// Does what is due, and returns when there is more.
