@@ -192,7 +192,8 @@ impl Replicas {
         if now.tick() < due {
             return Some(due);
         }
-        let replicas = self.channels.values().filter_map(|entry| replica_of(entry, places, logs));
+        let born = self.channels.values().filter(|entry| !entry.is_unborn());
+        let replicas = born.filter_map(|entry| replica_of(entry, places, logs));
         let lagging = replicas.filter(|(log, of)| !log.groups.is_current(*of));
         let is_behind = |status: &Status| status.leader.is_some() || status.is_in_doubt || status.is_catching_up;
         let statuses = lagging.filter_map(|(log, of)| log.groups.status(now, &log.store, of));
