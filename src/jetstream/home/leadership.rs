@@ -104,10 +104,8 @@ impl Home {
 
     /// Has another server lead a stream, if that is possible now. The cluster repeats its wish.
     pub(super) fn hand_over(&self, context: &mut Context<'_>, number: u64, successor: ServerId) {
-        let Some(of) = self.numbers.get(&number) else { return };
-        let mut members = context.groups.status(context.now, &context.store, *of).into_iter().flat_map(|it| it.members);
-        if members.any(|member| member.id == successor && member.is_current && member.is_voter) {
-            _ = context.groups.step_down(context.now, *of, Some(successor));
+        if let Some(of) = self.numbers.get(&number) {
+            context.groups.hand_over(context.now, &context.store, *of, successor);
         }
     }
 

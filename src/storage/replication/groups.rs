@@ -289,6 +289,13 @@ impl Groups {
         Ok(())
     }
 
+    /// Hands the lead to `successor` and to no other, if that one can have it now. Returns whether it does.
+    pub(crate) fn hand_over(&mut self, now: &Clock, store: &Store, of: Incarnation, successor: ServerId) -> bool {
+        let mut members = self.status(now, store, of).into_iter().flat_map(|status| status.members);
+        members.any(|member| member.id == successor && member.is_current && member.is_voter)
+            && self.step_down(now, of, Some(successor)).is_ok()
+    }
+
     /// Has a leader change the members until they are `voters`; the first of these is its preferred successor. It forgets
     /// the goal with its lead. Once a change for a goal is committed, goals with lower numbers have no effect.
     pub(crate) fn set_goal(&mut self, of: Incarnation, number: u64, voters: &[ServerId]) {

@@ -137,7 +137,8 @@ impl Replicas {
         if !log.groups.status(now, &log.store, replica.1).is_some_and(is_wanted) {
             log.groups.set_goal(replica.1, self.revision, &self.voters);
         }
-        self.led.insert(replica, self.successor().is_some_and(|leader| hand_over(now, log, replica.1, leader)));
+        let is_asked = self.successor().is_some_and(|leader| log.groups.hand_over(now, &log.store, replica.1, leader));
+        self.led.insert(replica, is_asked);
         self.handover_at = self.handover_at.or(Some(now.tick() + HANDOVER_NS));
     }
 
@@ -217,7 +218,8 @@ impl Replicas {
             && let Some(leader) = self.successor().filter(|_| !self.led.is_empty())
         {
             for ((place, of), is_asked) in &mut self.led {
-                *is_asked |= hand_over(now, &mut logs[*place], *of, leader);
+                let SharedLog { store, groups, .. } = &mut logs[*place];
+                *is_asked |= groups.hand_over(now, store, *of, leader);
             }
             self.handover_at = Some(now.tick() + HANDOVER_NS);
         }
@@ -232,11 +234,4 @@ fn replica_of<'a>(
 ) -> Option<(&'a SharedLog, Incarnation)> {
     let log = logs.iter().find(|log| log.id == places.of(entry.name.as_bytes()).1)?;
     Some((log, log.groups.find(entry.group())?))
-}
-
-/// Has a replica give its lead to `successor`, if that one can have it now. Returns whether it does.
-fn hand_over(now: &Clock, log: &mut SharedLog, of: Incarnation, successor: ServerId) -> bool {
-    let mut members = log.groups.status(now, &log.store, of).into_iter().flat_map(|status| status.members);
-    members.any(|member| member.id == successor && member.is_current && member.is_voter)
-        && log.groups.step_down(now, of, Some(successor)).is_ok()
 }
