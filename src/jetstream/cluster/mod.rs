@@ -91,6 +91,7 @@ use crate::shard::service::{Interest, Outbox, Roster, Source};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::{Birth, Event, GroupId};
 use crate::storage::shared::{Places, SharedLog};
+use crate::storage::store::ValueWatch;
 use crate::storage::stream;
 
 /// Of the cluster's subscriptions.
@@ -209,9 +210,9 @@ pub(super) struct Cluster {
     replica: Option<Incarnation>,
     /// The shard has been told the id of that.
     is_announced: bool,
-    /// What is committed, and the index up to which that is; `None` until it is read.
+    /// What is committed, and how far that has been read.
     directory: Directory,
-    applied: Option<u64>,
+    watch: ValueWatch,
     listens_to_system: bool,
     leader: Option<Leader>,
     /// Servers that were declared lost, until there is a meta leader to give them up.
@@ -257,7 +258,7 @@ impl Cluster {
             replica,
             is_announced: false,
             directory: Directory::default(),
-            applied: None,
+            watch: ValueWatch::default(),
             listens_to_system: false,
             leader: None,
             lost: Vec::new(),
@@ -557,28 +558,15 @@ impl Cluster {
     pub(super) fn goes_on(&self, log: &SharedLog) -> bool {
         let is_stirred = self.is_stirred && self.founding.standing(&log.store).is_some();
         let is_released = self.leader.as_ref().is_some_and(|leader| leader.draft.goes_on(&log.store));
-        self.is_active && (is_stirred || is_released || self.applied != self.readable(log))
-    }
-
-    /// The index of the meta group's state, unless a transfer is replacing that.
-    fn readable(&self, log: &SharedLog) -> Option<u64> {
-        let replica = log.store.replica(self.replica?)?;
-        if replica.is_incomplete() { self.applied } else { Some(replica.applied().index) }
+        let is_behind = self.replica.is_some_and(|of| self.watch.is_behind(&log.store, of));
+        self.is_active && (is_stirred || is_released || is_behind)
     }
 
     /// Reads what the meta group has committed, and tells the homes.
     fn follow_directory(&mut self, desk: &mut Desk<'_>) {
-        let readable = self.readable(desk.log);
-        let Some(of) = self.replica.filter(|_| readable != self.applied) else { return };
-        let store = &mut desk.log.store;
-        let keys: Vec<_> = match std::mem::replace(&mut self.applied, readable) {
-            Some(_) => store.take_changed_values(of).iter().filter_map(|key| Key::decode(key)).collect(),
-            None => {
-                store.watch_values(of);
-                store.committed_values(of).filter_map(|(key, _)| Key::decode(key)).collect()
-            }
-        };
-        for key in keys {
+        let Some(of) = self.replica else { return };
+        let keys = self.watch.take_changes(&mut desk.log.store, of).unwrap_or_default();
+        for key in keys.iter().filter_map(|key| Key::decode(key)) {
             if let Err(error) = self.follow_value(desk, of, key) {
                 tracing::error!("JetStream cluster metadata: {key:?} makes no sense, and is passed over: {error}");
             }

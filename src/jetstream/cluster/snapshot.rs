@@ -28,7 +28,7 @@ impl Cluster {
     pub(super) fn is_current(&self, now: &Clock, log: &SharedLog) -> bool {
         let is_member = self.directory.members().any(|(id, _)| *id == self.peers.me);
         let is_known = is_member && self.peers.meta_leaders().next().is_some();
-        let is_applied = self.status(now, log).is_some_and(|status| self.applied >= Some(status.commit));
+        let is_applied = self.status(now, log).is_some_and(|status| self.watch.applied() >= Some(status.commit));
         is_known && is_applied && self.replica.is_some_and(|of| log.groups.is_current(of))
     }
 

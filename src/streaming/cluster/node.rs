@@ -15,6 +15,7 @@ use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscript
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::{Birth, Event, Role};
 use crate::storage::shared::SharedLog;
+use crate::storage::store::ValueWatch;
 use crate::storage::stream;
 use crate::streaming::snapshot::NodeSnapshot;
 
@@ -56,9 +57,9 @@ pub(in crate::streaming) struct Node {
     /// Of the service group. No hello is said before its creation is flushed.
     replica: Option<Incarnation>,
     creation: Pending,
-    /// What is committed, and the index up to which that is; `None` until it is read.
+    /// What is committed, and how far that has been read.
     nodes: Nodes,
-    applied: Option<u64>,
+    watch: ValueWatch,
     /// The names of the channels that may have replicas here, by their numbers.
     channels: BTreeMap<u64, String>,
     /// Those of them that the store had at the start, until the directory has come as far.
@@ -102,7 +103,7 @@ impl Node {
             replica,
             creation: Pending::NONE,
             nodes: Nodes::default(),
-            applied: None,
+            watch: ValueWatch::default(),
             unconfirmed: found.replicated.range(first..).map(|(number, _)| *number).collect(),
             channels: found.replicated,
             own: found.own,
@@ -179,7 +180,7 @@ impl Node {
             && theirs != own
         {
             // A node that has just joined does not know how large its cluster is.
-            if hello.has_leader && hello.rank() > self.hello.rank() && self.applied > Some(0) {
+            if hello.has_leader && hello.rank() > self.hello.rank() && self.watch.applied() > Some(0) {
                 let reason = format!(
                     "node {name:?} is of a larger or earlier cluster with the same id, and clusters never merge: stop that \
                      one and restart this node, or join it with an empty store"
@@ -359,27 +360,14 @@ impl Node {
 
     /// Whether the service group has committed what the shards were not told yet.
     pub(in crate::streaming) fn goes_on(&self, log: &SharedLog) -> bool {
-        self.applied != self.readable(log)
-    }
-
-    /// The index of the service group's state, unless a transfer is replacing that.
-    fn readable(&self, log: &SharedLog) -> Option<u64> {
-        let replica = log.store.replica(self.replica?)?;
-        if replica.is_incomplete() { self.applied } else { Some(replica.applied().index) }
+        self.replica.is_some_and(|of| self.watch.is_behind(&log.store, of))
     }
 
     fn follow_directory(&mut self, context: &mut Context<'_>) {
-        let readable = self.readable(context.log);
-        let Some(of) = self.replica.filter(|_| readable != self.applied) else { return };
-        let store = &mut context.log.store;
-        let keys: Vec<_> = match std::mem::replace(&mut self.applied, readable) {
-            Some(_) => store.take_changed_values(of).into_iter().collect(),
-            None => {
-                store.watch_values(of);
-                store.committed_values(of).map(|(key, _)| key.to_vec()).chain([NODES.to_vec()]).collect()
-            }
-        };
-        if keys.iter().any(|key| key == NODES) {
+        let Some(of) = self.replica else { return };
+        let is_first = self.watch.applied().is_none();
+        let Some(keys) = self.watch.take_changes(&mut context.log.store, of) else { return };
+        if is_first || keys.iter().any(|key| key == NODES) {
             self.follow_nodes(context, of);
         }
         let mut numbers = Vec::from_iter(keys.iter().filter_map(|key| directory::number_of(key)));

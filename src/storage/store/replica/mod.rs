@@ -29,6 +29,7 @@ mod records;
 pub(super) mod repair;
 pub(super) mod stranded;
 mod transfer;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -39,6 +40,7 @@ pub(super) use self::leading::Leadership;
 pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
+pub(crate) use self::watch::ValueWatch;
 use super::consumer_replay::growth_by;
 use super::format_state::FormatState;
 use super::{Store, StreamSlot, decode_meta, encode_meta};
@@ -546,16 +548,6 @@ impl Store {
     #[must_use]
     pub fn committed_value(&self, of: Incarnation, key: &[u8]) -> Option<&[u8]> {
         self.replica(of)?.committed.values.get(key).map(Vec::as_slice)
-    }
-
-    /// From now on a replica notes which of its committed values change.
-    pub fn watch_values(&mut self, of: Incarnation) {
-        self.replica_mut(of).committed.changed.get_or_insert_default();
-    }
-
-    /// The keys of those that were set or removed since the last call.
-    pub fn take_changed_values(&mut self, of: Incarnation) -> BTreeSet<Vec<u8>> {
-        self.replica_mut(of).committed.changed.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Asks for the format with replicas if one is about to be written. Returns whether the log may write.
