@@ -125,7 +125,8 @@ impl Reporter {
             Vec::new()
         };
         let is_node = facts.options.streaming.as_ref().is_some_and(|streaming| streaming.clustering.is_some());
-        let want = Want { service: ServiceWant::default().into(), ..Want::default() };
+        let want =
+            Want { service: ServiceWant { node_fault: true, ..ServiceWant::default() }.into(), ..Want::default() };
         let shards = if is_node { self.source.shards(want) } else { Vec::new() };
         let of_node = shards.iter().find_map(|shard| ServiceReport::of(shard)?.node_fault.as_ref());
         let obstacle = facts.overview.conflicts.values().next().or(of_node).map(String::as_str);

@@ -11,6 +11,8 @@ use crate::streaming::snapshot::StreamingSnapshot;
 pub(crate) struct ServiceWant {
     /// NATS Streaming: clients, channels and subscriptions.
     pub(crate) streaming: bool,
+    /// Whether a node of NATS Streaming is healthy, which takes a look at each of its channels.
+    pub(crate) node_fault: bool,
     /// JetStream.
     pub(crate) jetstream: Option<JetStreamWant>,
 }
@@ -22,7 +24,7 @@ pub(crate) struct ServiceReport {
     pub(crate) caches: Vec<CacheFigures>,
     pub(crate) written: Vec<Written>,
     pub(crate) repairs: Vec<RepairFigures>,
-    /// Why a cluster of NATS Streaming cannot count on this node.
+    /// Why a cluster of NATS Streaming cannot count on this node, if wanted.
     pub(crate) node_fault: Option<String>,
     /// NATS Streaming, if wanted.
     pub(crate) streaming: Option<StreamingSnapshot>,

@@ -522,7 +522,7 @@ impl World {
 
     /// What the instances tell for monitoring.
     pub(in crate::sim) fn snapshots(&mut self) -> Vec<ServiceReport> {
-        let want = ServiceWant { streaming: self.served != Served::JetStream, jetstream: None }.into();
+        let want = ServiceWant { streaming: self.served != Served::JetStream, ..ServiceWant::default() }.into();
         let snapshots = self.instances.iter_mut().map(|instance| instance.service.snapshot(&self.clock, &want));
         snapshots.map(|snapshot| snapshot.details.into_inner().expect("was wanted")).collect()
     }

@@ -150,7 +150,8 @@ impl HealthzParams {
             return Ok(Vec::from_iter(problem));
         }
         let jetstream = Some(JetStreamWant::Find(self.sought.clone()));
-        let shards = ask(Want { service: ServiceWant { streaming: false, jetstream }.into(), ..Want::default() })?;
+        let service = ServiceWant { jetstream, ..ServiceWant::default() }.into();
+        let shards = ask(Want { service, ..Want::default() })?;
         let absent = cluster
             .iter()
             .flat_map(|cluster| &cluster.missing)

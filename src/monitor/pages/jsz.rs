@@ -366,7 +366,7 @@ fn served(accounts: &[Account]) -> Vec<&Account> {
 /// What shards say of JetStream for `/varz`.
 pub(crate) fn want() -> Want {
     Want {
-        service: ServiceWant { streaming: false, jetstream: Some(JetStreamWant::Accounts) }.into(),
+        service: ServiceWant { jetstream: Some(JetStreamWant::Accounts), ..ServiceWant::default() }.into(),
         ..Want::default()
     }
 }
@@ -462,7 +462,8 @@ impl Everything {
         };
         let (start, mut count) = (Instant::now(), 0);
         loop {
-            let service = ServiceWant { streaming: false, jetstream: Some(JetStreamWant::List(want.clone())) }.into();
+            let service =
+                ServiceWant { jetstream: Some(JetStreamWant::List(want.clone())), ..ServiceWant::default() }.into();
             let shards = ask(Want { service, ..Want::default() });
             if shards.len() < count || start.elapsed() >= LISTING_TIME {
                 return None;

@@ -91,7 +91,7 @@ async fn document(
     let query = Query::parse(&query.unwrap_or_default());
     from_shards(shared, move |shared| {
         let facts = shared.reporter.source.facts();
-        let service = ServiceWant { streaming: true, jetstream: None }.into();
+        let service = ServiceWant { streaming: true, ..ServiceWant::default() }.into();
         let shards = shared.reporter.source.shards(Want { service, ..Want::default() });
         let service = Service::new(&facts, &shards, Moment::now()).ok_or(Unmade::Failed)?;
         let document = make(&service, &query)?;

@@ -283,7 +283,7 @@ impl Persistence {
             caches,
             written,
             repairs: self.logs.iter().map(|log| log.store.repair_figures()).collect(),
-            node_fault: self.streaming.as_ref().and_then(|streaming| streaming.fault(&self.logs)),
+            node_fault: self.streaming.as_ref().filter(|_| want.node_fault).and_then(|it| it.fault(&self.logs)),
             streaming: streaming.map(|streaming| streaming.snapshot(now, &self.logs)),
             jetstream,
         }
