@@ -572,6 +572,11 @@ impl Options {
                 "Store directory {unused:?} (-sd, store_dir) has no effect: {used:?} in the block jetstream wins"
             ));
         }
+        if self.streaming.as_ref().is_some_and(|streaming| streaming.clustering.is_some() && !streaming.file.sync) {
+            lines.push(
+                "STREAM: file_sync=false has no effect in a cluster: nodes flush what they acknowledge".to_owned(),
+            );
+        }
         lines.extend(self.advise_on_streaming_elsewhere());
         lines.extend(self.access.operators.advice(&self.access));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());
@@ -691,5 +696,16 @@ mod tests {
         );
         options.pass = Some(Secret::new("$2a$11$abcdefghijklmnopqrstuv"));
         assert!(options.advice(SecretOrigin::File).is_empty());
+    }
+
+    #[test]
+    fn a_node_that_is_told_not_to_flush_is_warned() {
+        let mut streaming = super::super::streaming::Options::default();
+        streaming.file.sync = false;
+        let mut options = Options { streaming: Some(streaming.clone()), ..Options::default() };
+        assert!(options.advice(SecretOrigin::File).is_empty());
+        streaming.clustering = Some(Default::default());
+        options.streaming = Some(streaming);
+        assert!(options.advice(SecretOrigin::File)[0].contains("file_sync=false has no effect"));
     }
 }
