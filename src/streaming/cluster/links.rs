@@ -45,7 +45,7 @@ const RECEIPT_BYTES: usize = 256 << 10;
 /// A process that has said no hello for so long is forgotten. Groups notice its silence much sooner.
 const SILENCE_NS: i64 = 5_000_000_000;
 /// After so long another process may have its name.
-const SUCCESSION_NS: i64 = 750_000_000;
+const NAME_HELD_NS: i64 = 750_000_000;
 const LINKS_MAX: usize = 64;
 
 /// What a node says of itself.
@@ -170,7 +170,7 @@ impl Links {
                 return former.standing != link.hello.standing || former.has_leader != link.hello.has_leader;
             }
             // Two processes of one name would vote as one replica.
-            Some(link) if heard - link.heard < SUCCESSION_NS => return false,
+            Some(link) if heard - link.heard < NAME_HELD_NS => return false,
             Some(_) => self.close_if(context.out, |other, _| other == peer),
             None if is_full => return false,
             None => {}

@@ -493,7 +493,8 @@ impl Home {
         while let Some((at, channel)) = self.idle.first().copied().filter(|(at, _)| *at <= context.now.tick()) {
             self.idle.remove(&(at, channel));
             let idle = &mut self.channels[channel];
-            assert_eq!(idle.watched.take(), Some(at), "another channel was watched at the place of {:?}", idle.name);
+            let watched = idle.watched.take();
+            assert_eq!(watched, Some(at), "another channel was watched at the place of {:?}", idle.name);
             // Clients of JetStream publish too, and have consumers of their own.
             let last = context.store.draft(idle.stream).map_or(0, crate::storage::stream::Draft::last_seq);
             let is_others = |key: &ConsumerKey| !self.groups.contains_key(key);
