@@ -167,7 +167,7 @@ pub(crate) fn raise_format(directory: &Path) -> Result<(), IdentityError> {
 }
 
 /// Gives the store of the log in `directory` at least this format. Every version refuses a store of which any
-/// identity has a later format; the log's copy has it too, in case the store's own is lost.
+/// identity has a later format; the log's copy has it too if there is room, in case the store's own is lost.
 ///
 /// # Errors
 /// When a file cannot be read or written, or neither is sound.
@@ -182,8 +182,24 @@ pub(crate) fn allow(directory: &Path, format: Format) -> Result<(), IdentityErro
     let format = sound.clone().map(|named| named.format).fold(format, Format::max);
     let named = sound.clone().next();
     let named = named.ok_or_else(|| IdentityError::Io(directory.join(IDENTITY), io::ErrorKind::InvalidData.into()))?;
-    // Also one that says so already: whoever wrote it may not have got as far as the flush.
-    directories.into_iter().try_for_each(|directory| Identity::new(Named { format, ..named }).write(directory))
+    let raised = Named { format, ..named };
+    let raise = |directory: &Path, found: IdentityFile| match found {
+        // Whoever wrote it may not have got as far as this flush, which takes no space.
+        IdentityFile::Sound(named) if named == raised => {
+            regular_file::flush_directory(directory).map_err(|error| IdentityError::Io(directory.to_owned(), error))
+        }
+        _ => Identity::new(raised).write(directory),
+    };
+    raise(directories[0], found[0])?;
+    match raise(directories[1], found[1]) {
+        // A log that waited for room for its copy could not be emptied either.
+        Err(IdentityError::Io(_, error))
+            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+        {
+            Ok(())
+        }
+        outcome => outcome,
+    }
 }
 
 /// How a store is used.
@@ -310,6 +326,21 @@ mod tests {
             let text = fs::read_to_string(dir.path().join(IDENTITY)).unwrap();
             assert!(text.starts_with(&format!("{{\"format\":{raised},")), "{text}");
         }
+    }
+
+    /// A directory in the way of the new file stands for a disk without room for it.
+    #[test]
+    fn a_format_that_a_store_has_is_not_written_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log-000");
+        fs::create_dir(&log).unwrap();
+        Identity::new(Named { store: StoreId([1; 16]), logs: 1, is_encrypted: false, format: Format::Plain })
+            .write(dir.path())
+            .unwrap();
+        allow(&log, Format::Compressed).unwrap();
+        [dir.path(), &log].iter().for_each(|directory| fs::create_dir(directory.join("store.json.new")).unwrap());
+        allow(&log, Format::Compressed).unwrap();
+        assert!(allow(&log, Format::Replicated).is_err());
     }
 
     #[test]
