@@ -21,7 +21,7 @@ pub(crate) struct HealthzParams {
     details: bool,
     /// Accounts and streams do not matter.
     only_server: bool,
-    /// Other servers do not matter either: this is a liveness probe, and a restart would not help.
+    /// Nor do other servers and disks: this is a liveness probe, and a restart would not help.
     only_enabled: bool,
     /// Of a cluster, only the meta group matters.
     only_meta: bool,
@@ -220,7 +220,7 @@ pub(crate) fn healthz(
         Some(Problem::new(CONNECTION, "NATS Streaming is not connected to its NATS server"))
     } else if readiness != Readiness::Accepting {
         Some(Problem::new(CONNECTION, NOT_READY))
-    } else if let Some(fault) = faults.first() {
+    } else if let Some(fault) = faults.first().filter(|_| !params.only_enabled) {
         Some(Problem::new(STORAGE, fault))
     } else {
         obstacle.filter(|_| !params.only_enabled).map(|obstacle| Problem::unavailable(JETSTREAM, obstacle))
@@ -257,12 +257,13 @@ mod tests {
     use super::*;
     use crate::monitor::http::go_json;
 
-    /// Storage that is at fault makes health red, unless something worse does.
+    /// Storage that is at fault makes health red, unless something worse does, or a restart would follow.
     #[test]
     fn faults_of_storage() {
         let faults = ["log 0: no \"space\"".to_owned(), "log 1".to_owned()];
         let cases = [
             ("", Readiness::Accepting, 503, r#"{"status":"error","error":"log 0: no \"space\""}"#),
+            ("js-enabled-only=true", Readiness::Accepting, 200, r#"{"status":"ok"}"#),
             (
                 "details=1",
                 Readiness::Accepting,
