@@ -243,7 +243,7 @@ impl Service for Persistence {
 
     fn snapshot(&mut self, now: &Clock, want: &Opaque) -> ServiceSnapshot {
         let details = want.get().map(|want| self.report(now, want).into()).unwrap_or_default();
-        ServiceSnapshot { faults: self.logs.iter().flat_map(SharedLog::faults).collect(), details }
+        ServiceSnapshot { faults: self.logs.iter().flat_map(|log| log.faults(now)).collect(), details }
     }
 }
 

@@ -387,6 +387,19 @@ fn a_leader_whose_disk_stalls_hands_over() {
     cluster.await_rest(300, 3);
 }
 
+/// The write that hangs follows the last commit, and no group waits for it.
+#[test]
+fn a_leader_whose_disk_stalls_while_it_is_idle_hands_over() {
+    let mut cluster = Cluster::plain();
+    cluster.store(0, 100);
+    cluster.run(10);
+    cluster.servers[0].is_disk_stalled = true;
+    cluster.until(1000, "a write", |cluster| cluster.servers[0].store.log().is_writing());
+    cluster.publish(0, 100);
+    cluster.until(2050, "another leader", |cluster| cluster.leader_of(GROUP).is_some_and(|leader| leader != 0));
+    cluster.store(2, 100);
+}
+
 #[test]
 fn a_transfer_converges_under_load() {
     for durability in [Durability::Flushed, Durability::Memory] {

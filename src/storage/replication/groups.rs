@@ -275,6 +275,11 @@ impl Groups {
         self.group(of).is_some_and(|group| group.is_current(&self.common.links))
     }
 
+    /// Whether the log has replicas, and a disk that fails or stalls.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.common.is_stalled && !self.slots.is_empty()
+    }
+
     /// Hands the lead to `preferred`, or to another voter if that cannot have it. [`Event::Yields`] and
     /// [`Event::Follows`] come in later turns.
     pub(crate) fn step_down(
@@ -414,7 +419,7 @@ impl Groups {
         self.visit_dirty(now, store);
         self.shrink_cache();
         self.common.turn += 1;
-        let stall = self.stalled_at().filter(|_| !self.common.is_stalled);
+        let stall = self.stalled_at(store).filter(|_| !self.common.is_stalled);
         let common = &mut self.common;
         let again = common.links.flush(transport) | std::mem::take(&mut self.again);
         let deadlines =
@@ -466,7 +471,7 @@ impl Groups {
     }
 
     fn review_fitness(&mut self, now: Tick, store: &mut Store) {
-        let is_slow = self.stalled_at().is_some_and(|due| due <= now);
+        let is_slow = self.stalled_at(store).is_some_and(|due| due <= now);
         self.common.is_stalled = is_slow || store.log().fault().is_some();
         self.common.exhausted_until.take_if(|until| *until <= now);
         let fitness = match store.is_full_for_entries() {
@@ -485,9 +490,11 @@ impl Groups {
         leaders.map(|(of, _)| *of).collect::<Vec<_>>().into_iter().for_each(|of| self.arm(of, now));
     }
 
-    /// When the oldest flush has taken too long. After a long turn it may only just have been asked for.
-    fn stalled_at(&self) -> Option<Tick> {
-        let due = self.common.flushes.front()?.1 + STALL_NS;
+    /// When the oldest flush has taken too long. After a long turn it may only just have been asked for. A write that no
+    /// group waits for counts too: leaders propose nothing while it lasts.
+    fn stalled_at(&self, store: &Store) -> Option<Tick> {
+        let flush = self.common.flushes.front().map(|(_, since, _)| *since);
+        let due = flush.into_iter().chain(store.blocked_since()).min()? + STALL_NS;
         Some(if self.common.is_stalled { due } else { due.max(self.common.links.excused_until()) })
     }
 

@@ -1,8 +1,13 @@
 //! One log of a shard, with the store that all protocols share.
 
+use crate::base::clock::Clock;
 use crate::storage::log::{Durable, LogId, Request};
 use crate::storage::replication::{Groups, Limits};
 use crate::storage::store::{Notice, Store};
+
+/// A log that has written nothing for so long, although it has to, is at fault. Its groups have given their leads away
+/// much sooner.
+const BLOCKED_SECONDS_MAX: i64 = 10;
 
 /// One log.
 #[derive(Debug)]
@@ -35,8 +40,12 @@ impl SharedLog {
     }
 
     /// What is wrong with it, for people.
-    pub(crate) fn faults(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn faults(&self, now: &Clock) -> impl Iterator<Item = String> {
         let full = self.store.log().is_full().then(|| Notice::Space { full: true }.to_string());
-        self.faults.iter().cloned().chain(full).map(|fault| format!("log {}: {fault}", self.id.0))
+        let blocked =
+            self.store.blocked_since().filter(|since| now.tick() - *since >= BLOCKED_SECONDS_MAX * 1_000_000_000);
+        let blocked =
+            blocked.map(|_| format!("a write has been waiting for the disk for {BLOCKED_SECONDS_MAX} seconds"));
+        self.faults.iter().cloned().chain(full).chain(blocked).map(|fault| format!("log {}: {fault}", self.id.0))
     }
 }

@@ -177,7 +177,8 @@ impl Replicas {
         Some(format!("channel {name:?} has no leader, or has not caught up"))
     }
 
-    /// For the node that serves: has it step down if it is too far behind to lead a channel. Returns when to look again.
+    /// For the node that serves: has it step down if it is too far behind to lead a channel, or a log of it does not
+    /// write. Returns when to look again.
     pub(in crate::streaming) fn look_for_lag(
         &mut self,
         now: &Clock,
@@ -202,6 +203,8 @@ impl Replicas {
         let looks = worst.as_ref().map_or(0, |_| looks.saturating_add(1));
         if let Some(status) = worst.filter(|it| looks >= if is_behind(it) { LOOKS_BEHIND } else { LOOKS_LEADERLESS }) {
             Notice::Lagging { leader: status.leader }.send(Some(NODE_SHARD), out);
+        } else if logs.iter().any(|log| log.groups.is_stalled()) {
+            Notice::Lagging { leader: None }.send(Some(NODE_SHARD), out);
         }
         Some(self.look.insert((now.tick() + LOOK_NS, looks)).0)
     }

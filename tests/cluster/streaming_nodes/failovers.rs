@@ -204,3 +204,21 @@ fn an_idle_channel_is_deleted_also_on_a_node_that_was_away() {
     cluster.await_channel(away, "orders", |it| it["last_seq"] == 1);
     assert_eq!(cluster.node(away).get_json("/streaming/serverz")["total_msgs"], 1);
 }
+
+/// The second log of the leader cannot note that it is to have replicas, and so writes nothing.
+#[test]
+fn a_leader_with_a_log_that_does_not_write_steps_down() {
+    let mut cluster = Cluster::empty(Way::Routes, &["-dir", "store"]);
+    cluster.add(1, &["--cluster_bootstrap"]);
+    cluster.leader();
+    [0, 2].into_iter().for_each(|place| cluster.add(place, &[]));
+    cluster.await_health();
+    std::fs::create_dir(cluster.node(1).dir().join("store/log-001/store.json.new")).expect("the name is free");
+    let channels = Vec::from_iter((0..8).map(|number| format!("orders.{number}")));
+    let mut client = cluster.connect(1, "first");
+    channels.iter().for_each(|channel| drop(client.publish_later(channel, "m1")));
+    let mut client = cluster.connect(cluster.leader_among(&[0, 2]), "second");
+    for channel in &channels {
+        wait_until("the channel takes messages", PATIENCE, || client.try_publish(channel, "m2").is_empty());
+    }
+}

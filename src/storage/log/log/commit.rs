@@ -131,6 +131,11 @@ impl Log {
         self.segments.in_use.get(&self.tail.segment).filter(|segment| !segment.sealed)
     }
 
+    /// When the commit that is on its way has begun.
+    pub(crate) fn writing_since(&self) -> Option<Tick> {
+        self.commit.as_ref().map(|commit| commit.began)
+    }
+
     /// Has a commit end the open segment, however much room it has left.
     pub(in crate::storage::log) fn seal(&mut self, now: &Clock) {
         self.to_seal = Some(self.tail.segment);

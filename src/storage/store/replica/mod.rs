@@ -52,8 +52,9 @@ use crate::storage::log::{
 use crate::storage::rules::{Rule, broken};
 use crate::storage::stream::{self, Durability, Stream};
 
-/// After a failure, the format is raised again so much later.
-const RAISE_RETRY_NS: i64 = 100_000_000;
+/// After a failure, the format is raised again after as long as it has been needed, within these bounds.
+const RAISE_RETRY_NS_MIN: i64 = 100_000_000;
+const RAISE_RETRY_NS_MAX: i64 = 2_000_000_000;
 /// With so much room a log is not full, whatever it has refused.
 const LACKING_BYTES_MAX: usize = 1 << 20;
 
@@ -149,6 +150,8 @@ pub(super) struct Replicas {
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
     format: FormatState,
+    /// When that was first needed.
+    format_needed_at: Option<Tick>,
 }
 
 fn bytes_of(entries: &VecDeque<Unapplied>) -> u64 {
@@ -331,9 +334,16 @@ impl Replicas {
         self.pinned.contains_key(&segment) && !broken(Rule::UnappliedCleaned)
     }
 
+    fn need_format(&mut self, now: &Clock) {
+        if self.format == FormatState::Unneeded {
+            (self.format, self.format_needed_at) = (FormatState::Due(now.tick()), Some(now.tick()));
+        }
+    }
+
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
     pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
-        self.format.completed(id, outcome, now.tick() + RAISE_RETRY_NS)
+        let needed_for = self.format_needed_at.map_or(0, |since| now.tick() - since);
+        self.format.completed(id, outcome, now.tick() + needed_for.clamp(RAISE_RETRY_NS_MIN, RAISE_RETRY_NS_MAX))
     }
 
     /// When the format is to be raised, or records that ride along are to be proposed.
@@ -353,9 +363,7 @@ impl Store {
         meta: &[u8],
         state: &[u8],
     ) -> (Incarnation, Pending) {
-        if self.replicas.format == FormatState::Unneeded {
-            self.replicas.format = FormatState::Due(now.tick());
-        }
+        self.replicas.need_format(now);
         self.scrub.start(now.tick());
         let of = self.log.new_incarnation();
         let record = records::creation(state, &encode_meta(&config, meta));
@@ -548,6 +556,12 @@ impl Store {
     #[must_use]
     pub fn committed_value(&self, of: Incarnation, key: &[u8]) -> Option<&[u8]> {
         self.replica(of)?.committed.values.get(key).map(Vec::as_slice)
+    }
+
+    /// Since when nothing else can be written: a commit is on its way, or the format is being raised.
+    pub(crate) fn blocked_since(&self) -> Option<Tick> {
+        let raising = self.replicas.format_needed_at.filter(|_| self.replicas.format != FormatState::Raised);
+        self.log.writing_since().into_iter().chain(raising).min()
     }
 
     /// Asks for the format with replicas if one is about to be written. Returns whether the log may write.
