@@ -228,6 +228,7 @@ impl Driver {
         let mut woken = Vec::new();
         loop {
             while let Ok(order) = orders.try_recv() {
+                self.shard.take_interest();
                 self.obey(order)?;
             }
             self.accept();

@@ -6,7 +6,8 @@ use crate::sim::Audit;
 impl Shard {
     /// What waits here.
     pub(crate) fn audit(&mut self) -> Audit {
-        let ring_input = self.siblings.has_input();
+        let (messages, interest) = self.siblings.input();
+        let ring_input = messages || interest && self.urgent_topics() != 0;
         let conns = || self.local.conns.iter().map(|(_, conn)| conn);
         Audit {
             ring_input,

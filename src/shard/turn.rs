@@ -83,7 +83,15 @@ impl Shard {
         if !self.ready.is_empty() || self.siblings.has_input() || self.service_goes_on() || self.links_go_on() {
             return Next::Again;
         }
+        if !self.siblings.is_empty() {
+            self.siblings.sleeper().set_topics(self.urgent_topics());
+        }
         Next::Sleep { deadline: self.next_deadline(), worked }
+    }
+
+    /// The interest of other shards from which something may follow here before a message is routed.
+    pub(super) fn urgent_topics(&self) -> u64 {
+        if self.neighbours.is_empty() { self.watched_topics() } else { u64::MAX }
     }
 
     /// To be called between announcing sleep and sleeping: `true` if there is something to do after all.
@@ -159,7 +167,8 @@ impl Shard {
         }
     }
 
-    fn take_interest(&mut self) {
+    /// Applies the interest of other shards. It may have waited for long, so this comes before any work between turns.
+    pub(crate) fn take_interest(&mut self) {
         let accounts = &mut self.accounts;
         self.siblings.take_interest(|pos, SiblingInterest { account, holder, old, new, key }| {
             reload::know_account(accounts, account, true);

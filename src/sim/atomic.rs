@@ -50,4 +50,15 @@ impl AtomicU64 {
         self.0.store(value, order);
         point();
     }
+
+    pub(crate) fn swap(&self, value: u64, order: Ordering) -> u64 {
+        point();
+        self.0.swap(value, order)
+    }
+
+    pub(crate) fn fetch_or(&self, bits: u64, order: Ordering) {
+        point();
+        self.0.fetch_or(bits, order);
+        point();
+    }
 }

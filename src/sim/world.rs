@@ -32,7 +32,7 @@ pub(super) struct Pipe {
 /// What a shard holds between two turns.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Audit {
-    /// A ring holds something for it.
+    /// A ring holds something for it that cannot wait.
     pub(crate) ring_input: bool,
     /// Something waits for room in a ring.
     pub(crate) spilled: bool,

@@ -12,8 +12,11 @@
 //!
 //! Of two sequentially consistent fences one comes first, and what was written before it is seen after the other. So
 //! at least one side notices. One fence per turn and receiver is enough: it covers all items published before it.
+//!
+//! Some items can wait until the consumer wakes for another reason. They have *topics*, a bit for each, and a consumer
+//! says for which of those it wants to be woken. It says that before its fence too, so the same argument holds.
 
-use super::sync::{AtomicBool, Ordering, fence};
+use super::sync::{AtomicBool, AtomicU64, Ordering, fence};
 
 /// Tells producers whether a consumer is parked. One per consumer, shared by all of its producers.
 ///
@@ -35,12 +38,18 @@ use super::sync::{AtomicBool, Ordering, fence};
 #[derive(Debug)]
 pub struct Sleeper {
     asleep: AtomicBool,
+    topics: AtomicU64,
 }
 
 impl Sleeper {
     /// A consumer that is awake.
     pub(crate) fn new() -> Self {
-        Self { asleep: AtomicBool::new(false) }
+        Self { asleep: AtomicBool::new(false), topics: AtomicU64::new(u64::MAX) }
+    }
+
+    /// The topics that are to end the next sleep. Comes before [`Sleeper::prepare_to_sleep`].
+    pub(crate) fn set_topics(&self, topics: u64) {
+        self.topics.store(topics, Ordering::Relaxed);
     }
 
     /// The consumer is about to park. It must look at all its rings after this call, and park only if they are empty.
@@ -59,6 +68,16 @@ impl Sleeper {
     /// this sleep.
     pub(crate) fn needs_wake(&self) -> bool {
         fence(Ordering::SeqCst);
+        self.claim_wake()
+    }
+
+    /// The same after items that can wait, and have these topics.
+    pub(crate) fn needs_wake_for(&self, topics: u64) -> bool {
+        fence(Ordering::SeqCst);
+        self.topics.load(Ordering::Relaxed) & topics != 0 && self.claim_wake()
+    }
+
+    fn claim_wake(&self) -> bool {
         // The line is written only when there is somebody to wake.
         self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! All interleavings of the ring, the horizon and the sleep flag, for small rings.
+//! All interleavings of the ring, the horizon, the senders and the sleep flag, for small rings.
 //!
 //! Their sources are compiled here a second time, with a `sync` module whose atomics, fences and cells belong
 //! to a model checker. It runs a test once for every order of operations and for every value that a relaxed or late
@@ -11,6 +11,9 @@ mod bell;
 #[path = "horizon.rs"]
 #[expect(unreachable_pub, clippy::duplicate_mod, reason = "a copy of a public module")]
 mod horizon;
+#[path = "senders.rs"]
+#[expect(unreachable_pub, clippy::duplicate_mod, reason = "a copy of a public module")]
+mod senders;
 #[path = "spsc.rs"]
 #[expect(unreachable_pub, dead_code, clippy::duplicate_mod, reason = "a copy of a public module")]
 mod spsc;
@@ -57,16 +60,16 @@ fn pushes_and_pops() {
     });
 }
 
-/// Spares may be dropped at any time: that touches no slot of the consumer.
+/// Items may be reclaimed at any time: that touches no slot of the consumer.
 #[test]
-fn dropped_spares() {
+fn reclaimed_items() {
     loom::model(|| {
         let (mut producer, mut consumer) = spsc::ring::<Box<u64>>(2);
         let writer = thread::spawn(move || {
             let mut accepted = 0;
             for _ in 0..3 {
                 accepted += u64::from(producer.push(&mut Box::new(accepted + 1)).is_ok());
-                producer.drop_spares();
+                producer.reclaim(drop);
             }
             accepted
         });
@@ -173,6 +176,33 @@ fn everything_before_a_horizon_is_there() {
     });
 }
 
+/// A consumer that looks at a ring only when its bit was set misses nothing, whenever it takes the bits.
+#[test]
+fn no_push_goes_without_its_bit() {
+    loom::model(|| {
+        let senders = Arc::new(senders::Senders::default());
+        let (mut producer, mut consumer) = spsc::ring::<Box<u64>>(2);
+        let writer = thread::spawn({
+            let senders = Arc::clone(&senders);
+            move || {
+                for item in 1..=2 {
+                    producer.push(&mut Box::new(item)).expect("room for two");
+                    senders.add(63);
+                }
+            }
+        });
+        let mut look = || {
+            if senders.take() == 1 << 63 {
+                while take(&mut consumer) {}
+            }
+        };
+        look();
+        writer.join().expect("no panic");
+        look();
+        assert_eq!(consumer.position(), 2);
+    });
+}
+
 #[test]
 #[should_panic(expected = "Causality violation")]
 fn the_checker_finds_a_missing_release() {
@@ -209,6 +239,26 @@ fn no_wake_up_is_lost() {
         assert!(take(&mut consumer));
     });
     loom::model(|| assert!(flags_and_bell!(bell::Sleeper, 2) <= 1, "one doorbell per sleep"));
+}
+
+/// A consumer that has just begun to want a topic is woken for it.
+#[test]
+fn no_wake_up_is_lost_for_a_new_topic() {
+    loom::model(|| {
+        let shared = Arc::new((bell::Sleeper::new(), AtomicBool::new(false)));
+        shared.0.set_topics(1);
+        let writer = thread::spawn({
+            let shared = Arc::clone(&shared);
+            move || {
+                shared.1.store(true, Ordering::Release);
+                shared.0.needs_wake_for(2)
+            }
+        });
+        shared.0.set_topics(3);
+        shared.0.prepare_to_sleep();
+        let parks = !shared.1.load(Ordering::Acquire);
+        assert!(writer.join().expect("no panic") || !parks, "lost wake-up");
+    });
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A bounded ring for one producer and one consumer, whose slots own and reuse their contents.
 //!
-//! A push swaps the item with what the slot held before, so the producer gets back a buffer that the consumer has
-//! finished with. The consumer works on an item in place and then releases the slot.
+//! A push swaps the item with what the slot held before. The consumer works on an item in place and then releases the
+//! slot. The producer may reclaim the item from then on, while its buffer is still in the caches.
 //!
 //! Positions are absolute: both ends count items from zero and never wrap (2^64 items). With `consumed <= published
 //! <= consumed + slots` at all times, the slots of the positions `consumed..published` belong to the consumer and all
@@ -41,6 +41,7 @@ pub fn ring_with_budget<T: Default>(slots: usize, bytes_max: u64) -> (Producer<T
         shared: Arc::clone(&shared),
         published: 0,
         consumed_seen: 0,
+        reclaimed: 0,
         bytes_published: 0,
         bytes_consumed_seen: 0,
         bytes_max,
@@ -56,6 +57,8 @@ pub struct Producer<T> {
     /// The own count, of which the shared one is a copy.
     published: u64,
     consumed_seen: u64,
+    /// Items before this position have been taken back.
+    reclaimed: u64,
     bytes_published: u64,
     bytes_consumed_seen: u64,
     bytes_max: u64,
@@ -107,10 +110,7 @@ impl<T> Producer<T> {
         if self.fits(bytes) {
             return true;
         }
-        let consumed = &self.shared.consumed.0;
-        self.consumed_seen = consumed.count.load(Ordering::Acquire);
-        // Written before the count, so at least as new; being newer does no harm, as it opens no slot.
-        self.bytes_consumed_seen = consumed.bytes.load(Ordering::Relaxed);
+        self.read_consumed();
         self.fits(bytes)
     }
 
@@ -140,19 +140,27 @@ impl<T> Producer<T> {
         self.bytes_published - self.shared.consumed.0.bytes.load(Ordering::Relaxed)
     }
 
-    /// Drops what the free slots hold: buffers that were kept for reuse.
-    pub(crate) fn drop_spares(&mut self)
+    /// Takes back the items that the consumer has released since the last call, oldest first, but for those that a
+    /// push has given back.
+    pub(crate) fn reclaim(&mut self, mut take: impl FnMut(T))
     where
         T: Default,
     {
-        // Acquires, as `has_room` does, the consumer's last access to each of these slots.
-        self.consumed_seen = self.shared.consumed.0.count.load(Ordering::Acquire);
-        for position in self.published..self.consumed_seen + self.shared.slots.len() as u64 {
-            self.shared.slot(position).with_mut(|slot| {
-                // SAFETY: as in `push_with_bytes`: the position is below `consumed + slots`.
-                unsafe { (*slot).item = T::default() };
-            });
+        self.read_consumed();
+        let first = self.reclaimed.max(self.published.saturating_sub(self.shared.slots.len() as u64));
+        for position in first..self.consumed_seen {
+            // SAFETY: as in `push_with_bytes`, for `position + slots`, which has the same slot: that is at least
+            // `published`, and below `consumed + slots`.
+            take(self.shared.slot(position).with_mut(|slot| std::mem::take(unsafe { &mut (*slot).item })));
         }
+        self.reclaimed = self.consumed_seen;
+    }
+
+    fn read_consumed(&mut self) {
+        let consumed = &self.shared.consumed.0;
+        self.consumed_seen = consumed.count.load(Ordering::Acquire);
+        // Written before the count, so at least as new; being newer does no harm, as it opens no slot.
+        self.bytes_consumed_seen = consumed.bytes.load(Ordering::Relaxed);
     }
 
     fn fits(&self, bytes: u64) -> bool {

@@ -35,21 +35,25 @@ fn items_come_out_in_order_and_in_place() {
 }
 
 #[test]
-fn spares_are_dropped_and_items_are_not() {
-    let (mut producer, mut consumer) = ring::<Option<Rc<()>>>(4);
-    let (spare, item) = (Rc::new(()), Rc::new(()));
-    for kept in [&spare, &spare, &item] {
-        assert_eq!(producer.push(&mut Some(Rc::clone(kept))), Ok(()));
-    }
-    for _ in 0..2 {
-        assert!(consumer.peek().is_some());
-        consumer.release();
-    }
-    assert_eq!(Rc::strong_count(&spare), 3, "free slots keep what they held");
-    producer.drop_spares();
-    assert_eq!(Rc::strong_count(&spare), 1);
-    assert_eq!(Rc::strong_count(&item), 2);
-    assert!(consumer.peek().is_some_and(|kept| kept.is_some()), "what is published stays");
+fn only_released_items_are_reclaimed_and_each_once() {
+    let (mut producer, mut consumer) = ring::<u32>(4);
+    let mut pass = |pushes: std::ops::Range<u32>, releases: usize| {
+        for mut item in pushes {
+            assert_eq!(producer.push(&mut item), Ok(()));
+        }
+        for _ in 0..releases {
+            assert!(consumer.peek().is_some_and(|item| *item != 0), "what is published stays");
+            consumer.release();
+        }
+    };
+    pass(1..5, 3);
+    // These take the slots of 1 and 2.
+    pass(5..7, 1);
+    let mut reclaimed = Vec::new();
+    producer.reclaim(|item| reclaimed.push(item));
+    producer.reclaim(|item| reclaimed.push(item));
+    assert_eq!(reclaimed, [3, 4]);
+    assert_eq!(consumer.peek().copied(), Some(5));
 }
 
 #[test]

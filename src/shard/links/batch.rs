@@ -1,6 +1,6 @@
 //! What travels between shards: batches of items in a flat buffer, large bodies beside it.
 //!
-//! One ring slot holds one batch; the buffers are reused by whoever fills the slot next. Item layout, little endian:
+//! One ring slot holds one batch, whose buffers its sender uses again. Item layout, little endian:
 //!
 //! | bytes | message | no responders | stall | refusal | relay |
 //! |---|---|---|---|---|---|
@@ -259,12 +259,6 @@ impl Batch {
         self.bytes.capacity()
     }
 
-    /// Whether there is nothing in it.
-    #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
-    }
-
     /// Empties it and keeps the buffers, unless they have grown out of proportion.
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
@@ -516,8 +510,8 @@ pub(crate) struct SiblingInterest<'a> {
     pub(crate) key: &'a [u8],
 }
 
-/// Changes of interest of one turn, in a ring of their own. Each: account, place of the holder, old and new weight, key
-/// length (`u32` little endian), key.
+/// Changes of interest of one turn, which all siblings share. Each: account, place of the holder, old and new weight,
+/// key length (`u32` little endian), key.
 #[derive(Debug, Default)]
 pub(crate) struct InterestBatch {
     bytes: Vec<u8>,
@@ -541,20 +535,6 @@ impl InterestBatch {
 
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.bytes.clear();
-        if self.bytes.capacity() > BUFFER_BYTES_KEPT {
-            self.bytes = Vec::new();
-        }
-        self.holders.clear();
-    }
-
-    pub(crate) fn copy_from(&mut self, other: &Self) {
-        self.bytes.clear();
-        self.bytes.extend_from_slice(&other.bytes);
-        self.holders.clone_from(&other.holders);
     }
 
     /// In order.
@@ -656,7 +636,7 @@ mod tests {
         assert!(matches!(last, BatchItem::Stall { millis: 5, .. }));
         assert!(batch.len() > 100_000);
         batch.clear();
-        assert!(batch.is_empty() && batch.items().next().is_none());
+        assert!(batch.len() == 0 && batch.items().next().is_none());
     }
 
     #[test]

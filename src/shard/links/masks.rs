@@ -4,7 +4,7 @@
 //! shard 0, and sibling 2 of shard 3. What a shard keeps to itself names siblings ([`SiblingMask`]), what it tells
 //! others names shards ([`ShardMask`]).
 
-use std::ops::{BitOr, BitOrAssign, Sub, SubAssign};
+use std::ops::{BitAnd, BitOr, BitOrAssign, Sub, SubAssign};
 
 use crate::config::values::SHARDS_MAX;
 
@@ -30,6 +30,12 @@ pub(crate) struct SiblingMask(u64);
 
 impl SiblingMask {
     pub(crate) const NONE: Self = Self(0);
+
+    /// Those whose positions are the numbers of the bits that are set.
+    #[inline(always)]
+    pub(crate) fn of_bits(bits: u64) -> Self {
+        Self(bits)
+    }
 
     /// The first `count` siblings.
     pub(crate) fn first(count: usize) -> Self {
@@ -110,6 +116,16 @@ impl<T: Into<SiblingMask>> BitOrAssign<T> for SiblingMask {
     #[inline(always)]
     fn bitor_assign(&mut self, other: T) {
         *self = *self | other;
+    }
+}
+
+/// The siblings of both.
+impl BitAnd for SiblingMask {
+    type Output = Self;
+
+    #[inline(always)]
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Between each two shards there are four rings ([`crate::shard::links::siblings::mesh`]): interest and messages, in
 //! both directions. Interest is published first, so that a message never overtakes the subscription that caused it. An
-//! item of a ring is a *batch*: many messages side by side in one buffer that the slot owns and that is swapped, not
-//! copied; bodies above a few KiB are handed over by reference instead. Slots and bytes are bounded (`--ring_slots`,
+//! item of a ring is a *batch*: many messages side by side in one buffer, which goes back to its sender when it has
+//! been handled; bodies above a few KiB are handed over by reference instead. Slots and bytes are bounded (`--ring_slots`,
 //! `--ring_bytes`).
 //!
 //! What does not fit goes to a *spill list* of that sibling, and every connection that has contributed to it is *held*:
@@ -13,7 +13,7 @@
 //!
 //! A shard that sleeps has said so through its [`crate::base::ring::Sleeper`]. A producer that finds it asleep after
 //! publishing rings its doorbell, an eventfd ([`crate::io::poller::doorbell::Doorbell`]); nobody rings a shard that is
-//! awake.
+//! awake. Nor does interest wake a shard, unless that has other servers to tell, or a service that may watch the subject.
 
 pub(crate) mod batch;
 pub(crate) mod masks;

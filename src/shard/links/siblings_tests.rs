@@ -111,25 +111,50 @@ fn a_commit_does_not_appear_before_interest_that_waits() {
     assert_eq!(handle_all(&mut one, &mut io), 1);
 }
 
-/// A ring keeps the buffers of batches that have passed, until the shard rests.
+/// A steady flow goes through few buffers, which stay in the caches, however many slots the ring has.
 #[test]
-fn trimming_frees_the_buffers_in_the_rings() {
+fn handled_batches_serve_again_until_the_shard_rests() {
     let mut io = Bells::default();
-    let [mut zero, mut one, _] = three_shards(&mut io);
-    // By then the two slots have taken turns, and the open batch is one that has been through the ring.
-    let passes = |zero: &mut Siblings, one: &mut Siblings, io: &mut Bells| {
-        for _ in 0..3 {
-            commit(zero, io, &[0]);
-            assert_eq!(handle_all(one, io), 1);
-        }
-        zero.open(SiblingPos(0)).capacity()
-    };
-    assert!(passes(&mut zero, &mut one, &mut io) > 0);
+    let mut all = mesh(2, 256, 1 << 20).into_iter().map(Siblings::new);
+    let (mut zero, mut one) = (all.next().expect("two shards"), all.next().expect("two shards"));
+    let mut fresh = 0;
+    for _ in 0..100 {
+        fresh += usize::from(zero.open(SiblingPos(0)).capacity() == 0);
+        commit(&mut zero, &mut io, &[0]);
+        assert_eq!(handle_all(&mut one, &mut io), 1);
+    }
+    assert_eq!(fresh, 2);
     zero.trim();
     for _ in 0..2 {
         assert_eq!(zero.open(SiblingPos(0)).capacity(), 0);
         commit(&mut zero, &mut io, &[0]);
     }
-    assert_eq!(handle_all(&mut one, &mut io), 2);
-    assert!(passes(&mut zero, &mut one, &mut io) > 0);
+}
+
+/// Interest wakes a shard that acts on it, and the others only before their rings are full.
+#[test]
+fn interest_wakes_only_who_needs_it() {
+    let mut io = Bells::default();
+    let mut all = mesh(3, 8, 1 << 20).into_iter().map(Siblings::new);
+    let [mut zero, one, mut two] = [(); 3].map(|()| all.next().expect("three shards"));
+    one.sleeper().set_topics(topics_of(b"x"));
+    two.sleeper().set_topics(!topics_of(b"x"));
+    for sibling in [&one, &two] {
+        sibling.sleeper().prepare_to_sleep();
+    }
+    let mut subscribe = |key: &[u8]| {
+        zero.push_interest(AccountNo::DEFAULT, None, 0, 1, key);
+        zero.commit_interest();
+        zero.ring(&mut io);
+        std::mem::take(&mut io.rung)
+    };
+    assert_eq!([(); 4].map(|()| subscribe(b"x")), [vec![1], vec![], vec![], vec![2]]);
+    let mut changes = 0;
+    two.take_interest(|_, _| changes += 1);
+    assert_eq!(changes, 4);
+    two.sleeper().prepare_to_sleep();
+    assert_eq!(subscribe(b"*"), [2]);
+    two.sleeper().set_topics(0);
+    two.sleeper().prepare_to_sleep();
+    assert_eq!(subscribe(&[b'x'; WAITING_INTEREST_BYTES]), [2]);
 }

@@ -325,6 +325,11 @@ impl Shard {
         self.service.as_ref().is_none_or(|hosted| is_told && !hosted.is_due && hosted.commits.is_empty())
     }
 
+    /// Those of the subjects whose interest the service follows.
+    pub(crate) fn watched_topics(&self) -> u64 {
+        self.service.as_ref().map_or(0, |hosted| hosted.watches.topics())
+    }
+
     /// Whether the service needs another turn at once.
     pub(crate) fn service_goes_on(&self) -> bool {
         self.service.as_ref().is_some_and(|hosted| {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Interest;
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
 use crate::auth::{AccessTable, AccountNo};
+use crate::shard::links::siblings::topics_of;
 use crate::shard::neighbours::card::Passage;
 use crate::shard::routing::account::Account;
 use crate::shard::routing::crossing::Awaited;
@@ -69,6 +70,9 @@ pub(super) struct Watches {
     decided: BTreeMap<Place, Vec<Place>>,
     /// Accounts that have had such places.
     accounts: BTreeSet<usize>,
+    /// What wakes the shard, and how many places have each part of that.
+    topics: u64,
+    places_by_topic: BTreeMap<u64, u32>,
 }
 
 impl Watches {
@@ -102,6 +106,7 @@ impl Watches {
         let places: Vec<Place> = imported.chain([subject.clone()]).collect();
         for place in &places {
             accounts[place.0.index()].watch(&place.1, true);
+            self.count_topic(place, 1);
             self.accounts.insert(place.0.index());
             self.decided.entry(place.clone()).or_default().push(subject.clone());
         }
@@ -111,12 +116,29 @@ impl Watches {
     fn end(&mut self, accounts: &mut [Account], subject: &Place, places: Vec<Place>) {
         for place in places {
             accounts[place.0.index()].watch(&place.1, false);
+            self.count_topic(&place, -1);
             let mut subjects = self.decided.remove(&place).unwrap_or_default();
             subjects.retain(|known| known != subject);
             if !subjects.is_empty() {
                 self.decided.insert(place, subjects);
             }
         }
+    }
+
+    /// The topics of all places.
+    pub(super) fn topics(&self) -> u64 {
+        self.topics
+    }
+
+    /// Counts a place that has come or gone.
+    fn count_topic(&mut self, place: &Place, by: i32) {
+        let topic = topics_of(&place.1);
+        let count = self.places_by_topic.entry(topic).or_default();
+        *count = count.checked_add_signed(by).expect("only what was counted goes");
+        if *count == 0 {
+            self.places_by_topic.remove(&topic);
+        }
+        self.topics = self.places_by_topic.keys().fold(0, |topics, topic| topics | topic);
     }
 
     pub(super) fn has_changes(&self, accounts: &[Account]) -> bool {

@@ -21,7 +21,7 @@ pub(crate) fn scenario(seed: u64) -> Scenario {
     let queues_leave = rng.bool();
     Scenario {
         shards,
-        ring_slots: [2, 4][rng.usize(..2)],
+        ring_slots: [2, 4, 32][rng.usize(..3)],
         ring_bytes: [512, 1024, 4096][rng.usize(..3)],
         clients: (0..clients).map(|n| plan(&mut rng, n, clients, shards, queues_leave)).collect(),
         steps_max: 60_000,
