@@ -328,6 +328,8 @@ struct Local {
     /// The way to the thread of the system account, once that runs.
     system: Option<system::Attached>,
     scratch: Vec<u8>,
+    /// Counts bursts, so that a connection knows one that it has met before.
+    bursts: u32,
     hasher: RandomState,
     traces: bool,
     /// `max_pending`.
@@ -420,6 +422,7 @@ impl Shard {
             signals: Signals::new(),
             system: None,
             scratch: Vec::new(),
+            bursts: 0,
             hasher: RandomState::default(),
             traces: crate::host::logging::trace_enabled(),
             pending_max: config.max_pending,

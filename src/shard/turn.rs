@@ -302,7 +302,14 @@ impl Shard {
     }
 
     /// Writes to connections with much output in mid-turn; rings go first here too.
-    pub(super) fn flush_large<I: Io>(&mut self, io: &mut I) {
+    #[inline(always)]
+    pub(super) fn flush_if_large<I: Io>(&mut self, io: &mut I) {
+        if !self.local.large.is_empty() {
+            self.flush_large(io);
+        }
+    }
+
+    fn flush_large<I: Io>(&mut self, io: &mut I) {
         if self.withholds {
             return;
         }

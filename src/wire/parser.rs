@@ -9,6 +9,8 @@ use std::ops::Range;
 
 use memchr::memchr;
 
+use crate::base::subject::is_same;
+
 /// Limits that the parser enforces before it asks for more bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -181,6 +183,15 @@ impl<'a> CanonicalPub<'a> {
         self.body_start - self.subject_end
     }
 
+    /// `PUB subject `, if it has no reply and `next` begins in the same way: a [burst](super::burst) may follow.
+    #[inline(always)]
+    pub(crate) fn lead_shared_with(&self, next: &[u8]) -> Option<&'a [u8]> {
+        let lead = &self.bytes[..=self.subject_end];
+        let start = next.get(..lead.len()).filter(|_| self.reply_bytes == 0)?;
+        // Subjects of one client mostly differ at their ends.
+        (start.last_chunk::<4>() == lead.last_chunk() && is_same(start, lead)).then_some(lead)
+    }
+
     /// Bytes of the command.
     #[inline]
     #[must_use]
@@ -329,7 +340,7 @@ fn argument_end(line: &[u8], mut at: usize) -> usize {
 
 /// The digits at `start` as a number (meaningless above nine digits), and where they end.
 #[inline(always)]
-fn leading_number(buf: &[u8], start: usize) -> (usize, usize) {
+pub(super) fn leading_number(buf: &[u8], start: usize) -> (usize, usize) {
     let mut number = 0usize;
     let mut at = start;
     while let Some(&byte) = buf.get(at) {

@@ -8,8 +8,6 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::wire::message::Message;
-
 /// Most bytes of a run. The next one begins then, or when one of its readers is written to.
 const RUN_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 256 << 10 };
 /// Capacity of a run's first buffer.
@@ -59,8 +57,8 @@ struct Runs {
 }
 
 impl Buffers {
-    /// Writes a message for subscription `sid` into the open run.
-    pub(crate) fn render(&mut self, sid: &[u8], message: &Message<'_>) -> RunPart {
+    /// Has `write` append messages to the open run.
+    pub(crate) fn render(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> RunPart {
         let runs = &mut self.runs;
         if runs.open.len() >= RUN_BYTES_MAX {
             runs.seal();
@@ -69,7 +67,7 @@ impl Buffers {
             runs.open = Vec::with_capacity(runs.expected.clamp(RUN_BYTES_MIN, RUN_BYTES_MAX));
         }
         let start = runs.open.len() as u32;
-        message.write(&mut runs.open, sid);
+        write(&mut runs.open);
         RunPart { run: runs.number, start, end: runs.open.len() as u32 }
     }
 
@@ -189,7 +187,7 @@ impl ChunkPool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::message::Tail;
+    use crate::wire::message::{Message, Tail};
 
     fn render(buffers: &mut Buffers, sid: &str, tail: &[u8]) -> RunPart {
         let message = Message {
@@ -200,7 +198,7 @@ mod tests {
             argument_bytes: 4,
             tail: Tail::Joined(tail),
         };
-        buffers.render(sid.as_bytes(), &message)
+        buffers.render(|out| message.write(out, sid.as_bytes()))
     }
 
     #[test]

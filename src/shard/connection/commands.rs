@@ -10,7 +10,6 @@ use crate::base::subject;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::neighbours::delivery::GROUPS_ONLY;
-use crate::shard::routing::deliver::count_publish;
 use crate::shard::routing::traced;
 use crate::shard::routing::traced::Wish;
 use crate::shard::slots::{ConnSlot, SubSlot};
@@ -111,7 +110,7 @@ impl Shard {
             // What these are told depends on whether they may.
             if self.permission(slot, subject) == Permission::Denied {
                 let conn = &mut self.local.conns[slot];
-                return count_publish(conn, &mut self.local.counters, publish.size(), self.now);
+                return conn.count_publishes(&mut self.local.counters, 1, publish.size(), self.now);
             }
             rules = None;
         }
@@ -173,7 +172,7 @@ impl Shard {
     #[cold]
     fn pass_over(&mut self, slot: ConnSlot, subject: &[u8], publish: &Publish<'_>) {
         let conn = &mut self.local.conns[slot];
-        count_publish(conn, &mut self.local.counters, publish.size(), self.now);
+        conn.count_publishes(&mut self.local.counters, 1, publish.size(), self.now);
         let (account, wants_503) = (conn.account, conn.options.no_responders && !publish.reply.is_empty());
         if wants_503 && self.accounts[account.index()].destinations(subject).is_empty() {
             self.no_responders(account, slot, subject, publish.reply);

@@ -37,7 +37,7 @@ use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::Neighbour;
 use crate::shard::slots::ConnSlot;
 use crate::shard::slots::SubSlot;
-use crate::shard::snapshot::ConnKind;
+use crate::shard::snapshot::{ConnKind, Counters};
 use crate::wire::connect::{Connect, REDACTED};
 use crate::wire::errors::{CloseReason, Quoted};
 use crate::wire::tls::TlsFacts;
@@ -210,6 +210,8 @@ pub(crate) struct Conn {
     pub(crate) subs: HashTable<SubSlot>,
     pub(crate) pings: Pings,
     pub(crate) traffic: Traffic,
+    /// The number of the last burst that was offered to one of its subscriptions.
+    pub(crate) last_burst: u32,
     /// A message has been queued since the last write.
     pub(crate) has_messages: bool,
     /// Last CONNECT, message or change of subscriptions, nanoseconds of the shared clock. Pings do not count.
@@ -266,6 +268,7 @@ impl Conn {
             subs: HashTable::new(),
             pings: Pings::default(),
             traffic: Traffic::default(),
+            last_burst: 0,
             has_messages: false,
             last_activity: now,
             last_input: now,
@@ -276,6 +279,26 @@ impl Conn {
             websocket: None,
             neighbour: None,
         }
+    }
+
+    /// Counts messages that it publishes, whether or not it may, with so many bytes of payload in all.
+    #[inline(always)]
+    pub(crate) fn count_publishes(&mut self, counters: &mut Counters, count: usize, bytes: usize, now: u64) {
+        self.last_activity = now;
+        self.traffic.in_msgs += count as u64;
+        self.traffic.in_bytes += bytes as u64;
+        counters.in_msgs += count as u64;
+        counters.in_bytes += bytes as u64;
+    }
+
+    /// The same for messages that it gets.
+    #[inline(always)]
+    pub(crate) fn count_deliveries(&mut self, counters: &mut Counters, count: usize, bytes: usize) {
+        self.has_messages = true;
+        self.traffic.out_msgs += count as u64;
+        self.traffic.out_bytes += bytes as u64;
+        counters.out_msgs += count as u64;
+        counters.out_bytes += bytes as u64;
     }
 
     /// The rules that bind the client, if there are any.

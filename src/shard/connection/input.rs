@@ -15,7 +15,7 @@ use crate::shard::slots::ConnSlot;
 use crate::wire::cluster;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
-use crate::wire::parser::{CanonicalPub, Command, Limits, More, ParseError, Step, parse, parse_canonical_pub};
+use crate::wire::parser::{Command, Limits, More, ParseError, Step, parse, parse_canonical_pub};
 
 /// Most bytes read from one connection in a turn: 16–64 KiB measured best.
 const READ_BYTES: usize = 64 << 10;
@@ -229,7 +229,11 @@ impl Shard {
                 && !may_be_reserved(canonical.reply())
             {
                 at += canonical.command_bytes();
-                self.publish_plainly(io, slot, &canonical, rules);
+                self.publish(io, slot, &Message::from(&canonical), rules);
+                self.flush_if_large(io);
+                if let Some(lead) = canonical.lead_shared_with(&bytes[at..]) {
+                    at += self.publish_burst(io, slot, (lead, &bytes[at..]), &limits, rules);
+                }
                 continue;
             }
             if !self.may_speak(io, slot, bytes[at]) {
@@ -239,9 +243,7 @@ impl Shard {
                 Ok(Step::Done(command, used)) => {
                     at += used;
                     let options_may_change = self.execute(io, slot, command, None);
-                    if !self.local.large.is_empty() {
-                        self.flush_large(io);
-                    }
+                    self.flush_if_large(io);
                     if options_may_change {
                         match self.local.conns.get(slot) {
                             Some(conn) if conn.closing == Some(CloseReason::ClientError) => {
@@ -293,21 +295,6 @@ impl Shard {
         (conn.stage == Stage::Open && !is_exact, conn.rules())
     }
 
-    /// The hot path: a canonical publish of a connection that [`Shard::publishes_plainly`].
-    #[inline]
-    fn publish_plainly<I: Io>(
-        &mut self,
-        io: &mut I,
-        slot: ConnSlot,
-        canonical: &CanonicalPub<'_>,
-        rules: Option<PermissionsId>,
-    ) {
-        self.publish(io, slot, &Message::from(canonical), rules);
-        if !self.local.large.is_empty() {
-            self.flush_large(io);
-        }
-    }
-
     /// Executes the one command of a completed block.
     fn run_shared<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: &bytes::Bytes) {
         if let Some(neighbour) = &self.local.conns[slot].neighbour {
@@ -321,9 +308,7 @@ impl Shard {
         match parse(block, &limits) {
             Ok(Step::Done(command, _)) => {
                 self.execute(io, slot, command, Some(block));
-                if !self.local.large.is_empty() {
-                    self.flush_large(io);
-                }
+                self.flush_if_large(io);
             }
             Ok(Step::More(_)) => unreachable!("the block has the size that the parser asked for"),
             Err(error) => self.parse_failed(io, slot, error, block),

@@ -71,16 +71,20 @@ impl Outbound {
 
     /// Appends protocol text.
     pub(crate) fn write(&mut self, buffers: &mut Buffers, bytes: &[u8]) {
-        self.room(buffers, bytes.len()).extend_from_slice(bytes);
-        self.pending += bytes.len();
+        self.write_with(buffers, bytes.len(), |out| out.extend_from_slice(bytes));
+    }
+
+    /// Appends what `write` does, which is so many bytes.
+    #[inline(always)]
+    pub(crate) fn write_with(&mut self, buffers: &mut Buffers, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        write(self.room(buffers, bytes));
+        self.pending += bytes;
     }
 
     /// Appends a message for subscription `sid`.
     #[inline]
     pub(crate) fn write_message(&mut self, buffers: &mut Buffers, sid: &[u8], message: &Message<'_>) {
-        let bytes = message.written_bytes(sid);
-        message.write(self.room(buffers, bytes), sid);
-        self.pending += bytes;
+        self.write_with(buffers, message.written_bytes(sid), |out| message.write(out, sid));
         self.add_body(message);
     }
 
@@ -296,7 +300,7 @@ mod tests {
             let tail = format!(" {}\r\n{n}\r\n", n.to_string().len());
             let tail = Tail::Joined(tail.as_bytes());
             let message = Message { subject: b"s", to: b"", reply_bytes: 0, header_bytes: 0, argument_bytes: 4, tail };
-            let part = buffers.render(b"1", &message);
+            let part = buffers.render(|out| message.write(out, b"1"));
             for ((out, expected), seen) in queues.iter_mut().zip(&mut expected).zip(&mut seen) {
                 match rng.u8(..60) {
                     0 => {}

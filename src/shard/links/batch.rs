@@ -22,6 +22,9 @@
 //!
 //! A signal is laid out like a stall: kind 6, its own kind in byte 1, and its connection as the origin.
 //!
+//! A burst is of kind 7, with account and origin. Its five lengths are the bytes of its subject, 0, the bytes of its
+//! payloads, of its table of tails and of its commands; then the table, and the commands unless they are shared.
+//!
 //! A message for plain subscriptions only, of the same account and origin as the message before it, has a shorter form:
 //! kind 3, flags, and the five lengths of bytes 24–43 as `u16`; then subject, arguments, body.
 
@@ -36,6 +39,7 @@ use crate::shard::neighbours::card::Holder;
 pub(crate) use crate::shard::service::Source as Origin;
 use crate::shard::service::signals::Signal;
 use crate::shard::slots::ConnSlot;
+use crate::wire::burst::Burst;
 use crate::wire::message::{Message, Tail};
 
 /// A ring item: what one shard has for another at the end of a turn.
@@ -149,6 +153,8 @@ impl MessageFlags {
 pub(crate) enum BatchItem<'a> {
     /// Deliver this.
     Message { account: AccountNo, origin: Origin, flags: MessageFlags, queues: QueueNames<'a>, message: Message<'a> },
+    /// Deliver these to plain subscriptions.
+    Burst { account: AccountNo, origin: Origin, burst: Burst<'a> },
     /// Nobody took the request.
     NoResponders { account: AccountNo, origin: Origin, subject: &'a [u8], reply: &'a [u8] },
     /// Read this connection more slowly.
@@ -165,6 +171,14 @@ pub(crate) enum BatchItem<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueueNames<'a> {
     bytes: &'a [u8],
+}
+
+impl QueueNames<'_> {
+    pub(crate) const NONE: Self = Self { bytes: &[] };
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.bytes.is_empty()
+    }
 }
 
 impl<'a> Iterator for QueueNames<'a> {
@@ -358,6 +372,22 @@ impl Batch {
         }
     }
 
+    /// Adds a burst for plain subscriptions; `block` has its commands too if they are to be shared.
+    pub(crate) fn push_burst(&mut self, account: AccountNo, origin: Origin, burst: &Burst<'_>, block: Option<&Bytes>) {
+        let (flags, tails) = (if block.is_some() { SHARED } else { 0 }, burst.tails.as_flattened());
+        let lengths = [burst.subject_bytes, 0, burst.payload_bytes, tails.len(), burst.commands.len()];
+        Header { kind: 7, flags, queues: 0, account, origin, lengths }.write(&mut self.bytes);
+        self.bytes.extend_from_slice(tails);
+        self.push_body(burst.commands, block);
+    }
+
+    fn push_body(&mut self, body: &[u8], block: Option<&Bytes>) {
+        match block {
+            None => self.bytes.extend_from_slice(body),
+            Some(block) => self.push_block(block.clone()),
+        }
+    }
+
     fn push_name(&mut self, name: &[u8]) {
         self.bytes.extend_from_slice(&(name.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(name);
@@ -398,10 +428,7 @@ impl Batch {
         let flags = if block.is_some() { SHARED } else { 0 };
         let lengths = [0, 0, 0, 0, said.len()];
         Header { lengths, ..Header::without_account(5, flags, origin) }.write(&mut self.bytes);
-        match block {
-            None => self.bytes.extend_from_slice(said),
-            Some(block) => self.push_block(block.clone()),
-        }
+        self.push_body(said, block);
     }
 
     /// The items in order.
@@ -426,6 +453,15 @@ impl<'a> Items<'a> {
         self.bytes = rest;
         taken
     }
+
+    /// What [`Batch::push_body`] has added.
+    fn take_body(&mut self, flags: u8, len: usize) -> &'a [u8] {
+        if flags & SHARED == 0 { self.take(len) } else { self.take_block() }
+    }
+
+    fn take_block(&mut self) -> &'a Bytes {
+        self.blocks.next().expect("a block was pushed with each shared item")
+    }
 }
 
 impl<'a> Iterator for Items<'a> {
@@ -441,7 +477,7 @@ impl<'a> Iterator for Items<'a> {
             let (reply_bytes, header_bytes, argument_bytes) = (len(1), len(2), len(3));
             let message = Message { subject, to: b"", reply_bytes, header_bytes, argument_bytes, tail };
             let (account, origin) = self.last.expect("a short item follows a full one");
-            let (flags, queues) = (MessageFlags::from_bits(flags), QueueNames { bytes: &[] });
+            let (flags, queues) = (MessageFlags::from_bits(flags), QueueNames::NONE);
             return Some(BatchItem::Message { account, origin, flags, queues, message });
         }
         let (raw, rest) = self.bytes.split_first_chunk()?;
@@ -475,8 +511,7 @@ impl<'a> Iterator for Items<'a> {
                     Tail::Joined(self.take(argument_bytes + body_bytes))
                 } else {
                     let arguments = self.take(argument_bytes);
-                    let body = self.blocks.next().expect("a block was pushed with each shared item");
-                    Tail::Shared { arguments, body }
+                    Tail::Shared { arguments, body: self.take_block() }
                 };
                 self.last = Some((account, origin));
                 let message = Message { subject, to, reply_bytes, header_bytes, argument_bytes, tail };
@@ -489,11 +524,14 @@ impl<'a> Iterator for Items<'a> {
                 reply: self.take(reply_bytes),
             },
             2 => BatchItem::Stall { origin, millis: header.flags },
-            5 if header.flags & SHARED == 0 => BatchItem::Relay { origin, said: self.take(body_bytes) },
-            5 => {
-                BatchItem::Relay { origin, said: self.blocks.next().expect("a block was pushed with each shared item") }
-            }
+            5 => BatchItem::Relay { origin, said: self.take_body(header.flags, body_bytes) },
             6 => BatchItem::Signal(Signal::decode(header.flags, origin.conn, origin.cid, number(self.take(8)))),
+            7 => {
+                let (tails, commands) =
+                    (self.take(argument_bytes).as_chunks().0, self.take_body(header.flags, body_bytes));
+                let burst = Burst { commands, subject_bytes, tails, payload_bytes: header_bytes };
+                BatchItem::Burst { account, origin, burst }
+            }
             _ => BatchItem::Refusal { share: Share::read(self.take(SHARE_BYTES)) },
         })
     }

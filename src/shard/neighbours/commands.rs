@@ -15,7 +15,7 @@ use crate::shard::connection::trace;
 use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
-use crate::shard::routing::deliver::{Publisher, count_publish};
+use crate::shard::routing::deliver::Publisher;
 use crate::shard::service::Purpose;
 use crate::shard::slots::ConnSlot;
 use crate::wire::cluster::{Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
@@ -57,9 +57,7 @@ impl Shard {
         {
             at += used;
             self.publish_of_neighbour(io, slot, account, &Message::from(&canonical), &passage);
-            if !self.local.large.is_empty() {
-                self.flush_large(io);
-            }
+            self.flush_if_large(io);
         }
         at
     }
@@ -91,9 +89,7 @@ impl Shard {
             Command::Oversized(subject) => super::log_oversized("A subscription or message of another server", subject),
             Command::Ignored => {}
         }
-        if !self.local.large.is_empty() {
-            self.flush_large(io);
-        }
+        self.flush_if_large(io);
     }
 
     fn hear_error<I: Io>(&mut self, io: &mut I, slot: ConnSlot, text: &[u8]) {
@@ -178,7 +174,7 @@ impl Shard {
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) {
-        count_publish(&mut self.local.conns[slot], &mut self.local.counters, message.size(), self.now);
+        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.now);
         let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
         let origin = Origin { shard: self.siblings.shard(), conn, cid: passage.id };
         let publisher = Publisher { origin, here: Some(slot), echo: true };

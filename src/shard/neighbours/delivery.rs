@@ -15,7 +15,7 @@ use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::Destinations;
 use crate::shard::routing::account::abroad::Abroad;
-use crate::shard::routing::deliver::{Publisher, count_delivery, without_headers};
+use crate::shard::routing::deliver::{Publisher, without_headers};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, may_leave};
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
@@ -219,7 +219,7 @@ impl Shard {
             let plain = without_headers(&mut local.scratch, message);
             conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, &plain);
         }
-        count_delivery(conn, &mut local.counters, message);
+        conn.count_deliveries(&mut local.counters, 1, message.size());
         if local.traces {
             crate::shard::connection::trace::to_server(conn, dialect, name, &envelope, message);
         }

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::account::{Destinations, QueueMembers};
 use crate::auth::{AccountNo, PermissionsId};
 use crate::base::subject::is_same;
-use crate::shard::connection::buffers::RunPart;
+use crate::shard::connection::buffers::{Buffers, RunPart};
 use crate::shard::connection::conn::{Conn, Sid};
 use crate::shard::connection::permission::Permission;
 use crate::shard::io::Io;
@@ -19,7 +19,6 @@ use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Purpose;
 use crate::shard::slots::{ConnSlot, SubSlot};
-use crate::shard::snapshot::Counters;
 use crate::shard::{Local, Shard};
 use crate::wire::message::{Message, Tail};
 
@@ -32,12 +31,31 @@ const STALL_MAX_MS: u8 = 5;
 const STALL_PER_READ_MS: u8 = 10;
 
 /// A message to at least this many subscribers here is rendered once for all that see the same bytes.
-const COMMON_SUBSCRIBERS_MIN: usize = if cfg!(test) { 2 } else { 5 };
+pub(super) const COMMON_SUBSCRIBERS_MIN: usize = if cfg!(test) { 2 } else { 5 };
 /// So many different sids of a message are told apart; subscribers with others get it written by itself.
 const COMMON_SIDS_MAX: usize = 4;
 
-/// One message as it stands in the shard's open run, by sid.
-type Rendered = SmallVec<[(Sid, RunPart); COMMON_SIDS_MAX]>;
+/// One message or burst as it stands in the shard's open run, by sid.
+pub(super) type Rendered = SmallVec<[(Sid, RunPart); COMMON_SIDS_MAX]>;
+
+/// What has been rendered for `sid`, or is now by `write`; `None` if there are too many other sids.
+#[inline(always)]
+pub(super) fn rendered_part(
+    rendered: &mut Rendered,
+    buffers: &mut Buffers,
+    sid: &[u8],
+    write: impl FnOnce(&mut Vec<u8>),
+) -> Option<RunPart> {
+    match rendered.iter().find(|(known, _)| is_same(known, sid)) {
+        Some((_, part)) => Some(*part),
+        None if rendered.len() < COMMON_SIDS_MAX => {
+            let part = buffers.render(write);
+            rendered.push((Sid::from_slice(sid), part));
+            Some(part)
+        }
+        None => None,
+    }
+}
 
 /// Whether a publisher wants a 503 if nobody takes its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,8 +137,14 @@ impl Shard {
     /// Counts a client's message; gives the client as deliveries need it.
     #[inline(always)]
     pub(crate) fn count_publisher(&mut self, slot: ConnSlot, message: &Message<'_>) -> Publisher {
-        let conn = &mut self.local.conns[slot];
-        count_publish(conn, &mut self.local.counters, message.size(), self.now);
+        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.now);
+        self.publisher(slot)
+    }
+
+    /// A client as deliveries need it.
+    #[inline(always)]
+    pub(super) fn publisher(&self, slot: ConnSlot) -> Publisher {
+        let conn = &self.local.conns[slot];
         let origin = Origin { shard: self.siblings.shard(), conn: slot, cid: conn.cid };
         Publisher { origin, here: Some(slot), echo: conn.options.echo }
     }
@@ -183,8 +207,12 @@ impl Shard {
         if !destinations.queues.is_empty() || !destinations.siblings.is_empty() {
             let may_be_refused = spread.taken == 0 || broken(Rule::StatusInSpite);
             let status = if wants_503 && may_be_refused { Status::Wanted } else { Status::Unwanted };
-            let (others, mask) =
-                self.publish_to_groups_and_siblings(destinations, publisher, message, account, status, passage.queues);
+            let mask = destinations.siblings;
+            let (others, mask) = if destinations.queues.is_empty() && (status == Status::Unwanted || mask.len() == 1) {
+                (self.publish_to_siblings(mask, publisher, message, account, status), mask)
+            } else {
+                self.publish_to_groups_and_siblings(destinations, publisher, message, account, status, passage.queues)
+            };
             spread += others;
             grown |= mask;
         }
@@ -277,6 +305,27 @@ impl Shard {
                 self.siblings.feed(fresh, (slot, conn.cid));
             }
         }
+    }
+
+    /// The usual case of [`Shard::publish_to_groups_and_siblings`]: no groups, and no more than one shard to ask.
+    #[inline(never)]
+    fn publish_to_siblings(
+        &mut self,
+        mask: SiblingMask,
+        publisher: &Publisher,
+        message: &Message<'_>,
+        account: AccountNo,
+        status: Status,
+    ) -> Spread {
+        let no_takers = if status == Status::Unwanted { NoTakersReply::Unwanted } else { NoTakersReply::FromOne };
+        let flags = MessageFlags { plain: true, no_takers, ..MessageFlags::default() };
+        self.feed(publisher, mask);
+        let mut sent = 0;
+        for pos in mask.iter() {
+            self.siblings.open(pos).push_message(account, publisher.origin, flags, std::iter::empty(), message);
+            sent += 1;
+        }
+        Spread { taken: 0, sent }
     }
 
     /// Delivers to one member of each queue group among the destinations, and puts the message into the open batches of
@@ -398,27 +447,6 @@ impl Shard {
     }
 }
 
-/// Counts a message that a client publishes, whether or not it may.
-#[inline(always)]
-pub(crate) fn count_publish(conn: &mut Conn, counters: &mut Counters, size: usize, now: u64) {
-    conn.traffic.in_msgs += 1;
-    conn.traffic.in_bytes += size as u64;
-    conn.last_activity = now;
-    counters.in_msgs += 1;
-    counters.in_bytes += size as u64;
-}
-
-/// Counts a message that a client or another server gets.
-#[inline(always)]
-pub(crate) fn count_delivery(conn: &mut Conn, counters: &mut Counters, message: &Message<'_>) {
-    let size = message.size() as u64;
-    conn.has_messages = true;
-    conn.traffic.out_msgs += 1;
-    conn.traffic.out_bytes += size;
-    counters.out_msgs += 1;
-    counters.out_bytes += size;
-}
-
 enum Choice {
     Local,
     Sibling(SiblingPos),
@@ -532,36 +560,37 @@ impl Local {
         }
         sub.delivered += 1;
         if message.header_bytes == 0 || conn.options.headers {
-            match rendered {
+            let write = |out: &mut Vec<u8>| message.write(out, &sub.sid);
+            match rendered.and_then(|rendered| rendered_part(rendered, &mut self.buffers, &sub.sid, write)) {
+                Some(part) => conn.out.write_part(&mut self.buffers, part),
                 None => conn.out.write_message(&mut self.buffers, &sub.sid, message),
-                Some(rendered) => match rendered.iter().find(|(sid, _)| is_same(sid, &sub.sid)) {
-                    Some((_, part)) => conn.out.write_part(&mut self.buffers, *part),
-                    None if rendered.len() < COMMON_SIDS_MAX => {
-                        let part = self.buffers.render(&sub.sid, message);
-                        rendered.push((Sid::from_slice(&sub.sid), part));
-                        conn.out.write_part(&mut self.buffers, part);
-                    }
-                    None => conn.out.write_message(&mut self.buffers, &sub.sid, message),
-                },
             }
         } else {
             let plain = without_headers(&mut self.scratch, message);
             conn.out.write_message(&mut self.buffers, &sub.sid, &plain);
         }
-        count_delivery(conn, &mut self.counters, message);
+        conn.count_deliveries(&mut self.counters, 1, message.size());
         if self.traces {
             crate::shard::connection::trace::delivery(conn, sub, message);
         }
+        let conn = sub.conn;
+        self.note_output(conn, pending);
+        true
+    }
+
+    /// Has a client written to, for which `pending` bytes were queued before its last messages.
+    #[inline(always)]
+    pub(super) fn note_output(&mut self, slot: ConnSlot, pending: usize) {
+        let conn = &mut self.conns[slot];
+        let pending_now = conn.out.pending();
         if !conn.dirty {
             conn.dirty = true;
-            self.dirty.push(sub.conn);
+            self.dirty.push(slot);
         }
-        let pending_now = conn.out.pending();
         // Only what is still too much after an attempt to write makes a slow consumer, see `flush_large`.
         if pending_now >> self.flush_shift != pending >> self.flush_shift || pending_now > self.pending_max {
-            self.large.push(sub.conn);
+            self.large.push(slot);
         }
-        true
     }
 
     /// Pacing and stall gate of a connection to another server, which has so many bytes pending.

@@ -65,9 +65,13 @@
 //!    `receive_message` (`shard/routing/receive.rs`) does what step 4 did, with its own destinations and its own
 //!    subscribers. Its turn ends with the write to the second subscriber.
 //!
+//! Publishes without a reply that directly follow one to the same subject take these steps together, as a burst
+//! (`shard/routing/burst.rs`).
+//!
 //! Buffers, chunks and batches are reused, so that a steady flow of small messages allocates nothing per message.
 
 pub(crate) mod account;
+mod burst;
 pub(crate) mod crossing;
 pub(crate) mod deliver;
 pub(crate) mod inquiries;

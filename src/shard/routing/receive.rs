@@ -26,6 +26,7 @@ impl Shard {
                 BatchItem::Message { account, origin, flags, queues, message } => {
                     self.receive_message(io, account, origin, flags, queues, &message);
                 }
+                BatchItem::Burst { account, origin, burst } => self.receive_burst(io, account, origin, &burst),
                 BatchItem::NoResponders { account, origin, subject, reply } => {
                     if self.local.conns.get(origin.conn).is_some_and(|conn| conn.cid == origin.cid) {
                         self.no_responders(account, origin.conn, subject, reply);
@@ -39,9 +40,7 @@ impl Shard {
                     self.local.intake.push_relay(self.siblings.shard_at(from), origin, said);
                 }
             }
-            if !self.local.large.is_empty() {
-                self.flush_large(io);
-            }
+            self.flush_if_large(io);
         }
         if !self.local.stalls.is_empty() {
             self.send_stalls();
@@ -51,10 +50,8 @@ impl Shard {
 
     /// Delivers a message of another shard: to the plain subscriptions here if `flags` say so, and to one member of
     /// each group of `queues`.
-    ///
-    /// The sender chose this shard for a group by what it knew of the members. If they have left since, or none takes
-    /// the message, the group's message goes on to another shard with members, until one takes it or all have refused.
-    fn receive_message<I: Io>(
+    #[inline(always)]
+    pub(super) fn receive_message<I: Io>(
         &mut self,
         io: &mut I,
         account: AccountNo,
@@ -79,11 +76,36 @@ impl Shard {
         if flags.plain {
             taken += self.local.deliver_to_all(&destinations.plain, message, &publisher);
         }
+        if !queues.is_empty() {
+            self.receive_for_groups(io, (account, &destinations), &publisher, (flags, queues), message, taken);
+        } else if taken == 0 {
+            self.refuse(flags.no_takers, account, origin, message);
+        }
+        if !self.local.finished.is_empty() {
+            self.remove_finished();
+        }
+    }
+
+    /// The part of queue groups in [`Shard::receive_message`], after so many plain subscriptions have `taken` it.
+    ///
+    /// The sender chose this shard for a group by what it knew of the members. If they have left since, or none takes
+    /// the message, the group's message goes on to another shard with members, until one takes it or all have refused.
+    #[inline(never)]
+    fn receive_for_groups<I: Io>(
+        &mut self,
+        io: &mut I,
+        (account, destinations): (AccountNo, &Destinations),
+        publisher: &Publisher,
+        (flags, queues): (MessageFlags, QueueNames<'_>),
+        message: &Message<'_>,
+        mut taken: usize,
+    ) {
+        let origin = publisher.origin;
         // Groups without a taker here, with the trail that their message has after this shard.
         let mut left: SmallVec<[(&QueueMembers, Trail); 2]> = SmallVec::new();
         for name in queues {
             let Some(group) = destinations.queue(name) else {
-                taken += usize::from(self.pass_on((account, &destinations), name, &publisher, message, &Passage::OWN));
+                taken += usize::from(self.pass_on((account, destinations), name, publisher, message, &Passage::OWN));
                 continue;
             };
             let members = &group.local;
@@ -94,7 +116,7 @@ impl Shard {
                 continue;
             }
             let first = self.rng.usize(..members.len());
-            if self.local.deliver_to_one(members, first, message, &publisher) {
+            if self.local.deliver_to_one(members, first, message, publisher) {
                 taken += 1;
             } else {
                 left.push((group, flags.trail.refused_by(self.siblings.shard())));
@@ -119,9 +141,6 @@ impl Shard {
         }
         if taken == 0 && onward.is_empty() {
             self.refuse(flags.no_takers, account, origin, message);
-        }
-        if !self.local.finished.is_empty() {
-            self.remove_finished();
         }
     }
 

@@ -276,9 +276,7 @@ impl Shard {
             }
             self.send_signals();
         }
-        if !self.local.large.is_empty() {
-            self.flush_large(io);
-        }
+        self.flush_if_large(io);
         if rounds > 0 {
             self.local.meter.service = hosted.service.memory();
             hosted.service.take_requests(&mut hosted.requests);
@@ -481,9 +479,7 @@ impl Shard {
         };
         let is_taken = self.publish_to_group(io, queue, &publisher, message, account);
         self.after_deliveries();
-        if !self.local.large.is_empty() {
-            self.flush_large(io);
-        }
+        self.flush_if_large(io);
         is_taken
     }
 
@@ -497,9 +493,7 @@ impl Shard {
     ) -> bool {
         let spread = self.publish_from(io, number, publisher, message, passage);
         self.after_deliveries();
-        if !self.local.large.is_empty() {
-            self.flush_large(io);
-        }
+        self.flush_if_large(io);
         !spread.is_nowhere()
     }
 
