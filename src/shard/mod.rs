@@ -80,7 +80,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use foldhash::fast::RandomState;
 
 pub use turn::Next;
@@ -369,8 +368,6 @@ pub struct Shard {
     timers: Timers,
     /// Read buffer of all connections: left-over bytes, then fresh ones.
     read_buffer: Vec<u8>,
-    /// A block for the next large message.
-    spare_block: Option<BytesMut>,
     /// A buffer for the next partial command.
     spare_partial: Vec<u8>,
     /// Arguments of a publish that cannot be forwarded as they are.
@@ -448,7 +445,6 @@ impl Shard {
             serving: Vec::new(),
             timers: Timers::default(),
             read_buffer: Vec::new(),
-            spare_block: None,
             spare_partial: Vec::new(),
             rebuilt: Vec::new(),
             closed: VecDeque::new(),

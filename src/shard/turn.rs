@@ -409,7 +409,6 @@ impl Shard {
             self.siblings.trim();
             self.inquiries.clear();
             self.read_buffer = Vec::new();
-            self.spare_block = None;
             self.spare_partial = Vec::new();
             self.trim_service();
             io.rest();

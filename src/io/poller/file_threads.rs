@@ -16,8 +16,8 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use smallvec::SmallVec;
 
 use super::doorbell::Doorbell;
-use super::operations::{Ended, Finished, Pool, read_ended};
-use crate::storage::log::aligned::AlignedBuf;
+use super::operations::{Ended, Finished, read_ended};
+use crate::storage::log::aligned::{AlignedBuf, Pool};
 
 /// Work for one of the threads.
 struct Task {

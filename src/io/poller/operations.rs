@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::os::fd::RawFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use io_uring::squeue::Flags;
@@ -18,7 +18,7 @@ use io_uring::{opcode, squeue};
 use slab::Slab;
 
 use crate::storage::log::BLOCK_BYTES;
-use crate::storage::log::aligned::AlignedBuf;
+use crate::storage::log::aligned::{AlignedBuf, Pool};
 
 /// The two top bits of user data tell operations from what is polled.
 const OPERATION: u64 = 3 << 62;
@@ -75,25 +75,6 @@ impl fmt::Debug for Vectors {
     }
 }
 
-/// Buffers of reads that nobody needs any more, for the next ones: clearing memory takes longer than the disk does.
-#[derive(Debug, Default)]
-pub(crate) struct Pool(Mutex<Vec<AlignedBuf>>);
-
-/// Buffers that are kept.
-const POOLED: usize = 16;
-
-impl Pool {
-    pub(crate) fn clear(&self) {
-        if let Ok(mut buffers) = self.0.lock() {
-            *buffers = Vec::new();
-        }
-    }
-
-    pub(crate) fn take(&self) -> AlignedBuf {
-        self.0.lock().ok().and_then(|mut buffers| buffers.pop()).unwrap_or_default()
-    }
-}
-
 /// What was read, in a buffer that goes back to the pool.
 #[derive(Debug)]
 pub(crate) struct ReadBuffer {
@@ -121,11 +102,7 @@ impl AsRef<[u8]> for ReadBuffer {
 
 impl Drop for ReadBuffer {
     fn drop(&mut self) {
-        if let Ok(mut buffers) = self.pool.0.lock()
-            && buffers.len() < POOLED
-        {
-            buffers.push(std::mem::take(&mut self.buffer));
-        }
+        self.pool.put(std::mem::take(&mut self.buffer));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The buffers that the outbound queues of a shard share: chunks for reuse, and runs.
+//! The buffers that the connections of a shard share: chunks and blocks for reuse, and runs.
 //!
 //! A *run* holds messages as they are written to several clients at once. Where many subscribers see the same bytes
 //! (the same subject and, as in copies of one program, the same sid) a message is rendered once, and each outbound
@@ -8,15 +8,19 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::blocks::BlockPool;
+
 /// Most bytes of a run. The next one begins then, or when one of its readers is written to.
 const RUN_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 256 << 10 };
 /// Capacity of a run's first buffer.
 const RUN_BYTES_MIN: usize = if cfg!(test) { 256 } else { 4 << 10 };
 
-/// Chunks and runs of one shard.
+/// Chunks, blocks and runs of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
     pub(crate) chunks: ChunkPool,
+    /// For large messages of clients and other servers.
+    pub(crate) blocks: BlockPool,
     runs: Runs,
 }
 
@@ -105,6 +109,7 @@ impl Buffers {
     /// account publishes between turns.
     pub(crate) fn trim(&mut self) {
         self.chunks = ChunkPool::default();
+        self.blocks = BlockPool::default();
         if self.runs.open.is_empty() {
             self.runs.open = Vec::new();
         }
@@ -112,7 +117,7 @@ impl Buffers {
 
     /// Bytes held for reuse.
     pub(crate) fn bytes(&self) -> usize {
-        self.chunks.bytes + self.runs.open.capacity()
+        self.chunks.bytes + self.blocks.bytes() + self.runs.open.capacity()
     }
 }
 

@@ -25,8 +25,6 @@ const BLOCK_READ_BYTES: usize = 256 << 10;
 const BLOCK_BYTES_MIN: usize = if cfg!(test) { 256 } else { 16 << 10 };
 /// First read of what is likely to be a large message: enough for the line, little to copy and to keep.
 const LINE_READ_BYTES: usize = if cfg!(test) { 64 } else { 4 << 10 };
-/// Largest block kept for reuse.
-const SPARE_BLOCK_BYTES_MAX: usize = 1 << 20;
 /// A buffer serves again for a partial command if it is not larger than four times the need, or than this.
 const SPARE_PARTIAL_BYTES: usize = 4 << 10;
 /// Output that one read should cause at most, bytes: reads shrink when fan-out makes more of it, or verdicts about many
@@ -202,14 +200,8 @@ impl Shard {
         }
         self.release_input(slot);
         block.truncate(want);
-        let whole = block.freeze();
+        let whole = self.local.buffers.blocks.share(block);
         self.run_shared(io, slot, &whole);
-        // Nobody took a reference: the block serves the next large message.
-        if let Ok(block) = whole.try_into_mut()
-            && block.capacity() <= SPARE_BLOCK_BYTES_MAX
-        {
-            self.spare_block = Some(block);
-        }
         // The line of the next command may be here already.
         more
     }
@@ -391,7 +383,8 @@ impl Shard {
             {
                 conn.expects_block = true;
                 let is_admitted = self.reserve_input(slot, command_bytes);
-                let mut block = self.spare_block.take_if(|_| is_admitted).unwrap_or_default();
+                let spare = if is_admitted { self.local.buffers.blocks.take(command_bytes) } else { None };
+                let mut block = spare.unwrap_or_default();
                 if block.len() < rest.len() {
                     block.resize(rest.len(), 0);
                 }

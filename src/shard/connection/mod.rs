@@ -16,6 +16,7 @@
 //! - Where one read causes much output, as in a large fan-out, the next reads of that connection are made smaller.
 
 pub(crate) mod admission;
+pub(crate) mod blocks;
 pub(crate) mod buffers;
 pub(crate) mod commands;
 pub(crate) mod conn;

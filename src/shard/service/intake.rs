@@ -1,8 +1,9 @@
 //! What has come for the service of a shard since it was last told: messages, relays and stalls, in order, in one buffer
-//! that is used again and again.
+//! that is used again and again. Large bodies stay in the blocks that they came in.
 
 use std::collections::HashMap;
 
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 
 use super::{LagState, RouteEvent, ServiceMessage, ShownSubject, Source, Subscription};
@@ -11,10 +12,11 @@ use crate::base::parts::append_parts;
 use crate::shard::neighbours::replies::Replies;
 use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::SubSlot;
-use crate::wire::message::Message;
+use crate::wire::message::{Message, Tail};
 
 /// Buffer capacity that an emptied intake keeps.
 const BYTES_KEPT: usize = 1 << 20;
+const IN_BLOCK: usize = usize::MAX;
 
 /// What waits for the service.
 #[derive(Debug, Default)]
@@ -36,6 +38,7 @@ struct Listener {
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     bytes: Vec<u8>,
+    blocks: Vec<Bytes>,
     entries: Vec<IntakeEntry>,
 }
 
@@ -43,7 +46,7 @@ pub(crate) struct Waiting {
 struct IntakeEntry {
     source: Source,
     kind: Kind,
-    /// Bytes of the payload, or of what is said.
+    /// Bytes of the payload, or of what is said; [`IN_BLOCK`] if headers and payload are the next block.
     bytes: usize,
 }
 
@@ -95,10 +98,16 @@ impl Intake {
         let [subject_bytes, shown_bytes, reply_bytes, header_bytes] =
             [subject, shown, reply, headers].map(|part| part.len() as u32);
         let kind = Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes };
-        let Waiting { bytes, entries } = &mut self.waiting;
-        bytes.reserve(subject.len() + shown.len() + reply.len() + body.len());
-        append_parts(bytes, [subject, shown, reply, headers, payload]);
-        entries.push(IntakeEntry { source, kind, bytes: payload.len() });
+        let Waiting { bytes, blocks, entries } = &mut self.waiting;
+        if let Tail::Shared { body, .. } = message.tail {
+            append_parts(bytes, [subject, shown, reply]);
+            blocks.push(body.clone());
+            entries.push(IntakeEntry { source, kind, bytes: IN_BLOCK });
+        } else {
+            bytes.reserve(subject.len() + shown.len() + reply.len() + body.len());
+            append_parts(bytes, [subject, shown, reply, headers, payload]);
+            entries.push(IntakeEntry { source, kind, bytes: payload.len() });
+        }
         true
     }
 
@@ -131,7 +140,7 @@ impl Intake {
         self.waiting.entries.push(IntakeEntry { source: Source::of_service(0), kind: Kind::Turn, bytes: 0 });
     }
 
-    /// Bytes of what waits.
+    /// Bytes of what waits, without blocks.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         self.waiting.bytes.len()
@@ -164,7 +173,7 @@ impl Waiting {
         awaited: &'a Awaited,
         replies: &'a Replies,
     ) -> impl Iterator<Item = ServiceInput<'a>> {
-        let mut rest = &self.bytes[..];
+        let (mut rest, mut blocks) = (&self.bytes[..], self.blocks.iter());
         let mut part = move |bytes| {
             let (part, after) = rest.split_at(bytes);
             rest = after;
@@ -172,10 +181,16 @@ impl Waiting {
         };
         self.entries.iter().map(move |&IntakeEntry { source, ref kind, bytes }| match *kind {
             Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes } => {
-                let [subject, shown, reply, headers] =
-                    [subject_bytes, shown_bytes, reply_bytes, header_bytes].map(|bytes| part(bytes as usize));
+                let [subject, shown, reply] =
+                    [subject_bytes, shown_bytes, reply_bytes].map(|bytes| part(bytes as usize));
                 let shown = (!shown.is_empty()).then_some(ShownSubject(shown));
-                let payload = part(bytes);
+                let content = if bytes == IN_BLOCK {
+                    let body = blocks.next().expect("a block was kept with the entry");
+                    &body[..body.len() - 2]
+                } else {
+                    part(header_bytes as usize + bytes)
+                };
+                let (headers, payload) = content.split_at(header_bytes as usize);
                 ServiceInput::Message(ServiceMessage {
                     account,
                     tag,
@@ -200,6 +215,7 @@ impl Waiting {
     /// Empties it and keeps its buffers, unless they have grown out of proportion.
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
+        self.blocks.clear();
         self.entries.clear();
         if self.bytes.capacity() > BYTES_KEPT {
             *self = Self::default();

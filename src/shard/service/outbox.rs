@@ -1,14 +1,20 @@
 //! What a service wants to be done.
 
+use bytes::Bytes;
+
 use super::{Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
 use crate::base::server_id::ServerId;
+use crate::shard::connection::blocks::BlockPool;
 use crate::wire::frames::FRAME_BYTES_MAX;
 use crate::wire::message::{Message, Tail, push_arguments};
 
 /// The most that [`Surroundings::turn_bytes`](super::Surroundings::turn_bytes) is.
 pub(crate) const TURN_BYTES: usize = 1 << 20;
+
+/// A body of more bytes is written into a block of its own, to which its receivers refer.
+const INLINE_BODY_MAX: usize = if cfg!(test) { 512 } else { 32 << 10 };
 
 /// Actions that a service asks its shard for, in order.
 #[derive(Debug, Default)]
@@ -16,6 +22,10 @@ pub struct Outbox {
     /// The texts of all entries, one behind the other.
     bytes: Vec<u8>,
     entries: Vec<RecordedAction>,
+    /// The large bodies of letters, in order, and their bytes.
+    blocks: Vec<Bytes>,
+    block_bytes: usize,
+    pool: BlockPool,
 }
 
 /// Lengths are those of the texts in the order of the fields.
@@ -44,6 +54,7 @@ struct RecordedLetter {
     to_bytes: u32,
     group_bytes: u32,
     subject_bytes: u32,
+    /// No more than `argument_bytes` if the body is in a block.
     tail_bytes: u32,
     reply_bytes: u32,
     header_bytes: u32,
@@ -163,7 +174,7 @@ impl Outbox {
     /// Bytes of what is to be sent.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.block_bytes
     }
 
     /// Publishes a message in the default account whose payload of `payload_bytes` is written by `write`.
@@ -206,9 +217,16 @@ impl Outbox {
         let size_text = digits.format(header_bytes + payload_bytes);
         push_arguments(bytes, reply, header_text.as_bytes(), size_text.as_bytes());
         let body = bytes.len();
-        write(bytes);
-        debug_assert_eq!(bytes.len() - body, header_bytes + payload_bytes, "the size was announced");
-        bytes.extend_from_slice(b"\r\n");
+        let body_bytes = header_bytes + payload_bytes + 2;
+        let mut block = (body_bytes > INLINE_BODY_MAX).then(|| empty_block(&mut self.pool, body_bytes));
+        let out = block.as_mut().unwrap_or(bytes);
+        let before = out.len();
+        write(out);
+        out.extend_from_slice(b"\r\n");
+        debug_assert_eq!(out.len() - before, body_bytes, "the size was announced");
+        if let Some(block) = block {
+            self.keep_block(block);
+        }
         self.entries.push(RecordedAction::Publish(RecordedLetter {
             account,
             flow,
@@ -217,11 +235,17 @@ impl Outbox {
             to_bytes: to.len() as u32,
             group_bytes: group.len() as u32,
             subject_bytes: subject.len() as u32,
-            tail_bytes: (bytes.len() - start) as u32,
+            tail_bytes: (self.bytes.len() - start) as u32,
             reply_bytes: reply.len() as u32,
             header_bytes: header_bytes as u32,
             argument_bytes: (body - start) as u32,
         }));
+    }
+
+    #[inline(never)]
+    fn keep_block(&mut self, block: Vec<u8>) {
+        self.block_bytes += block.len();
+        self.blocks.push(self.pool.share(Bytes::from(block).into()));
     }
 
     /// Says something to the instance of a shard, or to all of them; see [`ServiceAction::Relay`].
@@ -319,7 +343,7 @@ impl Outbox {
 
     /// The actions in order.
     pub(crate) fn actions(&self) -> impl Iterator<Item = ServiceAction<'_>> {
-        let mut rest = &self.bytes[..];
+        let (mut rest, mut blocks) = (&self.bytes[..], self.blocks.iter());
         let mut part = move |bytes: u32| {
             let (part, after) = rest.split_at(bytes as usize);
             rest = after;
@@ -340,13 +364,19 @@ impl Outbox {
                 argument_bytes,
             }) => {
                 let (to, group, subject) = (part(to_bytes), part(group_bytes), part(subject_bytes));
+                let tail = if tail_bytes > argument_bytes {
+                    Tail::Joined(part(tail_bytes))
+                } else {
+                    let body = blocks.next().expect("a block was kept with the letter");
+                    Tail::Shared { arguments: part(tail_bytes), body }
+                };
                 let message = Message {
                     subject,
                     to,
                     reply_bytes: reply_bytes as usize,
                     header_bytes: header_bytes as usize,
                     argument_bytes: argument_bytes as usize,
-                    tail: Tail::Joined(part(tail_bytes)),
+                    tail,
                 };
                 ServiceAction::Publish(RecordedMessage { account, group, message, number, flow, purpose })
             }
@@ -383,10 +413,19 @@ impl Outbox {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.entries.clear();
+        self.blocks.clear();
+        self.block_bytes = 0;
         if self.bytes.capacity() > BYTES_KEPT {
             *self = Self::default();
         }
     }
+}
+
+#[inline(never)]
+fn empty_block(pool: &mut BlockPool, bytes: usize) -> Vec<u8> {
+    let Some(mut block) = pool.take(bytes) else { return Vec::with_capacity(bytes) };
+    block.clear();
+    block.into()
 }
 
 /// Buffer capacity that an emptied outbox keeps.

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
+use std::sync::Mutex;
 
 use super::ids::BLOCK_BYTES;
 
@@ -178,9 +179,55 @@ impl fmt::Debug for AlignedBuf {
     }
 }
 
+/// Buffers that nobody needs any more, for the next reads or writes: clearing memory takes longer than the disk does.
+#[derive(Debug, Default)]
+pub(crate) struct Pool(Mutex<Vec<AlignedBuf>>);
+
+/// Buffers that are kept.
+const POOLED: usize = 16;
+
+impl Pool {
+    pub(crate) fn clear(&self) {
+        if let Ok(mut buffers) = self.0.lock() {
+            *buffers = Vec::new();
+        }
+    }
+
+    pub(crate) fn take(&self) -> AlignedBuf {
+        self.0.lock().ok().and_then(|mut buffers| buffers.pop()).unwrap_or_default()
+    }
+
+    /// One with room for `bytes`, and for no more than twice as many: caches count what a buffer holds, not its size.
+    pub(crate) fn take_for(&self, bytes: usize) -> AlignedBuf {
+        let fitting = self.0.lock().ok().and_then(|mut buffers| {
+            let at = buffers.iter().rposition(|buffer| (bytes..=2 * bytes).contains(&buffer.capacity()))?;
+            Some(buffers.remove(at))
+        });
+        fitting.unwrap_or_else(|| AlignedBuf::with_capacity(bytes))
+    }
+
+    /// The oldest buffer gives way if there are too many.
+    pub(crate) fn put(&self, buffer: AlignedBuf) {
+        let Ok(mut buffers) = self.0.lock() else { return };
+        if buffers.len() == POOLED {
+            buffers.remove(0);
+        }
+        buffers.push(buffer);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pool_gives_out_only_what_fits_and_keeps_the_newest() {
+        let pool = Pool::default();
+        (1..=POOLED + 1).for_each(|blocks| pool.put(AlignedBuf::zeroed(10 * blocks * BLOCK_BYTES)));
+        // A new buffer is empty.
+        let taken = [4, 5, 10, 10].map(|blocks| pool.take_for(blocks * BLOCK_BYTES).len() / BLOCK_BYTES);
+        assert_eq!(taken, [0, 0, 20, 0]);
+    }
 
     #[test]
     fn begins_on_a_block_whatever_its_size_and_keeps_its_memory() {

@@ -1,17 +1,17 @@
 //! Commits: closed batches are encoded behind the end of the log, written and flushed together.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
 use super::{BATCH_BYTES, Event, Log, RETRY_NS};
 use crate::base::clock::{Clock, Tick};
-use crate::storage::log::aligned::AlignedBuf;
+use crate::storage::log::aligned::{AlignedBuf, Pool};
 use crate::storage::log::checkpoint::chunks;
 use crate::storage::log::clean::is_retired;
 use crate::storage::log::durable::{Durable, Pending};
 use crate::storage::log::format::batch::{Head, Next, place_again};
-use crate::storage::log::format::builder::BatchBuilder;
+use crate::storage::log::format::builder::{BatchBuilder, Sealed};
 use crate::storage::log::format::run::{ENTRY_BYTES, Kind, PlacedRun, TransactionPart, Urgency};
 use crate::storage::log::format::segment::{Seal, SegmentHead};
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Position, SegmentNo};
@@ -28,11 +28,19 @@ const SEAL_ROOM: usize = BLOCK_BYTES;
 const LAST_RECORD_ROOM: usize = 80 << 10;
 /// And is at least so large: an entry of a stream's index must not reach across a batch that ends within a transaction.
 pub(crate) const FILLING_BYTES_MIN: usize = 64 << 10;
-/// Builders and buffers kept for the next commits.
-const KEPT_BUFFERS: usize = 16;
+/// Builders kept for the next commits.
+const KEPT_BUILDERS: usize = 16;
 
-/// A written batch for readers in memory.
-struct Image(Arc<AlignedBuf>);
+/// A written batch for readers in memory. Its buffer goes back to the log, unless that has rested since.
+struct Image(Arc<AlignedBuf>, Weak<Pool>);
+
+impl Drop for Image {
+    fn drop(&mut self) {
+        if let Some((buffer, pool)) = Arc::get_mut(&mut self.0).zip(self.1.upgrade()) {
+            pool.put(std::mem::take(buffer));
+        }
+    }
+}
 
 impl AsRef<[u8]> for Image {
     fn as_ref(&self) -> &[u8] {
@@ -253,7 +261,7 @@ impl Log {
     }
 
     /// While another commit is on its way there is time for what needs no place yet: gathering and summing up.
-    pub(super) fn encode_early(&mut self, mut builder: BatchBuilder) -> EncodedBatch {
+    pub(super) fn encode_early(&mut self, builder: BatchBuilder) -> EncodedBatch {
         let this = Next { batch: BatchNo(1), chain: 0, epoch: self.tail.next.epoch };
         let position = Position::new(SegmentNo(1), BLOCK_BYTES as u32);
         let head = Head {
@@ -267,11 +275,7 @@ impl Log {
             chain: this.chain,
             epoch: this.epoch,
         };
-        let mut image = self.buffer();
-        let sealed = builder.seal(&head, Arc::make_mut(&mut image));
-        if self.builders.len() < KEPT_BUFFERS {
-            self.builders.push(builder);
-        }
+        let (image, sealed) = self.lay_out(builder, &head);
         EncodedBatch { image, position, this, runs: sealed.runs, parts: sealed.parts }
     }
 
@@ -291,12 +295,8 @@ impl Log {
             epoch: after.next.epoch,
         };
         let (batch, head_crc) = match body {
-            Body::Filled(mut builder) => {
-                let mut image = self.buffer();
-                let sealed = builder.seal(&head, Arc::make_mut(&mut image));
-                if self.builders.len() < KEPT_BUFFERS {
-                    self.builders.push(builder);
-                }
+            Body::Filled(builder) => {
+                let (image, sealed) = self.lay_out(builder, &head);
                 let this = after.next;
                 (EncodedBatch { image, position, this, runs: sealed.runs, parts: sealed.parts }, sealed.head_crc)
             }
@@ -313,11 +313,13 @@ impl Log {
         batch
     }
 
-    fn buffer(&mut self) -> Arc<AlignedBuf> {
-        match self.buffers.front() {
-            Some(oldest) if Arc::strong_count(oldest) == 1 => self.buffers.pop_front().unwrap_or_default(),
-            _ => Arc::default(),
+    fn lay_out(&mut self, mut builder: BatchBuilder, head: &Head) -> (Arc<AlignedBuf>, Sealed) {
+        let mut image = self.buffers.take_for(builder.bytes());
+        let sealed = builder.seal(head, &mut image);
+        if self.builders.len() < KEPT_BUILDERS {
+            self.builders.push(builder);
         }
+        (Arc::new(image), sealed)
     }
 
     pub(super) fn commit_flushed(&mut self, now: &Clock, commit: Commit, events: &mut Vec<Event>) {
@@ -345,12 +347,7 @@ impl Log {
             }
             parts.extend(batch.parts.into_iter().map(|(index, part)| (runs.len() + index, part)));
             runs.extend(batch.runs);
-            batches.push((batch.position, Bytes::from_owner(Image(Arc::clone(&batch.image)))));
-            self.buffers.push_back(batch.image);
-        }
-        // The oldest are in memory longest; what readers still hold is theirs.
-        while self.buffers.len() > KEPT_BUFFERS {
-            self.buffers.pop_front();
+            batches.push((batch.position, Bytes::from_owner(Image(batch.image, Arc::downgrade(&self.buffers)))));
         }
         let segment = self.segments.in_use.get_mut(&self.tail.segment).expect("the segment that is written is in use");
         let records = runs.iter().filter(|run| run.kind == Kind::Messages).map(|run| u64::from(run.content_bytes));

@@ -52,7 +52,7 @@ use self::erase::Erasures;
 use self::garbage::Usage;
 use self::idle::Idleness;
 pub use self::written::Written;
-use super::aligned::AlignedBuf;
+use super::aligned::Pool;
 use super::checkpoint::Checkpoints;
 use super::durable::{Durable, Pending};
 use super::format::batch::{Expect, Next};
@@ -201,8 +201,8 @@ pub struct Log {
     next_request: u64,
     removing: Vec<(RequestId, Slot)>,
     builders: Vec<BatchBuilder>,
-    /// Written batches, oldest first; free again when no reader has them in memory any more.
-    buffers: VecDeque<Arc<AlignedBuf>>,
+    /// Of written batches that no reader has in memory any more.
+    buffers: Arc<Pool>,
     next_incarnation: u64,
     /// Transactions begun since the log was opened.
     transactions: u64,
@@ -326,7 +326,7 @@ impl Log {
             next_request: 0,
             removing: Vec::new(),
             builders: Vec::new(),
-            buffers: VecDeque::new(),
+            buffers: Arc::default(),
             next_incarnation: from.next_incarnation,
             transactions: 0,
             unfinished: BTreeMap::new(),
@@ -488,7 +488,7 @@ impl Log {
 
     /// Gives back the memory of buffers that nothing is in.
     pub(crate) fn rest(&mut self) {
-        (self.builders, self.buffers) = (Vec::new(), VecDeque::new());
+        (self.builders, self.buffers) = (Vec::new(), Arc::default());
         if self.open.is_empty() {
             self.open = BatchBuilder::default();
         }
