@@ -2,7 +2,7 @@
 
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::snapshot::{Opaque, ShardSnapshot};
-use crate::storage::log::Written;
+use crate::storage::log::{LogId, Written};
 use crate::storage::store::{CacheFigures, RepairFigures};
 use crate::streaming::snapshot::StreamingSnapshot;
 
@@ -22,7 +22,7 @@ pub(crate) struct ServiceWant {
 pub(crate) struct ServiceReport {
     /// Of each log.
     pub(crate) caches: Vec<CacheFigures>,
-    pub(crate) written: Vec<Written>,
+    pub(crate) written: Vec<(LogId, Written)>,
     pub(crate) repairs: Vec<RepairFigures>,
     /// Why a cluster of NATS Streaming cannot count on this node, if wanted.
     pub(crate) node_fault: Option<String>,

@@ -211,7 +211,8 @@ impl Store {
         let caches = || reports().flat_map(|report| &report.caches);
         let repairs = || reports().flat_map(|report| &report.repairs);
         reports().next()?;
-        let sum = |count: fn(&Written) -> u64| reports().flat_map(|report| &report.written).map(count).sum::<u64>();
+        let written = || reports().flat_map(|report| &report.written).map(|(_, written)| written);
+        let sum = |count: fn(&Written) -> u64| written().map(count).sum::<u64>();
         let (published_bytes, written_bytes) = (sum(|written| written.fresh), sum(|written| written.all));
         Some(Self {
             cache_hits: caches().map(|cache| cache.hits).sum(),
@@ -262,6 +263,7 @@ impl Memory {
 struct Shard {
     shard: u16,
     cpu: usize,
+    cpu_seconds: f64,
     connections: u64,
     subscriptions: u64,
     in_msgs: u64,
@@ -271,6 +273,16 @@ struct Shard {
     slow_consumers: u64,
     stale_connections: u64,
     stalled_clients: u64,
+    logs: Vec<Log>,
+}
+
+/// One log, since the start. See [`Written`].
+#[derive(Serialize)]
+struct Log {
+    log: u16,
+    written_bytes: u64,
+    commits: u64,
+    commit_seconds: f64,
 }
 
 /// What the shards must deliver.
@@ -366,9 +378,17 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
 impl From<&ShardSnapshot> for Shard {
     fn from(snapshot: &ShardSnapshot) -> Self {
         let counters = snapshot.counters;
+        let logs =
+            ServiceReport::of(snapshot).into_iter().flat_map(|report| &report.written).map(|(log, written)| Log {
+                log: log.0,
+                written_bytes: written.all,
+                commits: written.commits,
+                commit_seconds: written.commit_ns as f64 / 1e9,
+            });
         Self {
             shard: snapshot.shard,
             cpu: snapshot.cpu,
+            cpu_seconds: snapshot.cpu_time.as_secs_f64(),
             connections: counters.connections,
             subscriptions: counters.subscriptions,
             in_msgs: counters.in_msgs,
@@ -378,6 +398,7 @@ impl From<&ShardSnapshot> for Shard {
             slow_consumers: counters.slow_consumers,
             stale_connections: counters.stale_connections,
             stalled_clients: counters.stalled_clients,
+            logs: logs.collect(),
         }
     }
 }

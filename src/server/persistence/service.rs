@@ -278,7 +278,7 @@ impl Persistence {
         let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());
         let jetstream = jetstream.map(|(jetstream, want)| jetstream.snapshot(now, &mut self.logs, want));
         let caches = self.logs.iter().map(|log| log.store.cache_figures()).collect();
-        let written = self.logs.iter().map(|log| log.store.log().written()).collect();
+        let written = self.logs.iter().map(|log| (log.id, log.store.log().written())).collect();
         ServiceReport {
             caches,
             written,

@@ -40,6 +40,7 @@ impl Shard {
         ShardSnapshot {
             shard: self.id(),
             cpu: self.cpu,
+            cpu_time: crate::base::sys::thread_cpu_time(),
             counters: self.local.counters,
             memory: self.local.meter.figures(),
             closed: self.ledger.closed,

@@ -86,6 +86,8 @@ pub struct ShardSnapshot {
     pub(crate) shard: u16,
     /// The processor the shard is pinned to.
     pub(crate) cpu: usize,
+    /// What its thread has used since start.
+    pub(crate) cpu_time: std::time::Duration,
     /// Counters since start.
     pub(crate) counters: Counters,
     /// What it takes of the memory budget.

@@ -7,7 +7,7 @@ use crate::storage::log::format::run::{Kind, PlacedRun};
 const COMMIT_NS: i64 = 100_000;
 const BYTE_NS: i64 = 2;
 
-/// Bytes of the commits of a log. Write amplification is `all` divided by `fresh`.
+/// The commits of a log, and their bytes. Write amplification is `all` divided by `fresh`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     /// Records of new messages.
@@ -18,6 +18,10 @@ pub struct Written {
     pub saved: u64,
     /// All batches, with their heads, control records, checkpoints and padding. Zeros that prepare a file do not count.
     pub all: u64,
+    /// How many there were.
+    pub commits: u64,
+    /// The time during which one was on its way.
+    pub commit_ns: u64,
 }
 
 impl Log {
@@ -36,6 +40,8 @@ impl Log {
     pub(super) fn count_written(&mut self, bytes: u64, runs: &[PlacedRun], took_ns: i64) -> u64 {
         let before = self.written;
         self.written.all += bytes;
+        self.written.commits += 1;
+        self.written.commit_ns += took_ns.unsigned_abs();
         for run in runs.iter().filter(|run| run.kind == Kind::Messages) {
             let count = if run.moved_from.is_some() { &mut self.written.moved } else { &mut self.written.fresh };
             *count += u64::from(run.content_bytes);
