@@ -11,6 +11,7 @@ use crate::results::progress::Progress;
 use crate::results::stats::{Better, Spread, paired_ratios};
 
 /// All rounds of one job; `b` is empty without a second server.
+#[derive(Default)]
 pub(crate) struct Rounds {
     /// Runs against the first server.
     pub(crate) a: Vec<Run>,
@@ -46,19 +47,33 @@ impl Rounds {
         progress: &Progress,
         stage: &str,
     ) -> Outcome<Rounds> {
-        let mut all = Rounds { a: Vec::new(), b: Vec::new() };
+        let mut all = Rounds::default();
+        all.alternate(a, b, rounds, progress, stage, |target| job.run(target, progress))?;
+        Ok(all)
+    }
+
+    /// Adds `rounds` runs against each server, in turn. The runs before a failure are kept.
+    pub(crate) fn alternate(
+        &mut self,
+        a: &Target,
+        b: Option<&Target>,
+        rounds: usize,
+        progress: &Progress,
+        stage: &str,
+        run: impl Fn(&Target) -> Outcome<Run>,
+    ) -> Outcome<()> {
         for round in 0..rounds.max(1) {
-            for (name, target, runs) in [("A", Some(a), &mut all.a), ("B", b, &mut all.b)] {
+            for (name, target, runs) in [("A", Some(a), &mut self.a), ("B", b, &mut self.b)] {
                 let Some(target) = target else { continue };
                 if b.is_some() || rounds > 1 {
                     progress.stage(&format!("{stage}{}/{rounds} {name}", round + 1));
                 } else {
                     progress.stage(stage.trim_end());
                 }
-                runs.push(job.run(target, progress)?);
+                runs.push(run(target)?);
             }
         }
-        Ok(all)
+        Ok(())
     }
 
     /// The figures that every run has, with medians and ratios.
