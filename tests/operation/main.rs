@@ -7,6 +7,7 @@ mod config_file;
 mod contract;
 mod jetstream_monitoring;
 mod load_generator;
+mod load_report;
 mod monitoring;
 mod reload;
 mod reload_access;

@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::aged::args::Aged;
 use crate::js;
 use crate::js::args::StreamOptions;
+use crate::report::args::ReportOptions;
 use crate::stan::args::Work;
 use crate::units::{self, Batch, CpuList, ServerUrl};
 use crate::verify::args::Verify;
@@ -50,12 +51,15 @@ pub(crate) struct Options {
     /// `stan`, most publishes of a client without an acknowledgement [default: 4096]
     #[arg(long, global = true, value_parser = units::size, value_name = "N")]
     pub(crate) window: Option<usize>,
-    /// Length of the measured window [default: 5s; 2s in a suite]
+    /// Length of the measured window [default: 5s; 2s in a suite, 1.5s in a report]
     #[arg(long, short, global = true, value_parser = units::duration, value_name = "TIME")]
     pub(crate) duration: Option<Duration>,
     /// Send exactly this many messages per publisher (or requests in total) instead of a duration
     #[arg(long, short = 'n', global = true, value_parser = units::number, value_name = "N")]
     pub(crate) count: Option<u64>,
+    /// Bounds what a `js` or `stan` run by --duration stores: it ends early after so many messages.
+    #[arg(skip)]
+    pub(crate) count_max: Option<u64>,
     /// Load before the measured window; not used with --count
     #[arg(long, global = true, default_value = "500ms", value_parser = units::duration, value_name = "TIME")]
     pub(crate) warmup: Duration,
@@ -65,9 +69,9 @@ pub(crate) struct Options {
     /// Never sleep in the load threads, so that no wake-up of ours is in the latency
     #[arg(long, alias = "sender-spin", global = true)]
     pub(crate) spin: bool,
-    /// End everything after this time, whatever happens
-    #[arg(long, global = true, default_value = "5m", value_parser = units::duration, value_name = "TIME")]
-    pub(crate) max_time: Duration,
+    /// End everything after this time, whatever happens [default: 5m for each run]
+    #[arg(long, global = true, value_parser = units::duration, value_name = "TIME")]
+    pub(crate) max_time: Option<Duration>,
     /// CPUs for the load threads, in turn: 1 or 1,2
     #[arg(long, global = true, value_name = "CPUS")]
     pub(crate) pin: Option<CpuList>,
@@ -257,6 +261,15 @@ pub(crate) enum Mode {
         #[arg(long, value_name = "FILE")]
         json_file: Option<PathBuf>,
     },
+    /// Compare two servers (--url and --compare) over the standard set, and write a Markdown page with charts
+    ///
+    /// The set is that of `suite`, open loops from 10 k/s to 2 M/s and, if both servers have it, JetStream with streams
+    /// of up to 2 GiB. It takes about ten minutes, in proportion to --duration and --rounds. With --pid and
+    /// --compare-pid the report has the servers' CPU time per message.
+    ///
+    /// A row that fails is shown with its reason and the others are still measured. Ctrl-C and --max-time, which counts
+    /// for the whole report, leave the rows so far. In these cases the exit code is 1.
+    Report(ReportOptions),
     /// Check that a JetStream server keeps its promises while clients race; exits with 1 if it does not. Runs for
     /// --duration [default: 1m] on streams of its own; `leat manual verify` says what is checked
     Verify(Verify),
@@ -276,6 +289,11 @@ impl Options {
     /// Length of the measured window.
     pub(crate) fn window_time(&self) -> Duration {
         self.duration.unwrap_or(Duration::from_secs(5))
+    }
+
+    /// Longest time of one run.
+    pub(crate) fn run_time_max(&self) -> Duration {
+        self.max_time.unwrap_or(Duration::from_secs(5 * 60))
     }
 
     /// The options as a JSON object for reports; credentials left out.
@@ -315,6 +333,7 @@ impl Mode {
             Mode::Js { .. } => "js",
             Mode::Stan { .. } => "stan",
             Mode::Suite { .. } => "suite",
+            Mode::Report(_) => "report",
             Mode::Verify(_) => "verify",
             Mode::Aged(_) => "aged",
             Mode::Sink { .. } => "sink",
@@ -353,7 +372,7 @@ impl Mode {
             Mode::Stan { cluster, work } => {
                 json!({ "cluster": cluster, "work": work.name(), "work_options": work.as_json() })
             }
-            Mode::Suite { .. } | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => json!({}),
+            Mode::Suite { .. } | Mode::Report(_) | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => json!({}),
         }
     }
 }

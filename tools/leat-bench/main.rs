@@ -13,6 +13,7 @@ mod modes;
 mod process;
 mod procfs;
 mod program;
+mod report;
 pub(crate) mod results;
 mod stan;
 mod sys;

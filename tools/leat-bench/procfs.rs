@@ -37,6 +37,14 @@ impl ProcessProbe {
         self.0.iter().map(Process::cpu_ns).sum()
     }
 
+    /// CPU time so far of all processes in ticks, which alone tell the kernel's part.
+    pub(crate) fn ticks(&self) -> Option<Ticks> {
+        self.0.iter().try_fold(Ticks { user: 0, system: 0 }, |sum, process| {
+            let ticks = process.ticks()?;
+            Some(Ticks { user: sum.user + ticks.user, system: sum.system + ticks.system })
+        })
+    }
+
     /// The name of the CPU time source, for reports.
     pub(crate) fn source_name(&self) -> &'static str {
         self.0.first().map_or("none", |process| process.source.name())
@@ -78,12 +86,13 @@ impl Process {
         let time = match self.source {
             CpuSource::Clock => sys::process_cpu_ns(self.pid),
             CpuSource::Schedstat => self.schedstat_ns(),
-            CpuSource::Ticks => fs::read_to_string(format!("/proc/{}/stat", self.pid))
-                .ok()
-                .and_then(|stat| parse_stat_ticks(&stat))
-                .map(|ticks| ticks * 10_000_000),
+            CpuSource::Ticks => self.ticks().map(|ticks| (ticks.user + ticks.system) * 10_000_000),
         };
         time.ok_or_else(|| Failure::new(format!("process {} has ended", self.pid)))
+    }
+
+    fn ticks(&self) -> Option<Ticks> {
+        parse_stat_ticks(&fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?)
     }
 
     fn memory(&self) -> Option<Memory> {
@@ -115,6 +124,15 @@ fn parse_machine_ticks(stat: &str) -> Option<u64> {
     Some(fields.get(..3)?.iter().sum::<u64>() + fields.get(5..8)?.iter().sum::<u64>())
 }
 
+/// CPU time of a process, in ticks of 10 ms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ticks {
+    /// In its own code.
+    pub(crate) user: u64,
+    /// In the kernel.
+    pub(crate) system: u64,
+}
+
 /// Resident memory of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Memory {
@@ -131,13 +149,13 @@ fn parse_schedstat(text: &str) -> Option<u64> {
     text.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// utime + stime; the command name may hold blanks and parentheses.
-fn parse_stat_ticks(stat: &str) -> Option<u64> {
+/// utime and stime; the command name may hold blanks and parentheses.
+fn parse_stat_ticks(stat: &str) -> Option<Ticks> {
     let rest = &stat[stat.rfind(')')? + 1..];
     let mut fields = rest.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+    Some(Ticks { user, system })
 }
 
 #[cfg(test)]
@@ -147,7 +165,7 @@ mod tests {
     #[test]
     fn proc_files() {
         let stat = "7 (a (b) c) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20";
-        assert_eq!(parse_stat_ticks(stat), Some(300));
+        assert_eq!(parse_stat_ticks(stat), Some(Ticks { user: 250, system: 50 }));
         assert_eq!(parse_stat_ticks("garbage"), None);
         assert_eq!(parse_machine_ticks("cpu  1 2 4 1000 2000 8 16 32 0 0\ncpu0 1"), Some(63));
         assert_eq!(parse_machine_ticks("intr 5"), None);

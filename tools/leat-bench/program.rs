@@ -24,7 +24,7 @@ const ROUNDS_COMPARED: usize = 5;
 pub(crate) enum Verdict {
     /// Every message arrived once.
     Sound,
-    /// Something was lost or came twice; the report says what.
+    /// Something was lost, came twice, or could not be measured; the report says what.
     Faulty,
 }
 
@@ -46,9 +46,13 @@ pub(crate) fn run(cli: &Cli) -> Outcome<Verdict> {
     let mut options = cli.options.clone();
     let servers = Servers::find(&mut options)?;
     pin(&options)?;
+    let rounds = options.rounds.unwrap_or(if servers.b.is_some() { ROUNDS_COMPARED } else { 1 });
+    if let Some(Mode::Report(args)) = &cli.mode {
+        let b = servers.b.as_ref().ok_or_else(|| Failure::new("a report is of two servers: add --compare URL"))?;
+        return crate::report::run(&options, args, [&servers.a, b], rounds);
+    }
     let jobs = jobs(cli.mode.as_ref(), &options)?;
     let several = !matches!(&cli.mode, Some(mode) if mode.name() != "suite");
-    let rounds = options.rounds.unwrap_or(if servers.b.is_some() { ROUNDS_COMPARED } else { 1 });
 
     let progress = Progress::new(options.quiet);
     let mut all = Vec::new();

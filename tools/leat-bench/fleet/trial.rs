@@ -40,7 +40,7 @@ pub(crate) struct Moment {
 impl<'a, S: Session> Trial<'a, S> {
     /// Without clients.
     pub(crate) fn new(job: &'a Job, target: &'a Target, progress: &'a Progress) -> Outcome<Self> {
-        let fleet = Fleet::new(job.options.spin, job.options.max_time)?;
+        let fleet = Fleet::new(job.options.spin, job.options.run_time_max())?;
         Ok(Trial { job, target, progress, fleet })
     }
 
@@ -66,13 +66,16 @@ impl<'a, S: Session> Trial<'a, S> {
                 (first, self.moment()?)
             }
             None => {
-                self.fleet.start(pace, u64::MAX);
-                self.fleet.run_until(now_ns() + options.warmup.as_nanos() as u64, |_| false)?;
+                let most = options.count_max.unwrap_or(u64::MAX);
+                self.fleet.start(pace, most);
+                // The warm-up leaves most of the messages to the measured window.
+                let is_warm = |fleet: &Fleet<S>| fleet.tally.acknowledged >= most / 4;
+                self.fleet.run_until(now_ns() + options.warmup.as_nanos() as u64, is_warm)?;
                 let begin = now_ns();
                 let until = begin + options.window_time().as_nanos() as u64;
                 self.fleet.tally.record(begin, until);
                 let first = self.moment()?;
-                self.await_progress(until, |_| (0, u64::MAX))?;
+                self.await_progress(until, |fleet| (fleet.tally.acknowledged, most))?;
                 (first, self.moment()?)
             }
         };

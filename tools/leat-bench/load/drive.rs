@@ -170,7 +170,7 @@ impl Crew {
                 let _ = tell.send(News::Done(done.map(Box::new)));
             }));
         }
-        Crew { shared, news, go, threads, deadline_ns: sys::now_ns() + job.options.max_time.as_nanos() as u64 }
+        Crew { shared, news, go, threads, deadline_ns: sys::now_ns() + job.options.run_time_max().as_nanos() as u64 }
     }
 
     /// Waits until every thread has opened its connections; returns how many of each follow the schedule.

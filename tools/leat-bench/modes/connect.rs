@@ -148,7 +148,7 @@ impl Crowd {
             server_pings: 0,
             first_pong: latency_histogram(),
             opening: VecDeque::new(),
-            deadline_ns: now_ns() + job.options.max_time.as_nanos() as u64,
+            deadline_ns: now_ns() + job.options.run_time_max().as_nanos() as u64,
             scratch: vec![0; 64 << 10],
         })
     }

@@ -24,7 +24,7 @@ const WINDOW: usize = 4096;
 const STORED: u64 = 1_000_000;
 
 /// The stream of a run; it is made anew, and deleted at the end.
-const STREAM: &str = "LEAT_BENCH";
+pub(crate) const STREAM: &str = "LEAT_BENCH";
 
 /// Time for a change of leader.
 const SETTLING: Duration = Duration::from_millis(200);

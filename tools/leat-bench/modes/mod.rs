@@ -92,7 +92,7 @@ impl Job {
             }
             Mode::Js { stream, work } => return js::run(self, target, progress, stream, work),
             Mode::Stan { cluster, work } => return stan::run(self, target, progress, cluster, work),
-            Mode::Suite { .. } | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => {
+            Mode::Suite { .. } | Mode::Report(_) | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => {
                 return Err(Failure::new(format!("`{}` is not a single piece of work", self.mode.name())));
             }
         };
@@ -102,7 +102,7 @@ impl Job {
 
 impl Options {
     /// Refuses what cannot work, with the reason.
-    fn check(&self) -> Outcome<()> {
+    pub(crate) fn check(&self) -> Outcome<()> {
         let complain = |text: &str| Err(Failure::new(text));
         if self.subject.is_empty() || self.subject.bytes().any(|byte| byte.is_ascii_whitespace()) {
             return complain("--subject must be a word");
@@ -188,6 +188,7 @@ pub(crate) fn describe(mode: &Mode, options: &Options) -> String {
         }
         Mode::Stan { work, .. } => format!("streaming {}", stan::describe(work, options, &size)),
         Mode::Suite { .. } => "suite".to_owned(),
+        Mode::Report(_) => "report".to_owned(),
         Mode::Verify(_) => "verify".to_owned(),
         Mode::Aged(_) => "aged".to_owned(),
         Mode::Sink { .. } => "sink".to_owned(),

@@ -19,6 +19,9 @@ const LAG_NS_TOLERATED: u64 = 1_000_000;
 /// Part of the window that may pass between two confirmations before the reader is told.
 const GAP_TOLERATED: f64 = 0.05;
 
+/// How the note begins that a run has not kept its schedule.
+pub(crate) const SCHEDULE_MISSED: &str = "the schedule was NOT kept";
+
 /// Counts and CPU times at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Snapshot {
@@ -288,7 +291,7 @@ impl Measured {
         let late_percent = 100.0 * late as f64 / lag.len().max(1) as f64;
         if reached < rate * 0.99 || late_percent > 1.0 {
             return Some(format!(
-                "the schedule was NOT kept: {reached:.0} of {rate:.0} per second sent, {late_percent:.1} % of them \
+                "{SCHEDULE_MISSED}: {reached:.0} of {rate:.0} per second sent, {late_percent:.1} % of them \
                  over 1 ms late (latencies count from the intended time)"
             ));
         }

@@ -27,7 +27,7 @@ pub(crate) fn single(run: &Run) -> String {
 }
 
 /// Says so if other programs took CPU time during the runs.
-fn unrest<'a>(runs: impl Iterator<Item = &'a Run>) -> Option<String> {
+pub(crate) fn unrest<'a>(runs: impl Iterator<Item = &'a Run>) -> Option<String> {
     let shares: Vec<f64> = runs.filter_map(|run| run.value("others_cpu_percent")).collect();
     let disturbed = shares.iter().filter(|&&share| share > OTHERS_PERCENT_TOLERATED).count();
     let most = shares.iter().copied().fold(0.0, f64::max);
@@ -217,7 +217,7 @@ pub(crate) fn document(results: Value, cpu_source: Option<&str>) -> Value {
     json!({
         "program": "leat-bench",
         "version": env!("CARGO_PKG_VERSION"),
-        "command": std::env::args().skip(1).map(|word| without_password(&word)).collect::<Vec<_>>(),
+        "command": std::env::args_os().skip(1).map(|word| without_password(&word.to_string_lossy())).collect::<Vec<_>>(),
         "unix_time_s": unix_s,
         "machine": {
             "kernel": read("/proc/sys/kernel/osrelease"),
