@@ -30,7 +30,7 @@ stop_servers() {
     done
     pids=()
 }
-trap 'stop_servers; rm -rf "$work"' EXIT
+trap 'rm -rf "$work"' EXIT
 
 # start NAME COMMAND...: sets url and pid of the started server. It has JetStream if `jetstream` is set.
 start() {
@@ -88,6 +88,8 @@ section() {
 mkdir -p "$out"
 ulimit -S -n "$(ulimit -H -n)"
 {
+    # This side of the pipe is a shell of its own, and only it knows the servers.
+    trap stop_servers EXIT
     printf '# Results\n\n'
     printf 'Kernel %s, %s, %s CPUs, %s; Leat %s; TCP congestion control %s.\n' "$(uname -r)" \
         "$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)" "$(nproc)" "$("$nats_server" -v)" \
