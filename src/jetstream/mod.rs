@@ -86,7 +86,7 @@ pub(crate) use home::sourcing::feed;
 pub(crate) use listening::TAGS;
 pub(crate) use records::KnownStream;
 pub(crate) use service::JetStream;
-pub(crate) use start::{Instances, known_streams};
+pub(crate) use start::{Instances, Known, known_streams, restoring_streams};
 pub(crate) use twins::set_twins_aside;
 
 use crate::config::jetstream::Options;

@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::StreamConfig;
+use super::catalog::place_key;
 use crate::base::clock::Time;
+use crate::config::jetstream::Options;
+use crate::storage::shared::Places;
 
 /// What the meta of a stream begins with.
 const STREAM: &[u8] = b"js\0";
@@ -77,6 +80,11 @@ impl KnownStream {
     /// `None` for a stream that is not one of JetStream.
     pub(crate) fn decode(meta: &[u8]) -> Option<Self> {
         serde_json::from_slice(meta.strip_prefix(STREAM)?).ok()
+    }
+
+    /// By what its log is found.
+    pub(super) fn hash(&self, options: &Options) -> u64 {
+        Places::hash(&place_key(options, &self.account, self.config.name.as_bytes()))
     }
 }
 

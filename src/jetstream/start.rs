@@ -9,7 +9,7 @@ use indexmap::map::Entry;
 use super::accounts::{Accounts, Ledger};
 use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::StreamConfig;
-use super::catalog::{CATALOG, Catalog, place_key};
+use super::catalog::{CATALOG, Catalog};
 use super::cluster::{Cluster, FenceCount, Fences, Membership};
 use super::home::channel_config;
 use super::records::KnownStream;
@@ -26,7 +26,7 @@ use crate::streaming;
 /// A stream of before.
 pub(crate) struct Known {
     /// By what its log is found.
-    pub(crate) key: String,
+    pub(crate) hash: u64,
     pub(crate) log: LogId,
     of: Incarnation,
     pub(super) stream: KnownStream,
@@ -34,10 +34,7 @@ pub(crate) struct Known {
 
 /// The streams that logs hold. A channel has its subject only if no other stream takes that.
 pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known> {
-    let known = |log: LogId, of: Incarnation, stream: KnownStream| {
-        let key = place_key(options, &stream.account, stream.config.name.as_bytes());
-        Known { key: String::from_utf8_lossy(&key).into_owned(), log, of, stream }
-    };
+    let known = |log, of, stream: KnownStream| Known { hash: stream.hash(options), log, of, stream };
     let all = || logs.iter().flat_map(|log| log.store.streams().map(move |of| (log, of)));
     let own = logs.iter().flat_map(|log| {
         streams_of(&log.store).filter(|(_, stream)| !stream.is_restoring).map(|(of, stream)| known(log.id, of, stream))
@@ -76,6 +73,14 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
     let channels = channels.collect::<Vec<_>>();
     own.extend(channels);
     own
+}
+
+/// The hashes and logs of the streams that [`known_streams`] leaves out. A replica among them goes on with its restore.
+pub(crate) fn restoring_streams(options: &Options, logs: &[SharedLog]) -> impl Iterator<Item = (u64, LogId)> {
+    logs.iter().flat_map(move |log| {
+        let restoring = streams_of(&log.store).filter(|(_, stream)| stream.is_restoring);
+        restoring.map(move |(_, stream)| (stream.hash(options), log.id))
+    })
 }
 
 /// If damage has taken the record of a deletion, the deleted stream is back beside its successor. It is kept, and not

@@ -86,10 +86,11 @@ impl Recovered {
         Ok(Self { options: Arc::new(options.clone()), homes, clients, node })
     }
 
-    /// The channels, and the logs that have them.
+    /// The channels that are not set aside, and the logs that have them.
     pub(crate) fn channels(logs: &[SharedLog]) -> impl Iterator<Item = (String, LogId)> {
         logs.iter().flat_map(|SharedLog { id, store, .. }| {
-            store.streams().filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, *id)))
+            let streams = store.streams().filter(|of| store.replica(*of).is_none_or(|it| !it.is_set_aside()));
+            streams.filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, *id)))
         })
     }
 

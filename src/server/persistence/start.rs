@@ -230,10 +230,7 @@ pub(crate) fn assemble(
         logs.iter_mut().for_each(|log| jetstream::set_twins_aside(now, log));
     }
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
-    let channels = Vec::from_iter(recovered.iter().flat_map(|_| streaming::Recovered::channels(&logs)));
-    let channels = channels.iter().map(|(name, log)| (name.as_str(), *log));
-    let known = channels.chain(streams.iter().map(|known| (known.key.as_str(), known.log)));
-    let places = Arc::new(Places::new(logs.len() as u16, shards, known));
+    let places = Arc::new(places(protocols, &logs, &streams, shards));
     let mut of_shards: Vec<Vec<SharedLog>> = (0..shards).map(|_| Vec::new()).collect();
     for log in logs {
         of_shards[usize::from(places.shard_of(log.id))].push(log);
@@ -249,6 +246,16 @@ pub(crate) fn assemble(
         (Box::new(Persistence::new(logs, places.clone(), streaming, jetstream)) as Box<dyn Service + Send>, ids)
     });
     Ok(instances.collect())
+}
+
+/// Keeps every name where it is. What is served comes last, and so decides.
+fn places(protocols: Protocols<'_>, logs: &[SharedLog], streams: &[jetstream::Known], shards: u16) -> Places {
+    // Also of a replica that has lost its name to damage: its group must not get a second one in another log.
+    let groups = logs.iter().flat_map(|log| log.replicas().map(|(_, group)| (group.place, log.id)));
+    let restoring = protocols.jetstream.into_iter().flat_map(|options| jetstream::restoring_streams(options, logs));
+    let channels = streaming::Recovered::channels(logs).map(|(name, log)| (Places::hash(name.as_bytes()), log));
+    let streams = streams.iter().map(|known| (known.hash, known.log));
+    Places::new(logs.len() as u16, shards, groups.chain(restoring).chain(channels).chain(streams))
 }
 
 /// What a store of nats-streaming-server has left in a directory without a store of this server.

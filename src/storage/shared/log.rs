@@ -1,8 +1,8 @@
 //! One log of a shard, with the store that all protocols share.
 
 use crate::base::clock::Clock;
-use crate::storage::log::{Durable, LogId, Request};
-use crate::storage::replication::{Groups, Limits};
+use crate::storage::log::{Durable, Incarnation, LogId, Request};
+use crate::storage::replication::{GroupId, Groups, Limits};
 use crate::storage::store::{Notice, Store};
 
 /// A log that has written nothing for so long, although it has to, is at fault. Its groups have given their leads away
@@ -29,6 +29,11 @@ impl SharedLog {
         // Forked from the thread's, so that `fastrand::seed` decides it.
         let groups = Groups::open(id, &store, Limits::default(), fastrand::Rng::new());
         Self { id, store, groups, proof: None, faults: Vec::new(), requests: Vec::new() }
+    }
+
+    /// The streams that have a group.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = (Incarnation, GroupId)> {
+        self.store.streams().filter_map(|of| Some((of, self.groups.group_of(of)?)))
     }
 
     pub(crate) fn take_requests(&mut self, requests: &mut Vec<(LogId, Request)>) {

@@ -70,7 +70,8 @@ pub(super) fn import(
         names.map(move |name| (name, LogId(log))).collect::<Vec<_>>()
     });
     let known = known.collect::<BTreeMap<_, _>>();
-    let places = Places::new(targets.len() as u16, 1, known.iter().map(|(name, log)| (name.as_str(), *log)));
+    let hashes = known.iter().map(|(name, log)| (Places::hash(name.as_bytes()), *log));
+    let places = Places::new(targets.len() as u16, 1, hashes);
     let mut damages = Damages::default();
     let clients = channel_files::clients(from, &mut damages);
     report.damages(&damages)?;
