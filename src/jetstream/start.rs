@@ -3,9 +3,6 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use indexmap::IndexMap;
-use indexmap::map::Entry;
-
 use super::accounts::{Accounts, Ledger};
 use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::StreamConfig;
@@ -41,7 +38,7 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
     });
     // Those of a cluster are told apart by their numbers.
     let (numbered, own): (Vec<_>, Vec<_>) = own.partition(|known| known.stream.number.is_some());
-    let mut own = newest_of_each_name(own.into_iter());
+    let mut own = newest_of_each_name(own);
     own.extend(numbered);
     if !options.serves_channels {
         return own;
@@ -83,34 +80,21 @@ pub(crate) fn restoring_streams(options: &Options, logs: &[SharedLog]) -> impl I
     })
 }
 
-/// If damage has taken the record of a deletion, the deleted stream is back beside its successor. It is kept, and not
-/// served.
-fn newest_of_each_name(streams: impl Iterator<Item = Known>) -> Vec<Known> {
-    let mut newest = IndexMap::<(String, String), Known>::new();
-    for mut known in streams {
-        match newest.entry((known.stream.account.clone(), known.stream.config.name.clone())) {
-            Entry::Vacant(place) => drop(place.insert(known)),
-            Entry::Occupied(mut other) => {
-                // A restored stream has the creation time of its backup, so within a log the numbers decide.
-                let other = other.get_mut();
-                let is_newer = if known.log == other.log {
-                    known.of > other.of
-                } else {
-                    known.stream.created > other.stream.created
-                };
-                if is_newer {
-                    std::mem::swap(other, &mut known);
-                }
-                tracing::warn!(
-                    "JetStream: stream {} of log {} is kept and not served: a newer one has its name {:?}",
-                    known.of.get(),
-                    known.log.0,
-                    known.stream.config.name,
-                );
-            }
-        }
+/// If damage has taken the record of a deletion, or has hidden a stream for a while, that is back beside its successor.
+/// It is kept, and not served. `streams` are in the order of their logs and numbers, which for one name is that of their
+/// age: the creation time of a restored stream is that of its backup.
+fn newest_of_each_name(streams: Vec<Known>) -> Vec<Known> {
+    // Names that differ only in the case of letters have one hash, and requests for both reach one log.
+    let logs: HashMap<_, _> = streams.iter().map(|known| (known.hash, known.log)).collect();
+    let name = |known: &Known| (known.stream.account.clone(), known.stream.config.name.clone());
+    let newest: HashMap<_, _> = streams.iter().map(|known| (name(known), known.of)).collect();
+    let is_served = |known: &Known| logs[&known.hash] == known.log && newest[&name(known)] == known.of;
+    let (served, kept): (Vec<_>, Vec<_>) = streams.into_iter().partition(is_served);
+    for Known { log, of, stream, .. } in kept {
+        let (of, log, name) = (of.get(), log.0, stream.config.name);
+        tracing::warn!("JetStream: stream {of} of log {log} is kept and not served: a newer one has its name {name:?}");
     }
-    newest.into_values().collect()
+    served
 }
 
 /// The streams that have their names, each with the deliver subjects that another stream of its account has too. Those

@@ -1,4 +1,4 @@
-//! Streams that a log has twice.
+//! Streams that a store has twice.
 //!
 //! A server of a cluster creates the streams again that a missing file has taken. When the file is put back, one of each
 //! pair is *set aside* for good: it keeps its messages for `leat store dump`, and nothing takes it for the stream again.
@@ -7,29 +7,38 @@ use std::collections::HashMap;
 
 use super::records::KnownStream;
 use crate::base::clock::Clock;
+use crate::config::jetstream::Options;
 use crate::storage::log::Incarnation;
-use crate::storage::shared::SharedLog;
+use crate::storage::replication::GroupId;
+use crate::storage::shared::{SharedLog, set_strays_aside};
 use crate::storage::store::Store;
 use crate::storage::stream::Config;
 
 /// Before the meta of such a stream, if it is no replica.
 const SET_ASIDE: &[u8] = b"jetstream twin\0";
 
-/// Comes before anything else looks at the streams of a log. The later of two counts, unless only the earlier has had messages.
-pub(crate) fn set_twins_aside(now: &Clock, SharedLog { id, store, groups, .. }: &mut SharedLog) {
-    let mut twins = groups.set_twins_aside(now, store);
-    let rank = |of| (store.replica(of).is_some(), store.has_stored(of), of);
-    let mut chosen = HashMap::new();
-    for (of, number) in streams_of(store).filter_map(|(of, stream)| Some((of, stream.number?))) {
-        let other = chosen.entry(number).or_insert(of);
-        if *other != of {
-            twins.push(if rank(of) > rank(*other) { std::mem::replace(other, of) } else { of });
+/// Comes before anything else looks at the streams. The later of two counts, unless only the earlier has had messages.
+pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [SharedLog]) {
+    let (mut twins, mut left) = (Vec::new(), Vec::new());
+    for (log, SharedLog { store, groups, .. }) in logs.iter_mut().enumerate() {
+        twins.extend(groups.set_twins_aside(now, store).into_iter().map(|of| (log, of)));
+        let rank = |of| (store.replica(of).is_some(), store.has_stored(of), of);
+        let mut chosen = HashMap::new();
+        for (of, stream) in streams_of(store) {
+            let Some(number) = stream.number else { continue };
+            let (other, _) = chosen.entry(number).or_insert((of, GroupId { place: stream.hash(options), number }));
+            if *other != of {
+                twins.push((log, if rank(of) > rank(*other) { std::mem::replace(other, of) } else { of }));
+            }
         }
+        left.extend(chosen.into_values().map(|(of, group)| ((log, of), group)));
     }
-    for of in twins {
+    twins.extend(set_strays_aside(now, logs, left));
+    for (log, of) in twins {
+        let store = &mut logs[log].store;
         let (stream, meta) = store.stream(of).zip(store.stream_meta(of)).expect("it was found in this store");
         if let Some(KnownStream { account, config, .. }) = KnownStream::decode(meta) {
-            let (of, log, name) = (of.get(), id.0, config.name);
+            let (of, name) = (of.get(), config.name);
             tracing::warn!("JetStream: '{account} > {name}' is there twice: stream {of} of log {log} is set aside");
         }
         if store.replica(of).is_none() {

@@ -11,7 +11,7 @@ use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Options, StoreType};
 use crate::storage::log::LogId;
-use crate::storage::shared::{Places, SharedLog};
+use crate::storage::shared::{Places, SharedLog, set_strays_aside};
 
 /// The store is not one for a server with these options.
 #[derive(Debug)]
@@ -74,11 +74,7 @@ impl Recovered {
             channels => tracing::info!("STREAM: Recovered {channels} channel(s) and {} client(s)", clients.len()),
         }
         let node = options.clustering.as_ref().map(|clustering| {
-            for SharedLog { id, store, groups, .. } in &mut *logs {
-                for of in groups.set_twins_aside(now, store) {
-                    tracing::warn!("STREAM: log {}: stream {} is kept and not served: it has a twin", id.0, of.get());
-                }
-            }
+            set_twins_aside(now, logs);
             let identity = Identity::open(now, clustering, logs, &Vec::from_iter(homes.iter().map(Home::set)));
             tracing::info!("STREAM: Cluster Node ID : {}", identity.name);
             (ServerId::of(&identity.name), Some(Node::new(now, options, identity, Found::in_logs(logs))))
@@ -96,6 +92,18 @@ impl Recovered {
 
     pub(crate) fn instances<'a>(self, now: &'a Clock, places: &'a Arc<Places>) -> Instances<'a> {
         Instances { recovered: self, now, places, shared: Arc::default() }
+    }
+}
+
+/// Leaves each group of a node one replica.
+fn set_twins_aside(now: &Clock, logs: &mut [SharedLog]) {
+    let (mut twins, mut left) = (Vec::new(), Vec::new());
+    for (place, log) in logs.iter_mut().enumerate() {
+        twins.extend(log.groups.set_twins_aside(now, &mut log.store).into_iter().map(|of| (place, of)));
+        left.extend(log.replicas().map(|(of, group)| ((place, of), group)));
+    }
+    for (log, of) in twins.into_iter().chain(set_strays_aside(now, logs, left)) {
+        tracing::warn!("STREAM: log {log}: stream {} is kept and not served: it has a twin", of.get());
     }
 }
 

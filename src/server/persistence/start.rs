@@ -226,8 +226,8 @@ pub(crate) fn assemble(
     streaming::check_store(protocols.streaming, &logs).map_err(CannotStart::WrongStore)?;
     let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs));
     let recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
-    if protocols.jetstream.is_some() {
-        logs.iter_mut().for_each(|log| jetstream::set_twins_aside(now, log));
+    if let Some(options) = protocols.jetstream {
+        jetstream::set_twins_aside(now, options, &mut logs);
     }
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
     let places = Arc::new(places(protocols, &logs, &streams, shards));

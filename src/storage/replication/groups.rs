@@ -135,19 +135,32 @@ impl Groups {
         assert!(self.me.is_none(), "no replica takes part yet");
         self.by_id.clear();
         let mut twins = Vec::new();
-        for (of, State { id, me, members, .. }) in &self.dormant {
-            let earlier = self.by_id.entry(*id).or_insert(*of);
-            if earlier != of {
-                let is_alone = members.all().eq([*me]) && members.version <= self.dormant[earlier].members.version;
-                let gives_way = is_alone && !store.has_stored(*of) && store.has_stored(*earlier);
-                twins.push(if gives_way { *of } else { std::mem::replace(earlier, *of) });
+        for (&of, state) in &self.dormant {
+            let Some(earlier) = self.by_id.insert(state.id, of) else { continue };
+            if self.is_alone_since(of, (self, earlier)) && !store.has_stored(of) && store.has_stored(earlier) {
+                self.by_id.insert(state.id, earlier);
+                twins.push(of);
+            } else {
+                twins.push(earlier);
             }
         }
-        for of in &twins {
-            self.dormant.remove(of);
-            store.set_replica_aside(now, *of);
-        }
+        twins.iter().for_each(|of| self.set_aside(now, store, *of));
         twins
+    }
+
+    /// Before the start: whether a replica is the only member of its group, and knows of no later members than its twin.
+    pub(crate) fn is_alone_since(&self, of: Incarnation, (others, twin): (&Self, Incarnation)) -> bool {
+        self.dormant.get(&of).zip(others.dormant.get(&twin)).is_some_and(|(State { me, members, .. }, twin)| {
+            members.all().eq([*me]) && members.version <= twin.members.version
+        })
+    }
+
+    /// Before the start: takes a replica out of its group for good. It keeps its messages.
+    pub(crate) fn set_aside(&mut self, now: &Clock, store: &mut Store, of: Incarnation) {
+        if let Some(state) = self.dormant.remove(&of).filter(|state| self.by_id.get(&state.id) == Some(&of)) {
+            self.by_id.remove(&state.id);
+        }
+        store.set_replica_aside(now, of);
     }
 
     /// Lets the replicas take part, as those of this server. Only the first call counts.

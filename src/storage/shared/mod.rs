@@ -4,7 +4,9 @@
 mod channels;
 mod log;
 mod places;
+mod strays;
 
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
 pub(crate) use log::SharedLog;
 pub(crate) use places::Places;
+pub(crate) use strays::set_strays_aside;
