@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "whatever goes wrong here fails the test")]
 
+mod added_cores;
 mod compression;
 mod content;
 mod damage;

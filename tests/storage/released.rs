@@ -2,7 +2,7 @@
 //!
 //! `stores/COMMIT-HOW.tar.xz` holds a store, its `leat.conf`, and `expected.json`: by user and stream, what that version
 //! answered. `clean` and `kill` have two logs and streams of all kinds. In `torn` the write of an atomic batch has lost
-//! its end, and later messages have the same numbers.
+//! its end, and later messages have the same numbers. With three shards each store gets another log.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{Server, run_with, shard_suite, skip_on_peer, wait_until};
 
-shard_suite!(one_shard = 1, two_shards = 2 => {
+shard_suite!(one_shard = 1, three_shards = 3 => {
     after_a_clean_stop,
     after_a_kill,
     encrypted,

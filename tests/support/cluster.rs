@@ -120,6 +120,12 @@ impl Cluster {
         member.is_up = true;
     }
 
+    /// The same with another number of shards.
+    pub(crate) fn restart_with_shards(&mut self, number: usize, shards: usize) {
+        self.take_down(number).next_shards(shards);
+        self.restart(number);
+    }
+
     /// Has a server read its settings again, and returns what it says of that.
     pub(crate) fn reload(&self, number: usize) -> String {
         let member = &self.members[number];

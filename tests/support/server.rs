@@ -456,6 +456,11 @@ impl Server {
         }
     }
 
+    /// The number of shards from the next start on.
+    pub(crate) fn next_shards(&mut self, shards: usize) {
+        self.settings.shards = shards;
+    }
+
     /// Ends the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         kill(&mut self.child);

@@ -14,6 +14,7 @@ use crate::io::disk::identity::{IdentityError, IdentityFile, Lock, Use};
 use crate::io::disk::layout;
 use crate::io::disk::layout::{IDENTITY, LOCK, NOTE, directory_of, file_of, log_named, slot_named};
 use crate::io::disk::regular_file;
+use crate::io::disk::store_directory::is_vacant;
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment};
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::recovery::Files;
@@ -148,13 +149,16 @@ impl StoreDirectory {
             IdentityFile::Damaged | IdentityFile::Missing => None,
         });
         let (store, count) = match named {
-            Some(named) => (named.store, named.logs),
+            Some(named) => (named.store, identity::most_logs(named, told.iter().map(|(_, told)| *told))),
             None => {
                 let store = by_segments(path, &logs)?.ok_or_else(|| Unusable::NoStore(path.to_owned()))?;
                 oddities.push(Oddity::Nameless);
                 (store, 0)
             }
         };
+        let is_log = |log: &LogId| log.0 < count || count == 0 || !is_vacant(&path.join(directory_of(*log)), store);
+        let (logs, vacant): (Vec<_>, Vec<_>) = logs.into_iter().partition(is_log);
+        told.retain(|(file, _)| vacant.iter().all(|log| !file.starts_with(path.join(directory_of(*log)))));
         for (file, told) in told {
             match told {
                 IdentityFile::Sound(other) if other.store != store => oddities.push(Oddity::OtherStore(file)),

@@ -144,14 +144,24 @@ pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
     Ok(id.map_or(IdentityFile::Damaged, named))
 }
 
-/// Gives a sound identity of an earlier format the current one, so that earlier versions refuse the store instead of
-/// taking newer records for damage. On a full disk that is left for a later start: the store has to open to be emptied.
+/// How many logs a store has by these of its files. Each may be from before logs were added.
+pub(crate) fn most_logs(named: Named, files: impl Iterator<Item = IdentityFile>) -> u16 {
+    let logs = files.filter_map(|file| match file {
+        IdentityFile::Sound(other) if other.store == named.store => Some(other.logs),
+        _ => None,
+    });
+    logs.fold(named.logs, u16::max)
+}
+
+/// Gives a sound identity this number of logs. One of an earlier format gets the current one, so that earlier versions
+/// refuse the store instead of taking newer records for damage. On a full disk both are left for a later start: the store
+/// has to open to be emptied.
 ///
 /// # Errors
 /// When the file cannot be read or written.
-pub(crate) fn raise_format(directory: &Path) -> Result<(), IdentityError> {
+pub(crate) fn update(directory: &Path, logs: u16) -> Result<(), IdentityError> {
     let IdentityFile::Sound(named) = read(directory)? else { return Ok(()) };
-    let (path, current) = (directory.join(IDENTITY), Identity::new(named));
+    let (path, current) = (directory.join(IDENTITY), Identity::new(Named { logs, ..named }));
     let text = regular_file::read(&path, IDENTITY_BYTES_MAX).map_err(|error| IdentityError::Io(path, error))?;
     if text.is_some_and(|text| serde_json::from_slice::<Identity>(&text).is_ok_and(|found| found == current)) {
         return Ok(());
@@ -321,7 +331,7 @@ mod tests {
             let mut earlier = Identity { format, ..Identity::new(named) };
             earlier.checksum = earlier.sum();
             earlier.write(dir.path()).unwrap();
-            raise_format(dir.path()).unwrap();
+            update(dir.path(), named.logs).unwrap();
             assert_eq!(read(dir.path()).unwrap(), IdentityFile::Sound(named));
             let text = fs::read_to_string(dir.path().join(IDENTITY)).unwrap();
             assert!(text.starts_with(&format!("{{\"format\":{raised},")), "{text}");
@@ -353,7 +363,7 @@ mod tests {
             Identity::new(named).write(dir.path()).unwrap();
             allow(&log, Format::Compressed).unwrap();
             for directory in [dir.path(), &log] {
-                raise_format(directory).unwrap();
+                update(directory, named.logs).unwrap();
                 assert_eq!(
                     read(directory).unwrap(),
                     IdentityFile::Sound(Named { format: Format::Compressed, ..named })

@@ -169,8 +169,16 @@ pub(crate) fn start(
             let of_store = with_allowed_sizes(of_store)?;
             let waiting = |why: &Unusable| tracing::info!("{label}: {why}, waiting for it to end");
             let keys = protocols.keys()?;
-            let directory =
+            let mut directory =
                 StoreDirectory::open_patiently(&path, shards, &keys, waiting).map_err(CannotStart::Directory)?;
+            // The cores of an import say nothing of the server that will use the store.
+            if protocols.jetstream.is_none_or(|options| !options.is_importing) {
+                let before = directory.logs().len();
+                directory.grow(shards).map_err(CannotStart::Directory)?;
+                if directory.logs().len() > before {
+                    tracing::info!("{label}: The store has grown from {before} to {} logs", directory.logs().len());
+                }
+            }
             for oddity in directory.oddities() {
                 tracing::warn!("{label}: {oddity}");
             }

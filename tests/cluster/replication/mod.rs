@@ -3,6 +3,7 @@
 //!
 //! `LEAT_TEST_PEER` runs these tests on nats-servers, but for the promises that only Leat makes.
 
+mod added_cores;
 mod catalog;
 mod clients;
 mod edges;

@@ -97,6 +97,27 @@ fn a_node_that_has_lost_a_log_waits_for_all_others() {
     channels.iter().for_each(|channel| assert_numbers(&mut client, channel, 2));
 }
 
+/// With node `c` gone, nothing is acknowledged unless `a` has it in the right log.
+#[test]
+fn a_node_with_added_cores_keeps_its_channels_and_takes_new_ones() {
+    let mut cluster = Cluster::start(Way::Routes, &["-dir", "store"]);
+    let [old, new] = ["old", "new"].map(|name| Vec::from_iter((0..6).map(|number| format!("{name}.{number}"))));
+    let mut client = cluster.connect(0, "first");
+    old.iter().for_each(|channel| client.publish_numbers(channel, [1]));
+    cluster.node_mut(0).next_shards(3);
+    cluster.node_mut(0).restart_same_port();
+    cluster.node(0).await_stderr("The store has grown from 1 to 3 logs");
+    cluster.await_health();
+    cluster.node_mut(2).kill();
+    let mut client = cluster.connect(cluster.leader_among(&[0, 1]), "second");
+    old.iter().for_each(|channel| client.publish_numbers(channel, [2]));
+    new.iter().for_each(|channel| client.publish_numbers(channel, [1, 2]));
+    for channel in old.iter().chain(&new) {
+        cluster.await_channel(0, channel, |it| it["last_seq"] == 2);
+        assert_numbers(&mut client, channel, 2);
+    }
+}
+
 /// The second time, a node knows its channels in another order.
 #[test]
 fn a_node_that_leads_again_deletes_only_what_is_idle() {

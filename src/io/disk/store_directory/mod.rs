@@ -5,8 +5,9 @@
 //! A new store is made in an order that a crash can cut anywhere: directories first, then the copies, then
 //! `store.json`. Afterwards any of the copies is enough to open it; one that is damaged or gone is written anew and
 //! told of. A missing log is no reason to begin an empty one: the store is not opened. `unlocking` finds the key of an
-//! encrypted store.
+//! encrypted store, and `growth` adds logs.
 
+mod growth;
 mod unlocking;
 
 use std::fmt;
@@ -15,6 +16,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+pub(crate) use self::growth::is_vacant;
+use self::unlocking::Unlocked;
 use crate::host::patience::{UNTIL_DRAINED, tried_while};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::identity::{self, Identity, IdentityError, IdentityFile, Lock, Named, Use};
@@ -30,7 +33,9 @@ pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 /// A store that this process has for itself.
 #[derive(Debug)]
 pub struct StoreDirectory {
-    id: StoreId,
+    path: PathBuf,
+    named: Named,
+    unlocked: Option<Unlocked>,
     logs: Vec<LogDirectory>,
     oddities: Vec<Oddity>,
     /// Held as long as this value lives.
@@ -44,6 +49,8 @@ pub enum Oddity {
     Foreign(PathBuf),
     /// This copy of the store's identity was damaged or gone; it has been written anew from another one.
     Rewritten(PathBuf),
+    /// The store goes on with so many logs, which are fewer than it should have, for this reason.
+    TooFewLogs(u16, String),
 }
 
 impl fmt::Display for Oddity {
@@ -53,6 +60,7 @@ impl fmt::Display for Oddity {
             Self::Rewritten(path) => {
                 write!(f, "{} was damaged or missing and has been written anew from a copy", path.display())
             }
+            Self::TooFewLogs(logs, why) => write!(f, "the number of logs stays at {logs} until the next start: {why}"),
         }
     }
 }
@@ -74,6 +82,8 @@ pub enum Unusable {
     Nameless(PathBuf),
     /// A log of another store is among its logs.
     OtherStore(PathBuf),
+    /// Something else has the name that a new log needs.
+    InTheWay(PathBuf),
     /// It is encrypted, and there is no key.
     Locked(PathBuf),
     /// It is encrypted with another key.
@@ -95,6 +105,7 @@ impl fmt::Display for Unusable {
                 write!(f, "{} has logs, but {IDENTITY} and all copies of it are damaged or missing", path.display())
             }
             Self::OtherStore(path) => write!(f, "{} belongs to another store", path.display()),
+            Self::InTheWay(path) => write!(f, "{} is in the way of a new log", path.display()),
             Self::Locked(path) => write!(f, "{} is encrypted, and no key is given", path.display()),
             Self::WrongKey(path) => write!(f, "{} is encrypted with another key than the one given", path.display()),
             Self::KeyLost(path) => {
@@ -146,11 +157,16 @@ impl StoreDirectory {
         let format_of =
             |told: &IdentityFile| if let IdentityFile::Sound(named) = told { Some(named.format) } else { None };
         let in_copy = copies.iter().filter_map(|(_, told)| format_of(told)).max().unwrap_or_default();
+        let latest = |named: Named| Named {
+            format: named.format.max(in_copy),
+            logs: identity::most_logs(named, copies.iter().map(|(_, told)| *told)),
+            ..named
+        };
         let mut oddities = Vec::new();
         let named = match (main, from_copies) {
-            (IdentityFile::Sound(named), _) => Named { format: named.format.max(in_copy), ..named },
+            (IdentityFile::Sound(named), _) => latest(named),
             (IdentityFile::Damaged | IdentityFile::Missing, Some(named)) => {
-                let named = Named { format: in_copy, ..named };
+                let named = latest(named);
                 whole(path, &copies, named)?;
                 Identity::new(named).write(path)?;
                 oddities.push(Oddity::Rewritten(path.join(IDENTITY)));
@@ -168,29 +184,35 @@ impl StoreDirectory {
             }
         };
         whole(path, &copies, named)?;
+        copies.retain(|(directory, _)| number_of(directory).is_some_and(|log| log < named.logs));
         let unlocked = unlocking::unlock(path, named, &copies, keys)?;
-        let Named { store: id, logs, .. } = named;
+        let named = Named { is_encrypted: unlocked.is_some(), ..named };
         for (directory, told) in &copies {
-            if matches!(told, IdentityFile::Damaged | IdentityFile::Missing)
-                && number_of(directory).is_some_and(|log| log < logs)
-            {
-                Identity::new(Named { is_encrypted: unlocked.is_some(), ..named }).write(directory)?;
+            if matches!(told, IdentityFile::Damaged | IdentityFile::Missing) {
+                Identity::new(named).write(directory)?;
                 oddities.push(Oddity::Rewritten(directory.join(IDENTITY)));
             }
         }
-        let open = |log| {
-            let path = log_path(path, log);
-            let directory = LogDirectory::open(&path).map_err(|error| Unusable::Io(path, error))?;
-            Ok(directory.with_cipher(unlocked.as_ref().map(|unlocked| unlocked.key.cipher(LogId(log)))))
-        };
-        let directories = (0..logs).map(open).collect::<Result<Vec<_>, Unusable>>()?;
-        if let Some(unlocked) = unlocked.filter(|unlocked| unlocked.file.has_plain) {
-            unlocked.encrypt_plain(path, &directories, id)?;
+        let mut store = Self { path: path.to_owned(), named, unlocked, logs: Vec::new(), oddities, _lock: lock };
+        store.logs = (0..named.logs).map(|log| store.open_log(log)).collect::<Result<_, _>>()?;
+        if let Some(unlocked) = store.unlocked.as_mut().filter(|unlocked| unlocked.file.has_plain) {
+            unlocked.encrypt_plain(path, &store.logs, named.store)?;
         }
-        [path].into_iter().chain(directories.iter().map(LogDirectory::path)).try_for_each(identity::raise_format)?;
-        foreign(path, logs, &mut oddities)?;
-        let logs = directories;
-        Ok(Self { id, logs, oddities, _lock: lock })
+        store.update_identities()?;
+        growth::clear_vacant(path, named)?;
+        foreign(path, named, &mut store.oddities)?;
+        Ok(store)
+    }
+
+    fn open_log(&self, log: u16) -> Result<LogDirectory, Unusable> {
+        let path = log_path(&self.path, log);
+        let directory = LogDirectory::open(&path).map_err(|error| Unusable::Io(path, error))?;
+        Ok(directory.with_cipher(self.unlocked.as_ref().map(|unlocked| unlocked.key.cipher(LogId(log)))))
+    }
+
+    fn update_identities(&self) -> Result<(), IdentityError> {
+        let mut directories = [&*self.path].into_iter().chain(self.logs.iter().map(LogDirectory::path));
+        directories.try_for_each(|directory| identity::update(directory, self.named.logs))
     }
 
     /// As [`StoreDirectory::open`], but waits while a process that is ending still uses the store. `waiting` is told
@@ -222,7 +244,7 @@ impl StoreDirectory {
     /// The store's name.
     #[must_use]
     pub fn id(&self) -> StoreId {
-        self.id
+        self.named.store
     }
 
     /// The directory of each log.
@@ -270,19 +292,21 @@ fn create(path: &Path, logs: u16) -> Result<Named, Unusable> {
     getrandom::fill(&mut bytes).map_err(|error| Unusable::Io(path.to_owned(), io::Error::other(error)))?;
     let named = Named { store: StoreId(bytes), logs, is_encrypted: false, format: Format::Plain };
     let identity = Identity::new(named);
-    for log in 0..logs {
-        let directory = log_path(path, log);
-        match DirBuilder::new().mode(DIRECTORY_MODE).create(&directory) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(Unusable::Io(directory, error)),
-            _ => {}
-        }
-    }
-    flush_directory(path).map_err(|error| Unusable::Io(path.to_owned(), error))?;
+    (0..logs).try_for_each(|log| create_log(path, log))?;
     for log in 0..logs {
         identity.write(&log_path(path, log))?;
     }
     identity.write(path)?;
     Ok(named)
+}
+
+/// Makes the directory of a log, if there is none.
+fn create_log(path: &Path, log: u16) -> Result<(), Unusable> {
+    let directory = log_path(path, log);
+    match DirBuilder::new().mode(DIRECTORY_MODE).create(&directory) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(Unusable::Io(directory, error)),
+        _ => flush_directory(path).map_err(|error| Unusable::Io(path.to_owned(), error)),
+    }
 }
 
 /// All logs are there, and none of them is another store's.
@@ -335,17 +359,17 @@ fn was_used(directory: &Path) -> Result<bool, Unusable> {
 }
 
 /// What is in the directories and belongs to nobody.
-fn foreign(path: &Path, logs: u16, oddities: &mut Vec<Oddity>) -> Result<(), Unusable> {
+fn foreign(path: &Path, named: Named, oddities: &mut Vec<Oddity>) -> Result<(), Unusable> {
     // An imported store shares its directory with the files that it was made from.
     let is_shared = path.join(IMPORTED).exists();
     for entry in entries(path)? {
-        match number_of(&entry).filter(|log| *log < logs && entry.is_dir()) {
+        match number_of(&entry).filter(|log| *log < named.logs && entry.is_dir()) {
             Some(_) => {
                 let strangers = entries(&entry)?.into_iter();
                 let strangers = strangers.filter(|entry| !is_segment(entry) && !has_name(entry, layout::is_in_log));
                 oddities.extend(strangers.map(Oddity::Foreign));
             }
-            None if is_shared || has_name(&entry, layout::is_in_store) => {}
+            None if is_shared || has_name(&entry, layout::is_in_store) || is_vacant(&entry, named.store) => {}
             None => oddities.push(Oddity::Foreign(entry)),
         }
     }

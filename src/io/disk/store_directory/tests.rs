@@ -163,3 +163,77 @@ fn what_is_no_file_is_refused_by_name() {
     }
     assert!(oddities(path).is_empty());
 }
+
+fn grown(path: &Path, logs: u16) -> StoreDirectory {
+    let mut store = open(path);
+    store.grow(logs).unwrap();
+    store
+}
+
+/// The numbers of logs in `store.json` and in the copies of the first `logs`.
+fn counts(path: &Path, logs: u16) -> Vec<u16> {
+    let count = |directory: PathBuf| match identity::read(&directory).unwrap() {
+        IdentityFile::Sound(named) => named.logs,
+        other => panic!("{}: {other:?}", directory.display()),
+    };
+    [path.to_owned()].into_iter().chain((0..logs).map(|log| log_path(path, log))).map(count).collect()
+}
+
+/// Each state is that of a crash between two steps, with half of the next file written.
+#[test]
+fn adding_logs_can_be_cut_anywhere() {
+    const COMMIT: usize = 4;
+    let mut steps = vec![("log-003", None), ("log-003", Some(3)), ("log-004", None), ("log-004", Some(3))];
+    steps.extend(["", "log-000", "log-001", "log-002", "log-003", "log-004"].map(|name| (name, Some(5))));
+    for (done, cores) in (0..=steps.len()).flat_map(|done| [1, 4, 6].map(|cores| (done, cores))) {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, named) = (dir.path(), open(dir.path()).named);
+        for (name, logs) in &steps[..done] {
+            match *logs {
+                None => fs::create_dir(path.join(name)).unwrap(),
+                Some(logs) => Identity::new(Named { logs, ..named }).write(&path.join(name)).unwrap(),
+            }
+        }
+        if let Some((name, Some(_))) = steps.get(done) {
+            fs::write(path.join(name).join("store.json.new"), "{\"for").unwrap();
+        }
+        let (store, expected) = (grown(path, cores), cores.max(if done > COMMIT { 5 } else { 3 }));
+        assert_eq!((store.id(), store.logs().len()), (named.store, expected.into()), "{done} steps, {cores} cores");
+        assert_eq!(store.oddities(), [], "{done} steps, {cores} cores");
+        assert_eq!(counts(path, expected), vec![expected; usize::from(expected) + 1]);
+        assert!(!log_path(path, expected).join(IDENTITY).exists(), "a vacant directory keeps no copy");
+    }
+}
+
+#[test]
+fn an_added_log_is_missed_whichever_identity_tells_of_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
+    let before = Identity::new(open(path).named);
+    let after = Identity::new(grown(path, 4).named);
+    fs::remove_dir_all(path.join("log-003")).unwrap();
+    let all = ["", "log-000", "log-001", "log-002"];
+    for knowing in all {
+        for name in all {
+            if name == knowing { &after } else { &before }.write(&path.join(name)).unwrap();
+        }
+        assert_eq!(refusal(path), "store/log-003 is missing", "{knowing}");
+    }
+    fs::remove_file(path.join(IDENTITY)).unwrap();
+    assert_eq!(refusal(path), "store/log-003 is missing");
+}
+
+#[test]
+fn no_log_is_added_over_something_else() {
+    for name in ["log-004", "log-004/00000000.segment", "log-004/subs.dat"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path(), dir.path().join(name));
+        open(path);
+        fs::create_dir_all(other.parent().unwrap()).and_then(|()| fs::write(&other, "kept")).unwrap();
+        let store = grown(path, 5);
+        let why = format!("{}/log-004 is in the way of a new log", path.display());
+        assert_eq!(store.oddities(), [Oddity::Foreign(path.join("log-004")), Oddity::TooFewLogs(3, why)]);
+        assert_eq!((store.logs().len(), counts(path, 3)), (3, vec![3; 4]));
+        assert_eq!(fs::read(other).unwrap(), b"kept");
+    }
+}

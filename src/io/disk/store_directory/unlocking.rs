@@ -15,6 +15,7 @@ use crate::io::disk::log_directory::LogDirectory;
 use crate::storage::log::StoreId;
 
 /// A key that may be used.
+#[derive(Debug)]
 pub(super) struct Unlocked {
     pub(super) key: StoreKey,
     pub(super) file: KeyFile,
@@ -65,14 +66,14 @@ pub(super) fn unlock(
 
 impl Unlocked {
     /// Encrypts the segments that are not encrypted yet.
-    pub(super) fn encrypt_plain(self, path: &Path, logs: &[LogDirectory], store: StoreId) -> Result<(), Unusable> {
+    pub(super) fn encrypt_plain(&mut self, path: &Path, logs: &[LogDirectory], store: StoreId) -> Result<(), Unusable> {
         for log in logs {
             let encrypted = log.cipher().map_or(Ok(()), |cipher| encrypt_segments(log, cipher, store));
             encrypted.map_err(|error| Unusable::Io(log.path().to_owned(), error))?;
         }
-        let file = self.file.without_plain();
+        self.file = self.file.clone().without_plain();
         for directory in logs.iter().map(LogDirectory::path).chain([path]) {
-            file.write(directory).map_err(|error| Unusable::Io(directory.to_owned(), error))?;
+            self.file.write(directory).map_err(|error| Unusable::Io(directory.to_owned(), error))?;
         }
         Ok(())
     }
