@@ -183,6 +183,8 @@ pub struct Options {
     pub ring_bytes: usize,
     /// Most bytes of a segment of a log.
     pub segment_size: usize,
+    /// The directories over which new logs are dealt; that of the store if there are none.
+    pub data_dirs: Vec<PathBuf>,
     /// Most bytes of recently written or read messages that each log keeps in memory; `None` leaves it to the budget.
     pub cache_size: Option<usize>,
     /// The budget of the process as it was given: see [`Options::memory_limit`].
@@ -329,6 +331,7 @@ impl Default for Options {
             ring_slots: 256,
             ring_bytes: 1 << 20,
             segment_size: 64 << 20,
+            data_dirs: Vec::new(),
             cache_size: None,
             memory_limit: None,
             machine: Machine::default(),
@@ -576,6 +579,10 @@ impl Options {
             lines.push(
                 "STREAM: file_sync=false has no effect in a cluster: nodes flush what they acknowledge".to_owned(),
             );
+        }
+        let has_channel_files = self.streaming.as_ref().is_some_and(|it| it.store == streaming::StoreType::File);
+        if !self.data_dirs.is_empty() && self.jetstream.is_none() && !has_channel_files {
+            lines.push("data_dirs has no effect: neither JetStream nor NATS Streaming stores files".to_owned());
         }
         lines.extend(self.advise_on_streaming_elsewhere());
         lines.extend(self.access.operators.advice(&self.access));

@@ -96,6 +96,7 @@ fn keys_to_options() {
             (o.cores, o.cores_are_given, o.spin_us, o.ring_slots) = (vec![0, 0], true, 5, 8);
             (o.ring_bytes, o.io_memory) = (64 << 10, 1 << 20);
         }),
+        ("leat { data_dirs: [\"/a\", \"b,c\"] }", |o| o.data_dirs = vec!["/a".into(), "b,c".into()]),
         ("leat { cache_size: 2MB }", |o| o.cache_size = Some(2 << 20)),
         ("leat { memory_limit: 1GB }", |o| o.memory_limit = Some(1 << 30)),
         ("leat { io: epoll }", |o| (o.io, o.io_is_given) = (Some(IoMethod::Epoll), true)),

@@ -302,7 +302,7 @@ fn start_services(options: &Options) -> Result<Vec<ServicePlan>, StartError> {
         return Ok(Vec::new());
     }
     let shards = u16::try_from(options.cores.len()).unwrap_or(u16::MAX);
-    let started = start::start(protocols, store_options(options), shards);
+    let started = start::start(protocols, store_options(options), shards, &options.data_dirs);
     started.map_err(|error| StartError::Persistence(protocols.label(), error))
 }
 

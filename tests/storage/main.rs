@@ -7,6 +7,7 @@ mod added_cores;
 mod compression;
 mod content;
 mod damage;
+mod data_dirs;
 #[path = "../support/disk.rs"]
 mod disk;
 mod encryption;

@@ -14,7 +14,7 @@ use crate::io::disk::identity::{IdentityError, IdentityFile, Lock, Use};
 use crate::io::disk::layout;
 use crate::io::disk::layout::{IDENTITY, LOCK, NOTE, directory_of, file_of, log_named, slot_named};
 use crate::io::disk::regular_file;
-use crate::io::disk::store_directory::is_vacant;
+use crate::io::disk::store_directory::{is_vacant, linked};
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment};
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::recovery::Files;
@@ -29,6 +29,8 @@ pub enum Unusable {
     InUse(PathBuf, Option<u32>),
     /// It was written by a later version.
     Later(String),
+    /// It has a link to a log that is not known to be its own.
+    Linked(String),
     /// There is no store in it.
     NoStore(PathBuf),
     /// It is encrypted, and there is no key.
@@ -49,7 +51,7 @@ impl fmt::Display for Unusable {
                 write!(f, "{} is in use by process {pid}; stop it first", path.display())
             }
             Self::InUse(path, None) => write!(f, "{} is in use by another process; stop it first", path.display()),
-            Self::Later(what) => f.write_str(what),
+            Self::Later(what) | Self::Linked(what) => f.write_str(what),
             Self::NoStore(path) => write!(f, "{}: there is no store in this directory", path.display()),
             Self::Locked(path) => {
                 write!(f, "{} is encrypted; set {KEY_OF_STORE} in the environment to its key", path.display())
@@ -135,7 +137,11 @@ impl StoreDirectory {
         let (mut logs, mut oddities) = (Vec::new(), Vec::new());
         for (name, entry) in entries {
             match log_named(&name).filter(|_| entry.is_dir()) {
-                Some(log) => logs.push(log),
+                _ if log_named(&name).is_some() && linked::is_unreachable(&entry) => {}
+                Some(log) => {
+                    linked::check_owner(path, &entry).map_err(|why| Unusable::Linked(why.to_string()))?;
+                    logs.push(log);
+                }
                 None if layout::is_in_store(&name) => {}
                 None => oddities.push(Oddity::Foreign(entry)),
             }

@@ -1,5 +1,7 @@
 //! The `leat` block: what the reference server does not have.
 
+use std::path::PathBuf;
+
 use crate::config::grammar::Value;
 use crate::config::keys::{Comparison, Key, compare, read};
 use crate::config::reload::LogValue as _;
@@ -62,6 +64,20 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .flag(&[], "number"),
     number!(&["io_memory"], "64KB", "Memory registered with each io_uring", io_memory, read::count).flag(&[], "size"),
     number!(&["segment_size"], "64MB", "Largest log segment", segment_size, read::count).flag(&[], "size"),
+    Key::<Options>::other(
+        &["data_dirs"],
+        "string or array of strings",
+        "[ \"/mnt/a/leat\", \"/mnt/b/leat\" ]",
+        "Directories, one for each disk, over which the logs of the cores are dealt; that of the store if absent",
+        |options, item, _| set_data_dirs(options, read::texts(item.node)?.iter().map(String::as_str)),
+    )
+    .compared(Comparison {
+        differ: |old: &Options, new| old.data_dirs != new.data_dirs,
+        show: |options| format!("{:?}", options.data_dirs),
+    })
+    .flag(&[], "list")
+    .example()
+    .flag_set_by(|options, text| set_data_dirs(options, text.split(','))),
     number!(
         &["memory_limit"],
         "4GB",
@@ -102,6 +118,18 @@ pub(crate) const KEYS: &[Key<Options>] = &[
 
 fn set_cores(options: &mut Options, text: &str) -> Result<(), String> {
     (options.cores, options.cores_are_given) = (values::processors(text)?, true);
+    Ok(())
+}
+
+fn set_data_dirs<'a>(options: &mut Options, paths: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    options.data_dirs = paths.map(PathBuf::from).collect();
+    if options.data_dirs.iter().any(|path| path.as_os_str().is_empty()) {
+        return Err("data_dirs has an empty path".to_owned());
+    }
+    // Each gets a log.
+    if options.data_dirs.len() > values::SHARDS_MAX {
+        return Err(format!("data_dirs names more than {} directories", values::SHARDS_MAX));
+    }
     Ok(())
 }
 

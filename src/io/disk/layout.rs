@@ -12,7 +12,9 @@
 //! log-000/00000000.index      its index, which is built again if it is missing
 //! log-000/newest              the note of its newest segment
 //! log-000/newest.new          the note before that, to be written over by the next one
-//! log-001/…                   the next log
+//! log-001/…                   the next log; it may be a symbolic link to a directory on another disk
+//! log-001/lock                behind such a link: as the lock of the store
+//! log-001/owner               likewise: the path of the store that has the link
 //! ```
 
 use crate::storage::log::{LogId, Slot};
@@ -24,6 +26,8 @@ pub(crate) const IDENTITY: &str = "store.json";
 pub(crate) const KEY: &str = "store.key";
 /// The record of the import that has made the store.
 pub(crate) const IMPORTED: &str = "store.import";
+/// The path of the store that a log on another disk belongs to.
+pub(crate) const OWNER: &str = "owner";
 /// The note of the newest segment of a log.
 pub(crate) const NOTE: &str = "newest";
 /// How the name of an index ends.
@@ -40,8 +44,10 @@ pub(crate) fn is_in_store(name: &str) -> bool {
 
 /// Whether a file of this name may be beside the segments of a log.
 pub(crate) fn is_in_log(name: &str) -> bool {
-    let exchanged = [IDENTITY, KEY, NOTE];
-    index_named(name).is_some() || name == PROBE || exchanged.contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+    let exchanged = [IDENTITY, KEY, NOTE, OWNER];
+    index_named(name).is_some()
+        || [PROBE, LOCK].contains(&name)
+        || exchanged.contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
 }
 
 /// The name of a log's directory.
@@ -94,7 +100,8 @@ mod tests {
     #[test]
     fn each_place_has_its_files() {
         for (name, in_store, in_log) in [
-            ("lock", true, false),
+            ("lock", true, true),
+            ("owner", false, true),
             ("lock.new", false, false),
             ("store.json", true, true),
             ("store.json.new", true, true),

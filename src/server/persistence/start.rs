@@ -153,6 +153,7 @@ pub(crate) fn start(
     protocols: Protocols<'_>,
     of_store: store::Options,
     shards: u16,
+    data_dirs: &[PathBuf],
 ) -> Result<Vec<ServicePlan>, CannotStart> {
     let label = protocols.label();
     if let Some(options) = protocols.streaming {
@@ -169,8 +170,8 @@ pub(crate) fn start(
             let of_store = with_allowed_sizes(of_store)?;
             let waiting = |why: &Unusable| tracing::info!("{label}: {why}, waiting for it to end");
             let keys = protocols.keys()?;
-            let mut directory =
-                StoreDirectory::open_patiently(&path, shards, &keys, waiting).map_err(CannotStart::Directory)?;
+            let mut directory = StoreDirectory::open_patiently(&path, shards, data_dirs, &keys, waiting)
+                .map_err(CannotStart::Directory)?;
             // The cores of an import say nothing of the server that will use the store.
             if protocols.jetstream.is_none_or(|options| !options.is_importing) {
                 let before = directory.logs().len();
@@ -186,9 +187,13 @@ pub(crate) fn start(
                 let remedy = format!("restrict its permissions with: chmod -R go= {}", shell_word(&path));
                 tracing::warn!("{label}: {} is open to all users of this machine; {remedy}", path.display());
             }
-            if let Some(Overwrites::Elsewhere(name)) = directory.logs().first().map(LogDirectory::overwrites) {
+            let copying = directory.logs().iter().find_map(|log| match log.overwrites() {
+                Overwrites::Elsewhere(name) => Some((log.path(), name)),
+                _ => None,
+            });
+            if let Some((log, name)) = copying {
                 let what = "where an overwrite needs new space: when the disk is full, nothing is acknowledged";
-                tracing::warn!("{label}: {} is on {name}, {what}", path.display());
+                tracing::warn!("{label}: {} is on {name}, {what}", log.display());
             }
             if protocols.jetstream.is_some() {
                 tracing::info!("JetStream: Store Directory: {:?}", path.display().to_string());

@@ -11,10 +11,9 @@
 use std::fs;
 use std::path::Path;
 
-use super::{
-    Oddity, StoreDirectory, Unusable, create_log, entries, has_name, log_path, number_of, present_logs, was_used,
-};
-use crate::io::disk::identity::{self, Identity, IdentityFile, Named};
+use super::data_dirs::DataDir;
+use super::{Oddity, StoreDirectory, Unusable, entries, has_name, linked, log_path, number_of, present_logs, was_used};
+use crate::io::disk::identity::{self, Identity, IdentityFile, Lock, Named};
 use crate::io::disk::layout::{self, IDENTITY, KEY, ON_ITS_WAY};
 use crate::io::disk::log_directory::{LogDirectory, free_bytes};
 use crate::storage::log::StoreId;
@@ -23,45 +22,52 @@ use crate::storage::log::StoreId;
 const ROOM_BYTES: u64 = 32 << 20;
 
 impl StoreDirectory {
-    /// Adds logs until there are so many, before any is in use. What prevents that is among the oddities.
+    /// Adds logs until there are so many and each data directory has one, before any is in use. What prevents that is among
+    /// the oddities.
     ///
     /// # Errors
     /// A log that the store has cannot be written to.
     pub(crate) fn grow(&mut self, logs: u16) -> Result<(), Unusable> {
-        let fitting = free_bytes(&self.path).map_or(u64::MAX, |free| free / ROOM_BYTES);
-        let count = u64::from(logs.saturating_sub(self.named.logs)).min(fitting) as u16;
-        let why = match self.add(count) {
-            Ok(()) if self.named.logs >= logs => None,
-            Ok(()) => Some(format!("each further one needs {} MiB of free space", ROOM_BYTES >> 20)),
+        let why = match self.add(logs) {
+            Ok(true) => None,
+            Ok(false) => Some(format!("each further one needs {} MiB of free space", ROOM_BYTES >> 20)),
             Err(error) => Some(error.to_string()),
         };
         self.oddities.extend(why.map(|why| Oddity::TooFewLogs(self.named.logs, why)));
+        let outside = self.data_dirs.logs_outside(self.named.logs);
+        self.oddities.extend((outside > 0).then_some(Oddity::Outside(outside)));
         Ok(self.update_identities()?)
     }
 
-    /// The first two steps. If it is not known whether the commit has happened, the new logs stay unused.
-    fn add(&mut self, count: u16) -> Result<(), Unusable> {
-        if count > 0 {
-            let named = Named { logs: self.named.logs + count, ..self.named };
-            let added = (self.named.logs..named.logs).map(|log| self.prepare(log)).collect::<Result<Vec<_>, _>>()?;
+    /// The first two steps. Returns whether there was room for all. If it is not known whether the commit has happened, the
+    /// new logs stay unused.
+    fn add(&mut self, logs: u16) -> Result<bool, Unusable> {
+        let fitting = |dir: &Path| free_bytes(dir).map_or(u64::MAX, |free| free / ROOM_BYTES);
+        let (dealt, is_enough) = self.data_dirs.deal(self.named.logs, logs, fitting);
+        if !dealt.is_empty() {
+            let named = Named { logs: self.named.logs + dealt.len() as u16, ..self.named };
+            let added = (self.named.logs..).zip(dealt).map(|(log, dir)| self.prepare(log, dir));
+            let (added, locks): (Vec<_>, Vec<_>) = added.collect::<Result<_, _>>()?;
             Identity::new(named).write(&self.path)?;
             self.named = named;
             self.logs.extend(added);
+            self.locks.extend(locks.into_iter().flatten());
         }
-        Ok(())
+        Ok(is_enough)
     }
 
-    fn prepare(&self, log: u16) -> Result<LogDirectory, Unusable> {
+    fn prepare(&self, log: u16, dir: &DataDir) -> Result<(LogDirectory, Option<Lock>), Unusable> {
         let directory = log_path(&self.path, log);
-        create_log(&self.path, log)?;
+        self.data_dirs.create_log(&directory, dir)?;
         if !is_vacant(&directory, self.named.store) {
             return Err(Unusable::InTheWay(directory));
         }
+        let lock = linked::claim(&self.path, &directory)?;
         Identity::new(self.named).write(&directory)?;
         if let Some(unlocked) = &self.unlocked {
             unlocked.file.write(&directory).map_err(|error| Unusable::Io(directory, error))?;
         }
-        self.open_log(log)
+        Ok((self.open_log(log)?, lock))
     }
 }
 
@@ -69,6 +75,7 @@ impl StoreDirectory {
 pub(crate) fn is_vacant(directory: &Path, store: StoreId) -> bool {
     let is_harmless = |name: &str| layout::is_in_log(name) || name == "lost+found";
     number_of(directory).is_some()
+        && directory.parent().is_some_and(|path| linked::check_owner(path, directory).is_ok())
         && entries(directory).is_ok_and(|entries| entries.iter().all(|entry| has_name(entry, is_harmless)))
         && was_used(directory).is_ok_and(|was_used| !was_used)
         && identity::read(directory).is_ok_and(|told| !matches!(told, IdentityFile::Sound(it) if it.store != store))

@@ -5,9 +5,11 @@
 //! A new store is made in an order that a crash can cut anywhere: directories first, then the copies, then
 //! `store.json`. Afterwards any of the copies is enough to open it; one that is damaged or gone is written anew and
 //! told of. A missing log is no reason to begin an empty one: the store is not opened. `unlocking` finds the key of an
-//! encrypted store, and `growth` adds logs.
+//! encrypted store, `growth` adds logs, `data_dirs` chooses their disks, and `linked` guards those that lie elsewhere.
 
+mod data_dirs;
 mod growth;
+pub(crate) mod linked;
 mod unlocking;
 
 use std::fmt;
@@ -16,12 +18,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use self::data_dirs::DataDirs;
 pub(crate) use self::growth::is_vacant;
 use self::unlocking::Unlocked;
 use crate::host::patience::{UNTIL_DRAINED, tried_while};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::identity::{self, Identity, IdentityError, IdentityFile, Lock, Named, Use};
-use crate::io::disk::layout::{self, IDENTITY, IMPORTED, KEY, LOCK, NOTE, directory_of, log_named, slot_named};
+use crate::io::disk::layout::{self, IDENTITY, IMPORTED, KEY, LOCK, NOTE, OWNER, directory_of, log_named, slot_named};
 use crate::io::disk::log_directory::LogDirectory;
 use crate::io::disk::regular_file;
 use crate::io::disk::regular_file::flush_directory;
@@ -36,10 +39,11 @@ pub struct StoreDirectory {
     path: PathBuf,
     named: Named,
     unlocked: Option<Unlocked>,
+    data_dirs: DataDirs,
     logs: Vec<LogDirectory>,
     oddities: Vec<Oddity>,
-    /// Held as long as this value lives.
-    _lock: Lock,
+    /// Of the store and of its linked logs. Held as long as this value lives.
+    locks: Vec<Lock>,
 }
 
 /// Something in a store's directory that is not as it should be. The store works all the same.
@@ -51,6 +55,8 @@ pub enum Oddity {
     Rewritten(PathBuf),
     /// The store goes on with so many logs, which are fewer than it should have, for this reason.
     TooFewLogs(u16, String),
+    /// So many logs lie in none of the data directories.
+    Outside(usize),
 }
 
 impl fmt::Display for Oddity {
@@ -61,6 +67,7 @@ impl fmt::Display for Oddity {
                 write!(f, "{} was damaged or missing and has been written anew from a copy", path.display())
             }
             Self::TooFewLogs(logs, why) => write!(f, "the number of logs stays at {logs} until the next start: {why}"),
+            Self::Outside(logs) => write!(f, "data_dirs moves no log: the store keeps {logs} in other directories"),
         }
     }
 }
@@ -78,6 +85,14 @@ pub enum Unusable {
     Later(String),
     /// A log is missing.
     MissingLog(PathBuf),
+    /// A log is a link to this place, where it is not.
+    Unreachable(PathBuf, PathBuf),
+    /// A log is a link to one of the store in this other directory.
+    OtherOwner(PathBuf, PathBuf),
+    /// A log in a data directory is of the store in this directory, which has no link to it.
+    Unlinked(PathBuf, PathBuf),
+    /// A data directory.
+    DataDir(PathBuf, io::Error),
     /// There are logs, but nothing says which store they belong to.
     Nameless(PathBuf),
     /// A log of another store is among its logs.
@@ -101,6 +116,23 @@ impl fmt::Display for Unusable {
             Self::InUse(path, None) => write!(f, "{} is in use by another process", path.display()),
             Self::Later(what) => f.write_str(what),
             Self::MissingLog(path) => write!(f, "{} is missing", path.display()),
+            Self::Unreachable(path, target) => {
+                write!(f, "{} is missing: it lies in {}; is that disk mounted?", path.display(), target.display())
+            }
+            Self::OtherOwner(path, owner) => write!(
+                f,
+                "{} is a link to a log of the store in {}; copy a store with `cp -aL`, or if it has moved, remove the file \
+                 `{OWNER}` of each such log",
+                path.display(),
+                owner.display()
+            ),
+            Self::Unlinked(path, store) => write!(
+                f,
+                "{} is a log of the store in {}, which has no link to it; mount or restore that store, or remove the log",
+                path.display(),
+                store.display()
+            ),
+            Self::DataDir(path, error) => write!(f, "data directory {}: {error}", path.display()),
             Self::Nameless(path) => {
                 write!(f, "{} has logs, but {IDENTITY} and all copies of it are damaged or missing", path.display())
             }
@@ -140,8 +172,14 @@ impl StoreDirectory {
     /// # Errors
     /// As [`StoreDirectory::open`].
     pub(crate) fn open_with(path: &Path, logs: u16, keys: &Keys) -> Result<Self, Unusable> {
+        Self::open_on(path, logs, &[], keys)
+    }
+
+    /// As [`StoreDirectory::open_with`]. New logs are dealt over `data_dirs`, if there are any.
+    fn open_on(path: &Path, logs: u16, data_dirs: &[PathBuf], keys: &Keys) -> Result<Self, Unusable> {
         create_directory(path)?;
-        let lock = lock(path)?;
+        let mut locks = vec![lock(path)?];
+        let data_dirs = DataDirs::open(path, data_dirs)?;
         let present = present_logs(path)?;
         let main = identity::read(path)?;
         let mut copies = Vec::new();
@@ -173,18 +211,24 @@ impl StoreDirectory {
                 named
             }
             (IdentityFile::Damaged | IdentityFile::Missing, None) => {
+                if let Some((directory, _)) = copies.iter().find(|(directory, _)| !directory.is_dir()) {
+                    return Err(unreachable(directory));
+                }
                 let mut used = copies.iter().map(|(directory, _)| was_used(directory));
                 if main == IdentityFile::Damaged || used.try_fold(false, |any, has| Ok::<_, Unusable>(any | has?))? {
                     return Err(Unusable::Nameless(path.to_owned()));
                 }
-                let named = create(path, logs)?;
-                let told = (0..logs).map(|log| (log_path(path, log), IdentityFile::Sound(named)));
+                let named = create(path, logs, &data_dirs)?;
+                let told = (0..named.logs).map(|log| (log_path(path, log), IdentityFile::Sound(named)));
                 copies = told.collect();
                 named
             }
         };
         whole(path, &copies, named)?;
         copies.retain(|(directory, _)| number_of(directory).is_some_and(|log| log < named.logs));
+        for (directory, _) in &copies {
+            locks.extend(linked::claim(path, directory)?);
+        }
         let unlocked = unlocking::unlock(path, named, &copies, keys)?;
         let named = Named { is_encrypted: unlocked.is_some(), ..named };
         for (directory, told) in &copies {
@@ -193,14 +237,14 @@ impl StoreDirectory {
                 oddities.push(Oddity::Rewritten(directory.join(IDENTITY)));
             }
         }
-        let mut store = Self { path: path.to_owned(), named, unlocked, logs: Vec::new(), oddities, _lock: lock };
+        let mut store = Self { path: path.to_owned(), named, unlocked, data_dirs, logs: Vec::new(), oddities, locks };
         store.logs = (0..named.logs).map(|log| store.open_log(log)).collect::<Result<_, _>>()?;
         if let Some(unlocked) = store.unlocked.as_mut().filter(|unlocked| unlocked.file.has_plain) {
             unlocked.encrypt_plain(path, &store.logs, named.store)?;
         }
         store.update_identities()?;
         growth::clear_vacant(path, named)?;
-        foreign(path, named, &mut store.oddities)?;
+        foreign(path, named, &store.data_dirs, &mut store.oddities)?;
         Ok(store)
     }
 
@@ -215,7 +259,7 @@ impl StoreDirectory {
         directories.try_for_each(|directory| identity::update(directory, self.named.logs))
     }
 
-    /// As [`StoreDirectory::open`], but waits while a process that is ending still uses the store. `waiting` is told
+    /// As [`StoreDirectory::open_on`], but waits while a process that is ending still uses the store. `waiting` is told
     /// why, if it has to.
     ///
     /// # Errors
@@ -223,15 +267,16 @@ impl StoreDirectory {
     pub(crate) fn open_patiently(
         path: &Path,
         logs: u16,
+        data_dirs: &[PathBuf],
         keys: &Keys,
         waiting: impl FnOnce(&Unusable),
     ) -> Result<Self, Unusable> {
         let is_in_use = |error: &Unusable| matches!(error, Unusable::InUse(..));
-        match Self::open_with(path, logs, keys) {
+        match Self::open_on(path, logs, data_dirs, keys) {
             Err(error) if is_in_use(&error) => waiting(&error),
             outcome => return outcome,
         }
-        tried_while(UNTIL_DRAINED, is_in_use, || Self::open_with(path, logs, keys))
+        tried_while(UNTIL_DRAINED, is_in_use, || Self::open_on(path, logs, data_dirs, keys))
     }
 
     /// Whether there is a store in a directory, or what damage has left of one.
@@ -287,26 +332,22 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), Unusable> {
 }
 
 /// Makes a new store. Until the last step there is none.
-fn create(path: &Path, logs: u16) -> Result<Named, Unusable> {
+fn create(path: &Path, logs: u16, data_dirs: &DataDirs) -> Result<Named, Unusable> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Unusable::Io(path.to_owned(), io::Error::other(error)))?;
-    let named = Named { store: StoreId(bytes), logs, is_encrypted: false, format: Format::Plain };
+    let (dealt, _) = data_dirs.deal(0, logs, |_| u64::MAX);
+    let named = Named { store: StoreId(bytes), logs: dealt.len() as u16, is_encrypted: false, format: Format::Plain };
+    let mut locks = Vec::new();
+    for (log, dir) in (0..).map(|log| log_path(path, log)).zip(dealt) {
+        data_dirs.create_log(&log, dir)?;
+        locks.extend(linked::claim(path, &log)?);
+    }
     let identity = Identity::new(named);
-    (0..logs).try_for_each(|log| create_log(path, log))?;
-    for log in 0..logs {
+    for log in 0..named.logs {
         identity.write(&log_path(path, log))?;
     }
     identity.write(path)?;
     Ok(named)
-}
-
-/// Makes the directory of a log, if there is none.
-fn create_log(path: &Path, log: u16) -> Result<(), Unusable> {
-    let directory = log_path(path, log);
-    match DirBuilder::new().mode(DIRECTORY_MODE).create(&directory) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(Unusable::Io(directory, error)),
-        _ => flush_directory(path).map_err(|error| Unusable::Io(path.to_owned(), error)),
-    }
 }
 
 /// All logs are there, and none of them is another store's.
@@ -318,10 +359,19 @@ fn whole(path: &Path, copies: &[(PathBuf, IdentityFile)], named: Named) -> Resul
             Some((_, IdentityFile::Sound(other))) if other.store != named.store => {
                 return Err(Unusable::OtherStore(directory));
             }
-            Some(_) => {}
+            Some(_) if linked::is_unreachable(&directory) => return Err(unreachable(&directory)),
+            Some(_) => linked::check_owner(path, &directory)?,
         }
     }
     Ok(())
+}
+
+fn unreachable(link: &Path) -> Unusable {
+    Unusable::Unreachable(link.to_owned(), link.read_link().unwrap_or_default())
+}
+
+fn canonical(path: &Path) -> Result<PathBuf, Unusable> {
+    path.canonicalize().map_err(|error| Unusable::Io(path.to_owned(), error))
 }
 
 fn log_path(path: &Path, log: u16) -> PathBuf {
@@ -340,8 +390,13 @@ fn entries(path: &Path) -> Result<Vec<PathBuf>, Unusable> {
     Ok(entries)
 }
 
+/// Links that lead nowhere are among them.
 fn present_logs(path: &Path) -> Result<Vec<u16>, Unusable> {
-    Ok(entries(path)?.iter().filter(|entry| entry.is_dir()).filter_map(|entry| number_of(entry)).collect())
+    Ok(entries(path)?
+        .iter()
+        .filter(|entry| entry.is_dir() || entry.is_symlink())
+        .filter_map(|entry| number_of(entry))
+        .collect())
 }
 
 /// Whether an entry has a name of that kind.
@@ -359,7 +414,7 @@ fn was_used(directory: &Path) -> Result<bool, Unusable> {
 }
 
 /// What is in the directories and belongs to nobody.
-fn foreign(path: &Path, named: Named, oddities: &mut Vec<Oddity>) -> Result<(), Unusable> {
+fn foreign(path: &Path, named: Named, data_dirs: &DataDirs, oddities: &mut Vec<Oddity>) -> Result<(), Unusable> {
     // An imported store shares its directory with the files that it was made from.
     let is_shared = path.join(IMPORTED).exists();
     for entry in entries(path)? {
@@ -369,7 +424,8 @@ fn foreign(path: &Path, named: Named, oddities: &mut Vec<Oddity>) -> Result<(), 
                 let strangers = strangers.filter(|entry| !is_segment(entry) && !has_name(entry, layout::is_in_log));
                 oddities.extend(strangers.map(Oddity::Foreign));
             }
-            None if is_shared || has_name(&entry, layout::is_in_store) || is_vacant(&entry, named.store) => {}
+            None if is_shared || has_name(&entry, layout::is_in_store) => {}
+            None if is_vacant(&entry, named.store) || data_dirs.lie_in(&entry) => {}
             None => oddities.push(Oddity::Foreign(entry)),
         }
     }

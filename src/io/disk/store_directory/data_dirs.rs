@@ -1,0 +1,107 @@
+//! The directories over which new logs are dealt. They decide nothing about logs that exist: links say where those are.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use super::{DIRECTORY_MODE, Unusable, canonical, entries, linked, log_path, present_logs, was_used};
+use crate::io::disk::regular_file::flush_directory;
+
+/// Those that the operator names, or else that of the store.
+#[derive(Debug)]
+pub(super) struct DataDirs {
+    /// Canonical.
+    store: PathBuf,
+    dirs: Vec<DataDir>,
+    are_named: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct DataDir {
+    /// As it was named, so that links follow an operator's own.
+    path: PathBuf,
+    canonical: PathBuf,
+}
+
+impl DataDirs {
+    /// None is created: one that is missing may be on a disk that is not mounted.
+    pub(super) fn open(store: &Path, named: &[PathBuf]) -> Result<Self, Unusable> {
+        let mut dirs = Vec::<DataDir>::new();
+        for path in named.iter().map(PathBuf::as_path).chain(named.is_empty().then_some(store)) {
+            let unusable = |error| Unusable::DataDir(path.to_owned(), error);
+            let canonical = path.canonicalize().map_err(unusable)?;
+            if !canonical.is_dir() {
+                return Err(unusable(io::ErrorKind::NotADirectory.into()));
+            }
+            if dirs.iter().all(|other| other.canonical != canonical) {
+                dirs.push(DataDir { path: std::path::absolute(path).map_err(unusable)?, canonical });
+            }
+        }
+        let dirs = Self { store: canonical(store)?, dirs, are_named: !named.is_empty() };
+        dirs.check_links().map(|()| dirs)
+    }
+
+    /// Refuses a store that has forgotten a log: its own directory may be an empty mount point, or an old backup.
+    fn check_links(&self) -> Result<(), Unusable> {
+        let logs = present_logs(&self.store)?.into_iter().map(|log| log_path(&self.store, log));
+        let logs = Vec::from_iter(logs.filter_map(|log| log.canonicalize().ok()));
+        // What cannot be read is somebody else's.
+        let is_ours = |entry: &Path| linked::owner_of(entry).is_ok_and(|owner| owner.as_ref() == Some(&self.store));
+        for dir in self.dirs.iter().filter(|_| self.are_named) {
+            for entry in entries(&dir.canonical)? {
+                if is_ours(&entry) && !logs.contains(&canonical(&entry)?) && was_used(&entry)? {
+                    return Err(Unusable::Unlinked(entry, self.store.clone()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Where the logs go that follow the `existing` ones, so that there are `wanted` and each named directory has one; and
+    /// whether that is reached, if a directory takes only as many as are `fitting`.
+    pub(super) fn deal(&self, existing: u16, wanted: u16, fitting: impl Fn(&Path) -> u64) -> (Vec<&DataDir>, bool) {
+        let mut hands =
+            Vec::from_iter(self.dirs.iter().map(|dir| (self.logs_in(dir, existing), fitting(&dir.path), dir)));
+        let mut dealt = Vec::new();
+        loop {
+            let lacks_logs = usize::from(existing) + dealt.len() < wanted.into();
+            let is_due = |logs: usize| lacks_logs || self.are_named && logs == 0;
+            let open = hands.iter_mut().filter(|(logs, room, _)| *room > 0 && is_due(*logs));
+            let Some((logs, room, dir)) = open.min_by_key(|(logs, ..)| *logs) else {
+                return (dealt, !hands.iter().any(|(logs, ..)| is_due(*logs)));
+            };
+            (*logs, *room) = (*logs + 1, *room - 1);
+            dealt.push(*dir);
+        }
+    }
+
+    /// How many of the first `logs` lie in no named directory, if any is named.
+    pub(super) fn logs_outside(&self, logs: u16) -> usize {
+        let inside = self.dirs.iter().map(|dir| self.logs_in(dir, logs)).sum::<usize>();
+        if self.are_named { usize::from(logs) - inside } else { 0 }
+    }
+
+    fn logs_in(&self, dir: &DataDir, logs: u16) -> usize {
+        let logs = (0..logs).filter_map(|log| log_path(&self.store, log).canonicalize().ok());
+        logs.filter(|log| log.parent() == Some(&dir.canonical)).count()
+    }
+
+    /// Whether a path in the store's directory leads to one of them, as a mount point there does.
+    pub(super) fn lie_in(&self, path: &Path) -> bool {
+        path.canonicalize().is_ok_and(|path| self.dirs.iter().any(|dir| dir.canonical.starts_with(&path)))
+    }
+
+    /// Makes the directory of a log in `dir`, unless something has the name of that log.
+    pub(super) fn create_log(&self, log: &Path, dir: &DataDir) -> Result<(), Unusable> {
+        if log.symlink_metadata().is_err() {
+            if dir.canonical == self.store {
+                let created = DirBuilder::new().mode(DIRECTORY_MODE).create(log);
+                created.map_err(|error| Unusable::Io(log.to_owned(), error))?;
+            } else {
+                linked::create(&self.store, log, &dir.path)?;
+            }
+        }
+        flush_directory(&self.store).map_err(|error| Unusable::Io(self.store.clone(), error))
+    }
+}

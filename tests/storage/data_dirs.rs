@@ -1,0 +1,131 @@
+//! Logs on several disks: the store finds them without the setting, and whatever an operator does to disks, copies and
+//! flags ends in a refusal that names the cause, or in a store that is whole.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use leat::io::disk::store_directory::StoreDirectory;
+use tempfile::TempDir;
+
+use super::added_cores::{assert_messages, fill, names, on, streams_by_log};
+use crate::support::config::Config;
+use crate::support::{ServerBuilder, run, skip_on_peer};
+
+/// A folder with the data directories `a` and `b`.
+struct Machine(TempDir);
+
+impl Machine {
+    fn new() -> Option<Self> {
+        let machine = Self(tempfile::tempdir().unwrap());
+        ["a", "b"].into_iter().for_each(|disk| fs::create_dir(machine.path(disk)).unwrap());
+        (!skip_on_peer("it has one directory")).then_some(machine)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn server(&self, store: &str, shards: usize, data_dirs: &str) -> ServerBuilder {
+        let server = on(Path::new(store), shards).working_dir(self.0.path());
+        if data_dirs.is_empty() { server } else { server.args(&["--data_dirs", data_dirs]) }
+    }
+
+    fn logs_in(&self, disk: &str) -> usize {
+        fs::read_dir(self.path(disk)).unwrap().count()
+    }
+
+    fn shell(&self, line: &str) {
+        assert!(
+            Command::new("sh").args(["-ec", line]).current_dir(self.0.path()).status().unwrap().success(),
+            "{line}"
+        );
+    }
+}
+
+fn assert_refused(server: ServerBuilder, why: &str) {
+    let finished = server.start_in_vain();
+    assert!(finished.code == Some(1) && finished.stderr.contains(why), "{why}: {}", finished.stderr);
+}
+
+#[test]
+fn logs_are_dealt_and_found_whatever_the_flag_says_later() {
+    let Some(machine) = Machine::new() else { return };
+    let (old, new) = (names("OLD"), names("NEW"));
+    fill(&machine.server("store", 3, "a,b,./a").start(), &old);
+    assert_eq!([machine.logs_in("a"), machine.logs_in("b")], [2, 1]);
+    assert_messages(&machine.server("store", 1, "").start(), &old, 1);
+
+    machine.shell("mkdir c");
+    let server = machine.server("store", 2, "b,c").start();
+    server.await_stderr("data_dirs moves no log: the store keeps 2 in other directories");
+    fill(&server, &new);
+    assert_messages(&server, &old, 1);
+    // Another store beside it, in the same directories.
+    fill(&machine.server("other", 1, "b,c").start(), &new);
+    assert_messages(&server, &new, 1);
+    drop(server);
+    assert_eq!(["a", "b", "c"].map(|disk| machine.logs_in(disk)), [2, 2, 2]);
+    let counts = streams_by_log(&machine.path("store"), &[]);
+    assert!(counts.len() == 4 && !counts.contains(&0) && counts.iter().sum::<usize>() == 32, "{counts:?}");
+}
+
+#[test]
+fn a_disk_that_is_not_mounted_refuses_the_start() {
+    let Some(machine) = Machine::new() else { return };
+    let streams = names("S");
+    fill(&machine.server("store", 2, "a,b").start(), &streams);
+    machine.shell("mv b away");
+    assert_refused(machine.server("store", 2, "a,b"), "data directory b: No such file");
+    machine.shell("mkdir b");
+    assert_refused(machine.server("store", 3, "a,b"), "store/log-001 is missing: it lies in ");
+    assert_eq!([machine.logs_in("a"), machine.logs_in("b")], [1, 0]);
+    // The log's own directory is the mount point.
+    machine.shell("mkdir b/$(ls away)");
+    assert_refused(machine.server("store", 2, ""), "is that disk mounted?");
+    let verified = run(&["store", "verify", machine.path("store").to_str().unwrap()]);
+    assert!(verified.code == Some(1) && verified.stdout.contains("log-001: a log is missing"), "{}", verified.stdout);
+    // No identity is left that counts the logs.
+    machine.shell("rm -r b; mv a away-a; mv store/store.json .");
+    assert_refused(machine.server("store", 2, ""), "store/log-000 is missing");
+    machine.shell("mv away b; mv away-a a; mv store.json store; mv store away; mkdir store");
+    assert_refused(machine.server("store", 2, "a,b"), "which has no link to it");
+    machine.shell("rm -r store; mv away store");
+    assert_messages(&machine.server("store", 2, "a,b").start(), &streams, 1);
+}
+
+#[test]
+fn a_copy_does_not_use_the_logs_of_its_original() {
+    let Some(machine) = Machine::new() else { return };
+    let streams = names("S");
+    fill(&machine.server("store", 2, "store,a").start(), &streams);
+    machine.shell("cp -a store linked; cp -aL store whole");
+    let why = "linked/log-001 is a link to a log of the store in ";
+    assert_refused(machine.server("linked", 2, ""), why);
+    assert!(run(&["store", "verify", machine.path("linked").to_str().unwrap()]).stderr.contains(why));
+    let original = machine.server("store", 2, "").start();
+    fill(&machine.server("whole", 3, "a").start(), &streams);
+    assert_messages(&original, &streams, 1);
+
+    // Not even the way out for a store that has moved makes a second writer.
+    machine.shell("rm linked/log-*/owner");
+    let second = StoreDirectory::open(&machine.path("linked"), 2).unwrap_err();
+    assert!(second.to_string().ends_with(&format!("log-001 is in use by process {}", original.pid())), "{second}");
+    drop(original);
+    machine.shell("mv store moved; mv moved/log-000 b/first; ln -s ../b/first moved/log-000");
+    assert_messages(&machine.server("moved", 2, "").start(), &streams, 1);
+    assert_refused(machine.server("linked", 2, ""), why);
+}
+
+#[test]
+fn the_setting_is_checked_and_needs_a_restart() {
+    let Some(machine) = Machine::new() else { return };
+    assert!(run(&["--data_dirs", "a,,b"]).stderr.contains("data_dirs has an empty path"));
+    machine.shell("touch file");
+    assert_refused(machine.server("store", 1, "a,file"), "data directory file: not a directory");
+    let config = Config::new("leat { data_dirs: [a] }");
+    let server = config.server().start();
+    server.await_stderr("data_dirs has no effect");
+    let said = config.reload(&server, "leat { data_dirs: [a, b] }");
+    assert!(said.contains(r#"not supported for data_dirs: old=["a"], new=["a", "b"]"#), "{said}");
+}
