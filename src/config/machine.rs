@@ -10,7 +10,7 @@ pub(super) const MEMORY_LIMIT_MIN: usize = 64 << 20;
 pub struct Machine {
     /// Its memory, or the limit of the control group if that is lower.
     pub(crate) memory: Option<usize>,
-    /// What is free on the file system of the store, and what the store has there already.
+    /// What is free on the file systems of the store, and what the store has there already.
     pub(crate) disk: Option<u64>,
 }
 

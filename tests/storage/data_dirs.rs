@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use leat::io::disk::store_directory::StoreDirectory;
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::added_cores::{assert_messages, fill, names, on, streams_by_log};
 use crate::support::config::Config;
-use crate::support::{ServerBuilder, run, skip_on_peer};
+use crate::support::js_api::{JsApi, error_of};
+use crate::support::small_disk::{SmallDisk, long_subjects};
+use crate::support::{PATIENCE, ServerBuilder, run, skip_on_peer, wait_until};
 
 /// A folder with the data directories `a` and `b`.
 struct Machine(TempDir);
@@ -128,4 +131,30 @@ fn the_setting_is_checked_and_needs_a_restart() {
     server.await_stderr("data_dirs has no effect");
     let said = config.reload(&server, "leat { data_dirs: [a, b] }");
     assert!(said.contains(r#"not supported for data_dirs: old=["a"], new=["a", "b"]"#), "{said}");
+}
+
+/// The first log, on whose shard the catalog decides, is on the disk that stays free.
+#[test]
+fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
+    let (Some(machine), [Some(large), Some(small)]) = (Machine::new(), [64, 16].map(SmallDisk::of_mebibytes)) else {
+        return eprintln!("skipped: mounting a tmpfs needs root");
+    };
+    let server = machine.server("store", 2, &format!("{},{}", large.path(), small.path())).start();
+    assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 60 << 20);
+    let (streams, payload) = (names("S"), "x".repeat(100_000));
+    fill(&server, &streams);
+    let mut api = JsApi::new(server.client());
+    let is_on_small = |stream: &&String| {
+        let text = format!("<{stream}>");
+        api.ask(stream, &text);
+        let files = super::store_tool::content(Path::new(small.path()));
+        files.values().any(|content| memchr::memmem::find(content, text.as_bytes()).is_some())
+    };
+    let (on_small, on_large): (Vec<_>, Vec<_>) = streams.iter().partition(is_on_small);
+    let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 16 << 20]);
+    wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
+    wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
+    assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
+    let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
+    assert_eq!(error_of(&large), 10023);
 }

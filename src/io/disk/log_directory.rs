@@ -2,6 +2,7 @@
 //! is opened. Everything here may take long: it is not called on a shard, but for the opening of a file that is there.
 #![expect(unsafe_code, reason = "system calls without a safe wrapper")]
 
+use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::encryption::cipher::LogCipher;
 use super::in_place::{Overwrites, stay_in_place};
-use super::layout::{NOTE, PROBE, file_of, index_named, index_of, slot_named};
+use super::layout::{NOTE, PROBE, file_of, index_named, index_of, log_named, slot_named};
 use super::regular_file;
 use super::regular_file::{NoFile, flush_directory};
 use crate::host::patience;
@@ -247,12 +248,17 @@ pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     (outcome == 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
-/// Bytes that a store at `path` can have: those that are free, and those of its files. It need not exist yet.
-pub(crate) fn space_for_store(path: &Path) -> Option<u64> {
+/// Bytes that a store at `path` can have: those of its files, and those that are free on the file systems of its logs and
+/// of `data_dirs`. It need not exist yet.
+pub(crate) fn space_for_store(path: &Path, data_dirs: &[PathBuf]) -> Option<u64> {
     use std::os::unix::fs::MetadataExt as _;
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
     let files = entries(path).flat_map(|log| entries(&log.path())).filter_map(|file| file.metadata().ok());
-    let free = std::path::absolute(path).ok()?.ancestors().find_map(free_bytes)?;
+    let logs = entries(path).filter(|entry| entry.file_name().to_str().and_then(log_named).is_some());
+    let directories = logs.map(|log| log.path()).chain(data_dirs.iter().cloned());
+    let disks = BTreeMap::from_iter(directories.filter_map(|it| Some((it.metadata().ok()?.dev(), free_bytes(&it)?))));
+    let free = disks.into_values().reduce(u64::saturating_add);
+    let free = free.or_else(|| std::path::absolute(path).ok()?.ancestors().find_map(free_bytes))?;
     Some(free.saturating_add(files.map(|file| file.blocks() * 512).sum()))
 }
 

@@ -763,9 +763,10 @@ impl Cluster {
     }
 }
 
-/// Whether the disk or the memory has no room for another stream.
+/// Whether a disk or the memory has no room for another stream.
 fn is_full(desk: &Desk<'_>) -> bool {
-    !desk.log.store.has_room_to_grow() || !desk.server.budget.has_room_to_grow()
+    let store = &desk.log.store;
+    !store.has_room_to_grow() || store.log().is_another_disk_full() || !desk.server.budget.has_room_to_grow()
 }
 
 /// See [`Hello::room_to_grow`].

@@ -145,7 +145,7 @@ fn start(
             meanwhile.stop();
         }
     }
-    options.machine.disk = super::store_directory(&options).and_then(|path| space_for_store(&path));
+    options.machine.disk = super::store_directory(&options).and_then(|path| space_for_store(&path, &options.data_dirs));
     let server = if role.is_standby() { Server::start_as_standby(&options) } else { Server::start(&options) };
     let mut server = server.map_err(|error| error.to_string())?;
     let options = Arc::new(options);

@@ -363,6 +363,7 @@ fn in_files(
             std::thread::Builder::new().name("leat-open".into()).spawn_scoped(scope, open)
         });
         let threads = threads.collect::<Result<Vec<_>, _>>().map_err(CannotStart::Io)?;
+        FreeSpace::connect(&Vec::from_iter(file_systems.into_values()));
         let ended = |_| CannotStart::Io(io::Error::other("a thread ended"));
         threads.into_iter().map(|thread| thread.join().map_err(ended)?).collect()
     })

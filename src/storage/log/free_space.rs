@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicI64, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 /// With so many free bytes the logs are not asked for their surplus.
 const PLENTY_BYTES: u64 = 4 << 30;
@@ -23,6 +23,8 @@ pub struct FreeSpace {
     /// Bytes of the files of all logs.
     used: AtomicU64,
     surpluses: Mutex<Vec<Arc<Surplus>>>,
+    /// The other file systems that have logs of the store.
+    others: OnceLock<Vec<Weak<Self>>>,
 }
 
 /// Bytes of a log's own files beyond the room that it keeps for checkpoints; negative if it counts on free space for those.
@@ -44,11 +46,19 @@ impl Default for FreeSpace {
             claimed: AtomicU64::new(0),
             used: AtomicU64::new(0),
             surpluses: Mutex::default(),
+            others: OnceLock::new(),
         }
     }
 }
 
 impl FreeSpace {
+    /// Lets each of the file systems of a store know of the others.
+    pub(crate) fn connect(all: &[Arc<Self>]) {
+        for own in all {
+            own.others.get_or_init(|| all.iter().filter(|it| !Arc::ptr_eq(it, own)).map(Arc::downgrade).collect());
+        }
+    }
+
     /// Makes the place where a log tells its surplus.
     pub(super) fn join(&self) -> Arc<Surplus> {
         let surplus = Arc::default();
@@ -65,6 +75,12 @@ impl FreeSpace {
         let surpluses = self.surpluses.lock().unwrap_or_else(PoisonError::into_inner);
         let least = surpluses.iter().map(|surplus| surplus.0.load(Relaxed)).min().unwrap_or(0);
         free.saturating_add_signed(least).min(PLENTY_BYTES)
+    }
+
+    /// The same on the other file systems.
+    pub(super) fn least_space_to_grow_elsewhere(&self) -> u64 {
+        let others = self.others.get().into_iter().flatten().filter_map(Weak::upgrade);
+        others.map(|other| other.least_space_to_grow()).fold(PLENTY_BYTES, u64::min)
     }
 
     pub(super) fn set(&self, bytes: u64) {

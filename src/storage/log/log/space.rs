@@ -189,11 +189,18 @@ impl Log {
         checkpoints + self.quarters_of_segment(4) + self.unflushed() as u64
     }
 
-    /// Bytes of the largest record that all logs of the file system have room to grow by.
+    /// Bytes of the largest record that all logs of the store have room to grow by.
     #[must_use]
     pub(crate) fn shared_room_to_grow(&self) -> u64 {
+        let space = self.free_space.least_space_to_grow().min(self.free_space.least_space_to_grow_elsewhere());
         // The record itself, and its part of two checkpoints.
-        2 * self.free_space.least_space_to_grow() / footprint(2 * 3)
+        2 * space / footprint(2 * 3)
+    }
+
+    /// Whether a log on another file system has no room to grow.
+    #[must_use]
+    pub(crate) fn is_another_disk_full(&self) -> bool {
+        self.free_space.least_space_to_grow_elsewhere() == 0
     }
 
     /// A record makes the next checkpoints larger by up to so many bytes. That counts at once: many such records may come
