@@ -1,0 +1,242 @@
+#!/usr/bin/env python3
+"""Measures Leat against itself and against the disk, and prints the Markdown tables of shards.md.
+
+Needs two CPUs, nothing else running, `cargo build --release`, and fio for `large`. All shards share CPU 0, and the load
+has CPU 1. Stores lie below TMPDIR. All parts take about eight minutes.
+"""
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.request import ProxyHandler, build_opener
+
+from cluster import BUILT, HOST, Server, attempts, free_port
+
+Json = dict[str, Any]
+Figures = dict[str, float]
+
+CROSSING = [
+    *(f"pubsub -s {size}" for size in ("16", "128", "1k", "128k")),
+    *(f"pubsub -s {size} --subjects 100" for size in ("16", "128", "1k")),
+]
+SHARDS = (2, 8, 32, 64)
+GROWTH = ["pubsub", "request", "request --inbox-per-request", "js pub --sync"]
+# A flag, the shards that it is tried with, and work that it bears on.
+FLAGS = [
+    ("--spin_us 50", 1, "request"),
+    ("--io epoll", 1, "request --parallel 50"),
+    ("--ring_depth 16", 1, "request --parallel 50"),
+    ("--io_memory 16MiB", 1, "js pub"),
+    ("--ring_slots 2", 2, "pubsub"),
+    ("--ring_bytes 64KiB", 2, "pubsub -s 1k"),
+    ("--ring_bytes 16MiB", 2, "pubsub -s 1k"),
+    ("--commit_delay_us 500", 1, "js pub --sync --clients 64"),
+    ("--segment_size 1MiB", 1, "js pub -s 4k"),
+    ("--cache_size 1MiB", 1, "js read -n 300k"),
+]
+LARGE = {"128 KiB": 128 << 10, "1 MiB": 1 << 20}
+LARGE_BYTES = 1 << 30
+LARGE_BYTES_UNDER_WAY = 16 << 20
+
+
+@dataclass
+class Options:
+    leat: str
+    bench: str
+    rounds: int
+    seconds: float
+    only: list[str]
+
+
+@dataclass
+class Leat(Server):
+    monitor_port: int
+    options: Options
+    start_seconds: float = 0
+
+    def page(self, path: str) -> Json:
+        with build_opener(ProxyHandler({})).open(f"http://{HOST}:{self.monitor_port}/{path}", timeout=10) as page:
+            document: Json = json.load(page)
+        return document
+
+    def counts(self, field: str) -> list[float]:
+        """A counter of each shard, or the sum of that of its logs."""
+        shards = self.page("varz")["leat"]["shards"]
+        return [shard[field] if field in shard else sum(log[field] for log in shard["logs"]) for shard in shards]
+
+    def wake_ups(self) -> int:
+        """How often a thread has gone to sleep."""
+        lines = (line for task in Path(f"/proc/{self.pid}/task").glob("*/status") for line in read_lines(task))
+        return sum(int(line.split()[1]) for line in lines if line.startswith("voluntary_ctxt_switches"))
+
+    def run(self, work: str) -> Figures:
+        length = [] if " -n " in work else ["-d", f"{self.options.seconds}s", "--warmup", "100ms"]
+        arguments = [*work.split(), *length, "--url", self.url, "--pid", str(self.pid), "--pin", "1", "--json", "-q"]
+        before = self.wake_ups()
+        output = subprocess.run([self.options.bench, *arguments], check=True, stdout=subprocess.PIPE).stdout
+        result = json.loads(output)["results"][0]["runs_a"][0]
+        figures: Figures = result["figures"]
+        figures["cpu_us"] = figures.get("server_cpu_us_per_message") or figures["server_cpu_s_per_million"]
+        figures["wake_ups"] = (self.wake_ups() - before) / result["verified"]["received"]
+        return figures
+
+
+def read_lines(path: Path) -> list[str]:
+    """Nothing for a thread that has just ended."""
+    try:
+        return path.read_text().splitlines()
+    except (FileNotFoundError, ProcessLookupError):
+        return []
+
+
+@contextmanager
+def running(options: Options, shards: int, flags: str = "") -> Iterator[Leat]:
+    with tempfile.TemporaryDirectory(prefix="leat-shards-") as store:
+        port, monitor_port, began = free_port(), free_port(), time.monotonic()
+        arguments = f"-a {HOST} -p {port} -m {monitor_port} -js --cores {','.join('0' * shards)} {flags}".split()
+        command = ["taskset", "-c", "0", options.leat, "-sd", store, *arguments]
+        with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:
+            try:
+                server = Leat(process.pid, port, monitor_port, options)
+                for _ in attempts():
+                    try:
+                        server.page("healthz")
+                    except OSError:
+                        continue
+                    break
+                server.start_seconds = time.monotonic() - began
+                yield server
+            finally:
+                process.kill()
+
+
+def row(*cells: object) -> None:
+    print(f"| {' | '.join(map(str, cells))} |", flush=True)
+
+
+def head(*cells: object) -> None:
+    print()
+    row(*cells)
+    print("|---" * len(cells) + "|")
+
+
+def spread(values: Iterable[float]) -> str:
+    ordered = sorted(values)
+    return f"{statistics.median(ordered):.2f} ({ordered[0]:.2f}-{ordered[-1]:.2f})"
+
+
+def median(runs: Iterable[Figures], figure: str) -> float:
+    return statistics.median(run[figure] for run in runs)
+
+
+def ratio(pairs: list[tuple[Figures, Figures]], figure: str) -> str:
+    return spread(tried[figure] / usual[figure] for tried, usual in pairs)
+
+
+def in_turns(tried: Leat, usual: Leat, work: str) -> list[tuple[Figures, Figures]]:
+    return [(tried.run(work), usual.run(work)) for _ in range(tried.options.rounds)]
+
+
+def stored_here_and_there(server: Leat) -> list[tuple[Figures, Figures]]:
+    """Runs whose publisher has landed on the other shard than its stream, beside those on the same."""
+    runs: dict[bool, list[Figures]] = {False: [], True: []}
+    while min(map(len, runs.values())) < server.options.rounds:
+        before = [server.counts(field) for field in ("in_msgs", "written_bytes")]
+        figures = server.run("js pub")
+        after = [server.counts(field) for field in ("in_msgs", "written_bytes")]
+        publisher, stream = (new[0] - old[0] > new[1] - old[1] for old, new in zip(before, after, strict=True))
+        runs[publisher != stream].append(figures)
+    return list(zip(runs[True], runs[False], strict=False))
+
+
+def crossing(options: Options) -> None:
+    head("Work", "CPU on one shard, µs", "Across two", "Ratio")
+    with running(options, 2) as two, running(options, 1) as one:
+        for work in [*CROSSING, "js pub"]:
+            pairs = in_turns(two, one, work) if work in CROSSING else stored_here_and_there(two)
+            across, same = (median(runs, "cpu_us") for runs in zip(*pairs, strict=True))
+            row(f"`{work}`", f"{same:.3g}", f"{across:.3g}", ratio(pairs, "cpu_us"))
+
+
+def growth(options: Options) -> None:
+    columns: list[list[str]] = []
+    for shards in SHARDS:
+        with running(options, shards) as server:
+            cells = [f"{server.start_seconds:.2f}", f"{server.resident_mib():.0f}"]
+            for work in GROWTH:
+                runs = [server.run(work) for _ in range(options.rounds)]
+                cells.append(f"{median(runs, 'cpu_us'):.3g} / {median(runs, 'wake_ups'):.2f}")
+        columns.append(cells)
+    head("Shards", *SHARDS)
+    names = ["first start, s", "idle, MiB", *(f"`{work}`: CPU in µs / wake-ups" for work in GROWTH)]
+    for line in zip(names, *columns, strict=True):
+        row(*line)
+
+
+def flags(options: Options) -> None:
+    head("Flag", "Work", "Rate", "CPU per message", "Latency p50")
+    for flag, shards, work in FLAGS:
+        with running(options, shards, flag) as tried, running(options, shards) as usual:
+            pairs = in_turns(tried, usual, work)
+        latency = ratio(pairs, "latency_p50_us") if "latency_p50_us" in pairs[0][0] else ""
+        row(f"`{flag}`", f"`{work}`", ratio(pairs, "rate_per_s"), ratio(pairs, "cpu_us"), latency)
+
+
+def fio(file: Path, direction: str, arguments: str) -> float:
+    """Bytes per second."""
+    common = f"--name=disk --direct=1 --ioengine=libaio --size={LARGE_BYTES} --rw={direction} --output-format=json"
+    command = ["fio", f"--filename={file}", *common.split(), *arguments.split()]
+    output = subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
+    return float(json.loads(output)["jobs"][0][direction]["bw_bytes"])
+
+
+def large_once(server: Leat, size: int) -> list[tuple[float, float, float]]:
+    """For writing and for reading: Leat's bytes per second, fio's, and Leat's CPU time per message."""
+    work = f"-s {size} -n {LARGE_BYTES // size} --window {LARGE_BYTES_UNDER_WAY // size}"
+    before = [sum(server.counts(field)) for field in ("written_bytes", "commits")]
+    written = server.run(f"js pub {work}")
+    commit_bytes = (sum(server.counts("written_bytes")) - before[0]) / (sum(server.counts("commits")) - before[1])
+    with tempfile.TemporaryDirectory(prefix="leat-shards-") as folder:
+        file = Path(folder, "file")
+        disk = [fio(file, "write", f"--bs={int(commit_bytes) // 4096 * 4096} --fdatasync=1")]
+        disk.append(fio(file, "read", "--bs=512k --iodepth=8"))
+    runs = [written, server.run(f"js read {work}")]
+    return [(run["rate_per_s"] * size, rate, run["cpu_us"]) for run, rate in zip(runs, disk, strict=True)]
+
+
+def large(options: Options) -> None:
+    head("Messages", "Leat, MB/s", "fio, MB/s", "Ratio", "CPU per message, µs")
+    with running(options, 1, "--cache_size 64MiB") as server:
+        for name, size in LARGE.items():
+            rounds = [large_once(server, size) for _ in range(options.rounds)]
+            for what, runs in zip(("written", "read cold"), zip(*rounds, strict=True), strict=True):
+                leat, disk, cpu = map(statistics.median, zip(*runs, strict=True))
+                ratios = spread(ours / theirs for ours, theirs, _ in runs)
+                row(f"{name}, {what}", f"{leat / 1e6:.0f}", f"{disk / 1e6:.0f}", ratios, f"{cpu:.0f}")
+
+
+def main() -> None:
+    parts = {part.__name__: part for part in (crossing, growth, flags, large)}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--leat", default=str(BUILT / "leat"), help="its path")
+    parser.add_argument("--bench", default=str(BUILT / "leat-bench"), help="its path")
+    parser.add_argument("--rounds", type=int, default=5, choices=range(1, 100), metavar="N", help="of each row (5)")
+    parser.add_argument("--seconds", type=float, default=0.5, help="of a run (0.5)")
+    parser.add_argument("--only", nargs="+", choices=parts, default=list(parts), help="what to measure")
+    options = Options(**vars(parser.parse_args()))
+    os.sched_setaffinity(0, {1})
+    for part in options.only:
+        parts[part](options)
+
+
+if __name__ == "__main__":
+    main()
