@@ -85,6 +85,7 @@ use foldhash::fast::RandomState;
 pub use turn::Next;
 
 use self::connection::admission::Admission;
+use self::connection::blocks::BlockPool;
 use self::connection::buffers::Buffers;
 use self::connection::conn::{Conn, Sub};
 use self::connection::timers::Timers;
@@ -404,7 +405,7 @@ impl Shard {
         let local = Local {
             conns: Slots::default(),
             subs: Slots::default(),
-            buffers: Buffers::default(),
+            buffers: Buffers::new(BlockPool::new(&config)),
             counters: Counters::default(),
             meter: Meter::default(),
             looks: 0,

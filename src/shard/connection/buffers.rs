@@ -61,6 +61,10 @@ struct Runs {
 }
 
 impl Buffers {
+    pub(crate) fn new(blocks: BlockPool) -> Self {
+        Self { blocks, ..Self::default() }
+    }
+
     /// Has `write` append messages to the open run.
     pub(crate) fn render(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> RunPart {
         let runs = &mut self.runs;
@@ -109,7 +113,7 @@ impl Buffers {
     /// account publishes between turns.
     pub(crate) fn trim(&mut self) {
         self.chunks = ChunkPool::default();
-        self.blocks = BlockPool::default();
+        self.blocks.clear();
         if self.runs.open.is_empty() {
             self.runs.open = Vec::new();
         }

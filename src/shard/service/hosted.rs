@@ -20,6 +20,7 @@ use super::{Due, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscri
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard::Shard;
+use crate::shard::connection::blocks::BlockPool;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
@@ -119,7 +120,7 @@ impl Shard {
         self.local.hosts_service = true;
         self.service = Some(Box::new(Hosted {
             service,
-            outbox: Outbox::default(),
+            outbox: Outbox::new(BlockPool::new(&self.config)),
             subscriptions: HashMap::default(),
             watches: Watches::default(),
             is_configured: false,
@@ -347,7 +348,7 @@ impl Shard {
     pub(crate) fn trim_service(&mut self) {
         if let Some(hosted) = &mut self.service {
             self.local.intake.trim();
-            hosted.outbox = Outbox::default();
+            hosted.outbox = Outbox::new(BlockPool::new(&self.config));
             hosted.mail = Waiting::default();
             hosted.service.rest();
             self.local.meter.service = hosted.service.memory();
@@ -362,6 +363,8 @@ impl Shard {
             outbox.clear();
             if hosted.outbox.is_empty() {
                 hosted.outbox = outbox;
+            } else {
+                hosted.outbox.take_pool_of(outbox);
             }
             for number in unheard {
                 hosted.service.unheard(&hosted.clock, number, &mut hosted.outbox);

@@ -165,6 +165,16 @@ impl<'a> Letter<'a> {
 }
 
 impl Outbox {
+    /// One that is used again and again.
+    pub(super) fn new(pool: BlockPool) -> Self {
+        Self { pool, ..Self::default() }
+    }
+
+    /// Goes on with the pool of the one whose place it has taken.
+    pub(super) fn take_pool_of(&mut self, former: Self) {
+        self.pool = former.pool;
+    }
+
     /// Whether nothing is to be done.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
@@ -416,7 +426,7 @@ impl Outbox {
         self.blocks.clear();
         self.block_bytes = 0;
         if self.bytes.capacity() > BYTES_KEPT {
-            *self = Self::default();
+            *self = Self::new(std::mem::take(&mut self.pool));
         }
     }
 }
