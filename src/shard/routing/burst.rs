@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::deliver::{COMMON_SUBSCRIBERS_MIN, Publisher, Rendered, rendered_part};
+use super::deliver::{COMMON_SUBSCRIBERS_MIN, FLUSH_BYTES, Publisher, Rendered, rendered_part};
 use crate::auth::{AccountNo, PermissionsId};
 use crate::shard::io::Io;
 use crate::shard::links::batch::{MessageFlags, Origin, QueueNames};
@@ -119,13 +119,15 @@ impl Local {
     fn takes_whole(&mut self, slot: SubSlot, burst: &Burst<'_>, publisher: &Publisher) -> bool {
         let sub = &self.subs[slot];
         let Some(conn) = self.conns.get_mut(sub.conn) else { return false };
+        let bytes = burst.written_bytes(&sub.sid);
         // A client with two of the subscriptions has to see each message in both before it sees the next one.
         std::mem::replace(&mut conn.last_burst, self.bursts) != self.bursts
             && conn.closing.is_none()
             && (publisher.echo || publisher.here != Some(sub.conn))
             && !sub.is_filtered
             && sub.delivered + (burst.count() as u64) < sub.max
-            && conn.out.pending() + burst.written_bytes(&sub.sid) <= self.gate_bytes
+            && bytes <= FLUSH_BYTES
+            && conn.out.pending() + bytes <= self.gate_bytes
     }
 }
 
