@@ -2,6 +2,9 @@
 //!
 //! First it is found out which they are, as each message says how many follow. They are held, so that later writes
 //! change nothing, and sent at the pace of the client (`pacing.rs`). A status ends the batch.
+//!
+//! A leader first has a majority confirm it. After a failover a request reaches the former leader too, and while a client
+//! takes only the first answer to a single get, it would take two batches for one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +15,7 @@ use super::{Asker, Context, Home, StoreView, Task};
 use crate::base::clock::Time;
 use crate::base::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
 use crate::jetstream::api::requests::GetRequest;
-use crate::storage::log::{Incarnation, Message};
+use crate::storage::log::{Incarnation, Message, Pending};
 use crate::storage::store::{Barrier, Got, Hold, ReadError, Search};
 use crate::storage::stream::{Lookup, Stream};
 
@@ -39,6 +42,8 @@ pub(super) struct Batch {
     /// Most messages, and the bytes after which no more are sent.
     most: usize,
     max_bytes: u64,
+    /// What commits the confirmation, once that was asked for.
+    confirmation: Option<Pending>,
     barrier: Barrier,
     found: Found,
     /// Messages that would follow.
@@ -142,6 +147,7 @@ impl Batch {
             without_headers: request.no_hdr && multi_last.is_empty(),
             most: usize::try_from(request.batch).ok().filter(|most| *most > 0).unwrap_or(usize::MAX),
             max_bytes: u64::try_from(request.max_bytes).ok().filter(|max| *max > 0).unwrap_or(u64::MAX).min(BYTES_MAX),
+            confirmation: None,
             barrier: Barrier::default(),
             found: Found::default(),
             more: 0,
@@ -185,7 +191,9 @@ impl Batch {
     /// turn. An error is a status for the client.
     fn search(&mut self, context: &mut Context<'_>) -> Option<Result<(), String>> {
         let store = &mut context.store;
-        if !store.is_current(self.of, &mut self.barrier) {
+        let confirmation =
+            *self.confirmation.get_or_insert_with(|| store.confirmation(context.now, self.of, Pending::NONE));
+        if !store.is_current(self.of, &mut self.barrier) || !store.is_committed(self.of, confirmation) {
             return None;
         }
         loop {

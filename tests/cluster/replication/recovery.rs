@@ -112,6 +112,24 @@ fn a_frozen_leader_is_replaced_and_answers_nothing_stale() {
     assert_each_replica_has(&cluster, "S", &texts(1..=5));
 }
 
+/// Its successor would send the same client a batch too.
+#[test]
+fn a_leader_without_a_majority_sends_no_batch() {
+    if skip_on_peer("any replica answers direct gets") {
+        return;
+    }
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"allow_direct": true}));
+    fill(&mut caller, "S", 1..=3);
+    cluster.make_leader("S", 0);
+    let mut first_of_batch = || caller.reply_to("$JS.API.DIRECT.GET.S", &[], r#"{"seq":1,"batch":3}"#, ELECTION);
+    wait_until("the batch comes", ELECTION, || first_of_batch().is_some_and(|first| !first.payload.is_empty()));
+    [1, 2].into_iter().for_each(|server| cluster.pause(server));
+    let refusal = first_of_batch().expect("the leader gives up");
+    assert_eq!(refusal.text(), "", "a status, and no message");
+}
+
 #[test]
 fn a_leader_whose_disk_fails_hands_over() {
     if skip_on_peer("it switches JetStream off") {
