@@ -34,7 +34,9 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
     let known = |log, of, stream: KnownStream| Known { hash: stream.hash(options), log, of, stream };
     let all = || logs.iter().flat_map(|log| log.store.streams().map(move |of| (log, of)));
     let own = logs.iter().flat_map(|log| {
-        streams_of(&log.store).filter(|(_, stream)| !stream.is_restoring).map(|(of, stream)| known(log.id, of, stream))
+        let streams =
+            streams_of(&log.store).filter(|(of, stream)| !stream.is_restoring && !log.passed_over.contains(of));
+        streams.map(|(of, stream)| known(log.id, of, stream))
     });
     // Those of a cluster are told apart by their numbers.
     let (numbered, own): (Vec<_>, Vec<_>) = own.partition(|known| known.stream.number.is_some());
@@ -81,14 +83,12 @@ pub(crate) fn restoring_streams(options: &Options, logs: &[SharedLog]) -> impl I
 }
 
 /// If damage has taken the record of a deletion, or has hidden a stream for a while, that is back beside its successor.
-/// It is kept, and not served. `streams` are in the order of their logs and numbers, which for one name is that of their
-/// age: the creation time of a restored stream is that of its backup.
+/// It is kept, and not served. `streams` of one name are in one log and in the order of their numbers, which is that of
+/// their age: the creation time of a restored stream is that of its backup.
 fn newest_of_each_name(streams: Vec<Known>) -> Vec<Known> {
-    // Names that differ only in the case of letters have one hash, and requests for both reach one log.
-    let logs: HashMap<_, _> = streams.iter().map(|known| (known.hash, known.log)).collect();
     let name = |known: &Known| (known.stream.account.clone(), known.stream.config.name.clone());
     let newest: HashMap<_, _> = streams.iter().map(|known| (name(known), known.of)).collect();
-    let is_served = |known: &Known| logs[&known.hash] == known.log && newest[&name(known)] == known.of;
+    let is_served = |known: &Known| newest[&name(known)] == known.of;
     let (served, kept): (Vec<_>, Vec<_>) = streams.into_iter().partition(is_served);
     for Known { log, of, stream, .. } in kept {
         let (of, log, name) = (of.get(), log.0, stream.config.name);

@@ -10,7 +10,7 @@ use crate::base::clock::Clock;
 use crate::config::jetstream::Options;
 use crate::storage::log::Incarnation;
 use crate::storage::replication::GroupId;
-use crate::storage::shared::{SharedLog, set_strays_aside};
+use crate::storage::shared::{Namesake, SharedLog, pass_over_namesakes, set_strays_aside};
 use crate::storage::store::Store;
 use crate::storage::stream::Config;
 
@@ -46,6 +46,16 @@ pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [Shared
             store.update_stream(now, of, config, &meta).expect("a stream without a group can be updated");
         }
     }
+}
+
+/// Leaves each name that no cluster has to one log.
+pub(crate) fn pass_over_twins(options: &Options, logs: &mut [SharedLog]) {
+    let streams = logs.iter().enumerate().flat_map(|(log, SharedLog { store, .. })| {
+        let own = streams_of(store).filter(|(_, stream)| stream.number.is_none() && !stream.is_restoring);
+        own.map(move |(of, stream)| Namesake { log, of, hash: stream.hash(options), name: stream.config.name })
+    });
+    let streams = streams.collect();
+    pass_over_namesakes("JetStream", logs, streams);
 }
 
 /// The streams of JetStream in a store, but for those that are set aside.

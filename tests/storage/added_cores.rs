@@ -119,8 +119,31 @@ fn a_stream_that_comes_back_does_not_displace_its_successor() {
     fs::remove_dir_all(&first).and_then(|()| fs::rename(&away, &first)).unwrap();
     let server = on(&store, 3).start();
     server.await_stderr("Server is ready");
-    assert_eq!(server.stderr().matches("of log 0 is kept and not served").count(), successors);
+    assert_eq!(server.stderr().matches("of log 0 is kept and not served: both have had").count(), successors);
     let mut api = JsApi::new(server.client());
     assert_eq!(streams.iter().filter(|stream| api.messages(stream) == 2).count(), successors);
     assert!(successors > 0);
+}
+
+/// As before, but the application only declares its streams.
+#[test]
+fn a_stream_that_comes_back_displaces_an_empty_successor() {
+    if skip_on_peer("it has no logs") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (store, away, streams) = (dir.path().join("store"), dir.path().join("away"), &names("S")[..6]);
+    let first = store.join("log-000");
+    fill(&on(&store, 1).start(), streams);
+    fs::rename(&first, &away).and_then(|()| fs::create_dir(&first)).unwrap();
+    let server = on(&store, 3).start();
+    server.await_stderr("log-000 is empty: this server begins that log anew");
+    let mut api = JsApi::new(server.client());
+    streams.iter().for_each(|stream| assert_eq!(api.create_stream(stream, &json!({}))["error"], Value::Null));
+    drop(server);
+    fs::remove_dir_all(&first).and_then(|()| fs::rename(&away, &first)).unwrap();
+    let server = on(&store, 3).start();
+    server.await_stderr("it has never had a message, so the one in log 0 is served");
+    fill(&server, streams);
+    assert_messages(&server, streams, 2);
 }

@@ -241,6 +241,7 @@ pub(crate) fn assemble(
     let recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
     if let Some(options) = protocols.jetstream {
         jetstream::set_twins_aside(now, options, &mut logs);
+        jetstream::pass_over_twins(options, &mut logs);
     }
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
     let places = Arc::new(places(protocols, &logs, &streams, shards));

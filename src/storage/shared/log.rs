@@ -1,5 +1,7 @@
 //! One log of a shard, with the store that all protocols share.
 
+use std::collections::HashSet;
+
 use crate::base::clock::Clock;
 use crate::storage::log::{Durable, Incarnation, LogId, Request};
 use crate::storage::replication::{GroupId, Groups, Limits};
@@ -16,6 +18,8 @@ pub(crate) struct SharedLog {
     pub(crate) store: Store,
     /// The Raft groups of the replicas in the store.
     pub(crate) groups: Groups,
+    /// The streams that are not served, because another log has their names.
+    pub(crate) passed_over: HashSet<Incarnation>,
     /// How far it is flushed.
     pub(crate) proof: Option<Durable>,
     /// What is wrong with it.
@@ -28,7 +32,7 @@ impl SharedLog {
     pub(crate) fn new(id: LogId, store: Store) -> Self {
         // Forked from the thread's, so that `fastrand::seed` decides it.
         let groups = Groups::open(id, &store, Limits::default(), fastrand::Rng::new());
-        Self { id, store, groups, proof: None, faults: Vec::new(), requests: Vec::new() }
+        Self { id, store, groups, passed_over: HashSet::new(), proof: None, faults: Vec::new(), requests: Vec::new() }
     }
 
     /// The streams that have a group.

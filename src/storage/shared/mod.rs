@@ -3,10 +3,12 @@
 
 mod channels;
 mod log;
+mod namesakes;
 mod places;
 mod strays;
 
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
 pub(crate) use log::SharedLog;
+pub(crate) use namesakes::{Namesake, pass_over_namesakes};
 pub(crate) use places::Places;
 pub(crate) use strays::set_strays_aside;

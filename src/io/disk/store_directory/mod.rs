@@ -53,6 +53,8 @@ pub enum Oddity {
     Foreign(PathBuf),
     /// This copy of the store's identity was damaged or gone; it has been written anew from another one.
     Rewritten(PathBuf),
+    /// The directory of this log had nothing of one. It begins anew.
+    Emptied(PathBuf),
     /// The store goes on with so many logs, which are fewer than it should have, for this reason.
     TooFewLogs(u16, String),
     /// So many logs lie in none of the data directories.
@@ -66,6 +68,12 @@ impl fmt::Display for Oddity {
             Self::Rewritten(path) => {
                 write!(f, "{} was damaged or missing and has been written anew from a copy", path.display())
             }
+            Self::Emptied(path) => write!(
+                f,
+                "{} is empty: this server begins that log anew, without what it had; if its disk is only not mounted, \
+                 stop the server and mount it",
+                path.display()
+            ),
             Self::TooFewLogs(logs, why) => write!(f, "the number of logs stays at {logs} until the next start: {why}"),
             Self::Outside(logs) => write!(f, "data_dirs moves no log: the store keeps {logs} in other directories"),
         }
@@ -234,7 +242,11 @@ impl StoreDirectory {
         for (directory, told) in &copies {
             if matches!(told, IdentityFile::Damaged | IdentityFile::Missing) {
                 Identity::new(named).write(directory)?;
-                oddities.push(Oddity::Rewritten(directory.join(IDENTITY)));
+                oddities.push(if *told == IdentityFile::Missing && !was_used(directory)? {
+                    Oddity::Emptied(directory.clone())
+                } else {
+                    Oddity::Rewritten(directory.join(IDENTITY))
+                });
             }
         }
         let mut store = Self { path: path.to_owned(), named, unlocked, data_dirs, logs: Vec::new(), oddities, locks };

@@ -74,6 +74,7 @@ fn one_identity_of_all_is_enough() {
     let id = open(dir.path()).id();
     let all = ["store.json", "log-000/store.json", "log-001/store.json", "log-002/store.json"];
     let sound = fs::read(dir.path().join(all[0])).unwrap();
+    fs::write(dir.path().join("log-001").join(NOTE), "x").unwrap();
     for left in all {
         for other in all.into_iter().filter(|other| *other != left) {
             let path = dir.path().join(other);
