@@ -49,7 +49,7 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
     let of_default = own.iter().filter(|known| known.stream.account == DEFAULT_ACCOUNT);
     let subjects = of_default.flat_map(|known| &known.stream.config.subjects);
     subjects.for_each(|subject| taken.insert(subject.as_bytes()));
-    let channels = all().filter_map(|(log, of)| {
+    let channels = all().filter(|(log, of)| !log.passed_over.contains(of)).filter_map(|(log, of)| {
         let created = streaming::created_at(log.store.stream_meta(of)?);
         let mut config = channel_config(&log.store, of)?;
         config.subjects.retain(|subject| !taken.overlaps(subject.as_bytes()));

@@ -66,4 +66,4 @@ pub(crate) use home::{
     ImportedGroup, ImportedMember, Importer, Outlet, channel_of, created_at, stored_at, stored_subject,
 };
 pub(crate) use service::Streaming;
-pub(crate) use start::{Recovered, WrongStore};
+pub(crate) use start::{Recovered, WrongStore, pass_over_twins};

@@ -11,7 +11,7 @@ use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Options, StoreType};
 use crate::storage::log::LogId;
-use crate::storage::shared::{Places, SharedLog, set_strays_aside};
+use crate::storage::shared::{Namesake, Places, SharedLog, pass_over_namesakes, set_strays_aside};
 
 /// The store is not one for a server with these options.
 #[derive(Debug)]
@@ -66,7 +66,8 @@ impl Recovered {
     /// The store belongs to a service of another name.
     pub(crate) fn new(now: &Clock, options: &Options, logs: &mut [SharedLog]) -> Result<Self, WrongStore> {
         let is_memory = options.store == StoreType::Memory;
-        let homes = logs.iter_mut().map(|log| Home::open(now, log.id, &mut log.store, options, is_memory));
+        let homes =
+            logs.iter_mut().map(|log| Home::open(now, log.id, &mut log.store, &log.passed_over, options, is_memory));
         let homes = homes.collect::<Result<Vec<_>, _>>()?;
         let clients = homes.first().zip(logs.first()).map(|(home, log)| home.clients(&log.store)).unwrap_or_default();
         match Self::channels(logs).count() {
@@ -82,10 +83,11 @@ impl Recovered {
         Ok(Self { options: Arc::new(options.clone()), homes, clients, node })
     }
 
-    /// The channels that are not set aside, and the logs that have them.
+    /// The channels that are neither set aside nor passed over, and the logs that have them.
     pub(crate) fn channels(logs: &[SharedLog]) -> impl Iterator<Item = (String, LogId)> {
-        logs.iter().flat_map(|SharedLog { id, store, .. }| {
+        logs.iter().flat_map(|SharedLog { id, store, passed_over, .. }| {
             let streams = store.streams().filter(|of| store.replica(*of).is_none_or(|it| !it.is_set_aside()));
+            let streams = streams.filter(|of| !passed_over.contains(of));
             streams.filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, *id)))
         })
     }
@@ -93,6 +95,18 @@ impl Recovered {
     pub(crate) fn instances<'a>(self, now: &'a Clock, places: &'a Arc<Places>) -> Instances<'a> {
         Instances { recovered: self, now, places, shared: Arc::default() }
     }
+}
+
+/// Leaves each channel of a server that is no node to one log. Comes before anything else looks at the channels.
+pub(crate) fn pass_over_twins(logs: &mut [SharedLog]) {
+    let channels = logs.iter().enumerate().flat_map(|(log, SharedLog { store, .. })| {
+        store.streams().filter_map(move |of| {
+            let name = channel_of(store.stream_meta(of)?)?;
+            Some(Namesake { log, of, hash: Places::hash(name.as_bytes()), name })
+        })
+    });
+    let channels = channels.collect();
+    pass_over_namesakes("STREAM", logs, channels);
 }
 
 /// Leaves each group of a node one replica.

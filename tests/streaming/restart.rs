@@ -458,6 +458,43 @@ fn a_replay_passes_by_a_damaged_segment() {
     }
 }
 
+/// The first log is emptied for one start, in which a client creates its channels again, most of them in other logs.
+#[test]
+fn a_channel_in_two_logs_is_served_once_and_the_other_is_kept() {
+    if skip_on_peer("it has no logs") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (first, away, channels) = (dir.path().join("store/log-000"), dir.path().join("away"), channels(3));
+    let start = |shards| streaming_on_files(shards).working_dir(dir.path()).start();
+    let fill = |server: Server, count| {
+        let mut stan = Stan::connect(&server, "writer");
+        for channel in &channels {
+            stan.publish_numbers(channel, 1..=count);
+            let request = stan.wants(channel).durable("d");
+            let subscription = stan.subscribe(&request);
+            assert_eq!(stan.close_subscription(&subscription), "");
+        }
+        assert_eq!(stan.close(), "");
+    };
+    fill(start(1), 1);
+    fs::rename(&first, &away).and_then(|()| fs::create_dir(&first)).unwrap();
+    fill(start(3), 2);
+    fs::remove_dir_all(&first).and_then(|()| fs::rename(&away, &first)).unwrap();
+    let server = start(3);
+    server.await_stderr("of log 0 is kept and not served: both have had messages");
+    assert_eq!(server.get_json("/streaming/channelsz")["names"], serde_json::json!(channels));
+    assert_eq!(Stan::connect(&server, "flusher").close(), "");
+    drop(server);
+    for log in ["store/log-001", "store/log-002"].map(|log| dir.path().join(log)) {
+        fs::remove_dir_all(&log).and_then(|()| fs::create_dir(&log)).unwrap();
+    }
+    let server = start(3);
+    for state in channels.iter().map(|channel| channel_state(&server, channel).unwrap()) {
+        assert!(state["last_seq"] == 1 && state["subscriptions"][0]["is_offline"] == true, "{state}");
+    }
+}
+
 fn truncate(path: &Path, bytes: u64) {
     let file = File::options().write(true).open(path).expect("the segment is there");
     file.set_len(bytes).expect("a segment can be cut off");

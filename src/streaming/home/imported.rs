@@ -58,7 +58,7 @@ impl Importer {
     /// The store belongs to a service of another name.
     pub(crate) fn open(now: &Clock, log: LogId, store: &mut Store, cluster_id: &str) -> Result<Self, WrongStore> {
         let options = Options { cluster_id: cluster_id.to_owned(), store: StoreType::File, ..Options::default() };
-        let home = Home::open(now, log, store, &options, false)?;
+        let home = Home::open(now, log, store, &Default::default(), &options, false)?;
         Ok(Self { home, options })
     }
 

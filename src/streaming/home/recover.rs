@@ -1,5 +1,7 @@
 //! A log's part of the service as it was when the store was closed, or cut off.
 
+use std::collections::HashSet;
+
 use hashbrown::HashMap;
 use prost::Message as _;
 use slab::Slab;
@@ -60,7 +62,8 @@ pub(super) fn member_records<'a>(
 }
 
 impl Home {
-    /// Takes over a store, perhaps an empty one. Members join with [`Home::resume`].
+    /// Takes over a store, perhaps an empty one, but for the channels that are `passed_over`. Members join with
+    /// [`Home::resume`].
     ///
     /// # Errors
     /// It belongs to a service of another name.
@@ -68,6 +71,7 @@ impl Home {
         now: &Clock,
         log: LogId,
         store: &mut Store,
+        passed_over: &HashSet<Incarnation>,
         options: &Options,
         is_memory: bool,
     ) -> Result<Self, WrongStore> {
@@ -131,7 +135,7 @@ impl Home {
                 if store.stream(stream).is_some_and(|stream| !stream.config().is_fallback) {
                     let _ = store.delete_stream(now, stream, &mut Quiet);
                 }
-            } else if home.replicated.is_none() {
+            } else if home.replicated.is_none() && !passed_over.contains(&stream) {
                 home.recover_channel(store, now, options, stream);
             }
         }
@@ -257,6 +261,12 @@ impl Home {
     /// Removes the records of a set that belong to no subscription.
     pub(super) fn drop_orphans(&mut self, context: &mut HomeContext<'_>, set: Incarnation) {
         for (key, MemberRecord { number, .. }) in self.members_in(context.store, set) {
+            // A channel that is passed over keeps its subscriptions: a later start may serve it.
+            let is_of_channel = || context.store.stream_meta(key.stream).and_then(channel_of).is_some();
+            let is_unrecovered = self.replicated.is_none() && !self.groups.contains_key(&key);
+            if is_unrecovered && context.store.consumer_meta(key).is_some() && is_of_channel() {
+                continue;
+            }
             let offline = self.groups.get(&key).and_then(|group| group.offline.as_ref());
             if !self.members.contains_key(&number) && offline.is_none_or(|offline| offline.number != number) {
                 self.unset_member(context, key, number);
