@@ -158,3 +158,28 @@ fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
     let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
     assert_eq!(error_of(&large), 10023);
 }
+
+#[test]
+fn a_stale_link_is_repaired_as_the_refusal_says() {
+    let Some(machine) = Machine::new() else { return };
+    let streams = &names("S")[..6];
+    fill(&machine.server("store", 2, "a,b").start(), streams);
+    machine.shell("mv b 'c d'");
+    let said = machine.server("store", 2, "a,c d").start_in_vain().stderr;
+    machine.shell(said.lines().find_map(|line| line.split_once("repair it with: ")).expect(&said).1);
+    assert_messages(&machine.server("store", 2, "a,c d").start(), streams, 1);
+}
+
+/// As in two containers, each with its own volume.
+#[test]
+fn stores_with_one_path_share_a_data_directory() {
+    let Some(machine) = Machine::new() else { return };
+    let streams = &names("S")[..1];
+    let first = machine.server("store", 1, "a").start();
+    fill(&first, streams);
+    machine.shell("mv store first");
+    fill(&machine.server("store", 1, "a").start(), streams);
+    drop(first);
+    machine.shell("mv store second; mv first store");
+    assert_messages(&machine.server("store", 1, "a").start(), streams, 1);
+}

@@ -5,8 +5,11 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{DIRECTORY_MODE, Unusable, canonical, entries, linked, log_path, present_logs, was_used};
-use crate::io::disk::regular_file::flush_directory;
+use super::{DIRECTORY_MODE, Unusable, canonical, entries, linked, log_path, present_logs, unreachable, was_used};
+use crate::io::disk::identity::{self, IdentityFile, Use};
+use crate::io::disk::layout::LOCK;
+use crate::io::disk::regular_file::{self, flush_directory};
+use crate::storage::log::StoreId;
 
 /// Those that the operator names, or else that of the store.
 #[derive(Debug)]
@@ -38,21 +41,28 @@ impl DataDirs {
                 dirs.push(DataDir { path: std::path::absolute(path).map_err(unusable)?, canonical });
             }
         }
-        let dirs = Self { store: canonical(store)?, dirs, are_named: !named.is_empty() };
-        dirs.check_links().map(|()| dirs)
+        Ok(Self { store: canonical(store)?, dirs, are_named: !named.is_empty() })
     }
 
-    /// Refuses a store that has forgotten a log: its own directory may be an empty mount point, or an old backup.
-    fn check_links(&self) -> Result<(), Unusable> {
-        let logs = present_logs(&self.store)?.into_iter().map(|log| log_path(&self.store, log));
-        let logs = Vec::from_iter(logs.filter_map(|log| log.canonicalize().ok()));
-        // What cannot be read is somebody else's.
-        let is_ours = |entry: &Path| linked::owner_of(entry).is_ok_and(|owner| owner.as_ref() == Some(&self.store));
+    /// Refuses a store that has forgotten a log: its own directory may be an empty mount point or an old backup, or a
+    /// disk may have another mount point. `id` is what its identity says, if it has one.
+    pub(super) fn check_links(&self, id: Option<StoreId>) -> Result<(), Unusable> {
+        let links = Vec::from_iter(present_logs(&self.store)?.into_iter().map(|log| log_path(&self.store, log)));
+        let logs = Vec::from_iter(links.iter().filter_map(|log| log.canonicalize().ok()));
         for dir in self.dirs.iter().filter(|_| self.are_named) {
-            for entry in entries(&dir.canonical)? {
-                if is_ours(&entry) && !logs.contains(&canonical(&entry)?) && was_used(&entry)? {
-                    return Err(Unusable::Unlinked(entry, self.store.clone()));
+            for entry in entries(&dir.path)? {
+                // What cannot be read is somebody else's.
+                let is_ours = linked::owner_of(&entry).is_ok_and(|owner| owner.as_ref() == Some(&self.store));
+                if !is_ours || logs.contains(&canonical(&entry)?) || !was_used(&entry)? || is_of_other(&entry, id) {
+                    continue;
                 }
+                let mut stale = links.iter().filter(|link| linked::is_unreachable(link));
+                return Err(match (stale.clone().find(|link| linked::is_named_after(&entry, link)), stale.next()) {
+                    (Some(link), _) => Unusable::Moved(link.clone(), entry),
+                    (None, Some(link)) => unreachable(link),
+                    (None, None) if id.is_some() => Unusable::Unlinked(entry, self.store.clone()),
+                    (None, None) => Unusable::Orphan(entry, self.store.clone()),
+                });
             }
         }
         Ok(())
@@ -104,4 +114,11 @@ impl DataDirs {
         }
         flush_directory(&self.store).map_err(|error| Unusable::Io(self.store.clone(), error))
     }
+}
+
+/// Whether a log belongs to another store than the one with `id`, although both have one path, as in two containers.
+fn is_of_other(log: &Path, id: Option<StoreId>) -> bool {
+    let is_named_otherwise = |id| matches!(identity::read(log), Ok(IdentityFile::Sound(it)) if it.store != id);
+    let lock = || regular_file::open_to_read(&log.join(LOCK)).and_then(|file| identity::lock(file, Use::Reading));
+    id.is_some_and(is_named_otherwise) || matches!(lock(), Ok(Err(_)))
 }

@@ -35,6 +35,13 @@ pub(super) fn create(store: &Path, log: &Path, data_dir: &Path) -> Result<(), Un
     })
 }
 
+/// Whether a directory has a name that [`create`] gives to that of `log`.
+pub(super) fn is_named_after(directory: &Path, log: &Path) -> bool {
+    let [name, of_log] = [directory, log].map(|path| path.file_name().unwrap_or_default().as_bytes());
+    let number = name.strip_prefix(of_log).and_then(|rest| rest.strip_prefix(b"-"));
+    number.is_some_and(|number| number.len() == 16 && number.iter().all(u8::is_ascii_hexdigit))
+}
+
 /// Whether a log is a link with nothing of a log behind it, as when its disk is not mounted.
 pub(crate) fn is_unreachable(log: &Path) -> bool {
     log.is_symlink() && ![OWNER, IDENTITY].iter().any(|name| log.join(name).exists()) && !was_used(log).unwrap_or(false)

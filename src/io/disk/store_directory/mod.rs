@@ -99,6 +99,10 @@ pub enum Unusable {
     OtherOwner(PathBuf, PathBuf),
     /// A log in a data directory is of the store in this directory, which has no link to it.
     Unlinked(PathBuf, PathBuf),
+    /// A log in a data directory names this directory as its store's, and there is no store.
+    Orphan(PathBuf, PathBuf),
+    /// A log is a link that leads to none, and lies in this place of a data directory.
+    Moved(PathBuf, PathBuf),
     /// A data directory.
     DataDir(PathBuf, io::Error),
     /// There are logs, but nothing says which store they belong to.
@@ -136,10 +140,24 @@ impl fmt::Display for Unusable {
             ),
             Self::Unlinked(path, store) => write!(
                 f,
-                "{} is a log of the store in {}, which has no link to it; mount or restore that store, or remove the log",
+                "{} is a log of the store in {}, which has no link to it; restore the link, or move the log out of \
+                 the data directory",
                 path.display(),
                 store.display()
             ),
+            Self::Orphan(path, store) => write!(
+                f,
+                "{} is a log of the store in {}, which has no link to it; mount or restore that store, or remove the \
+                 log if no store needs its messages",
+                path.display(),
+                store.display()
+            ),
+            Self::Moved(link, log) => {
+                let (link, log) = (link.to_string_lossy(), log.to_string_lossy());
+                // No path has a byte of zero, which alone cannot be quoted.
+                let command = shlex::try_join(["ln", "-sfn", &*log, &*link]).unwrap_or_default();
+                write!(f, "{link} is a link to where its log no longer is; repair it with: {command}")
+            }
             Self::DataDir(path, error) => write!(f, "data directory {}: {error}", path.display()),
             Self::Nameless(path) => {
                 write!(f, "{} has logs, but {IDENTITY} and all copies of it are damaged or missing", path.display())
@@ -199,6 +217,8 @@ impl StoreDirectory {
             IdentityFile::Sound(named) => Some(*named),
             IdentityFile::Damaged | IdentityFile::Missing => None,
         });
+        let found = if let IdentityFile::Sound(named) = main { Some(named) } else { from_copies };
+        data_dirs.check_links(found.map(|named| named.store))?;
         // Only the copies of logs that have compressed runs say so.
         let format_of =
             |told: &IdentityFile| if let IdentityFile::Sound(named) = told { Some(named.format) } else { None };
