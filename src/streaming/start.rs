@@ -60,11 +60,16 @@ pub(crate) struct Instances<'a> {
 }
 
 impl Recovered {
-    /// Looks into the logs.
+    /// Looks into the logs, of which this start has `added` the last ones.
     ///
     /// # Errors
     /// The store belongs to a service of another name.
-    pub(crate) fn new(now: &Clock, options: &Options, logs: &mut [SharedLog]) -> Result<Self, WrongStore> {
+    pub(crate) fn new(
+        now: &Clock,
+        options: &Options,
+        logs: &mut [SharedLog],
+        added: usize,
+    ) -> Result<Self, WrongStore> {
         let is_memory = options.store == StoreType::Memory;
         let homes =
             logs.iter_mut().map(|log| Home::open(now, log.id, &mut log.store, &log.passed_over, options, is_memory));
@@ -76,7 +81,7 @@ impl Recovered {
         }
         let node = options.clustering.as_ref().map(|clustering| {
             set_twins_aside(now, logs);
-            let identity = Identity::open(now, clustering, logs, &Vec::from_iter(homes.iter().map(Home::set)));
+            let identity = Identity::open(now, clustering, logs, &Vec::from_iter(homes.iter().map(Home::set)), added);
             tracing::info!("STREAM: Cluster Node ID : {}", identity.name);
             (ServerId::of(&identity.name), Some(Node::new(now, options, identity, Found::in_logs(logs))))
         });

@@ -161,6 +161,7 @@ pub(crate) fn start(
         tracing::info!("STREAM: Recovering the state...");
     }
     let clock = Clock::start();
+    let mut added = 0;
     let (stores, directory) = match protocols.directory()? {
         None => (in_memory(of_store, shards)?, None),
         Some(path) => {
@@ -176,7 +177,8 @@ pub(crate) fn start(
             if protocols.jetstream.is_none_or(|options| !options.is_importing) {
                 let before = directory.logs().len();
                 directory.grow(shards).map_err(CannotStart::Directory)?;
-                if directory.logs().len() > before {
+                added = directory.logs().len() - before;
+                if added > 0 {
                     tracing::info!("{label}: The store has grown from {before} to {} logs", directory.logs().len());
                 }
             }
@@ -207,7 +209,7 @@ pub(crate) fn start(
     };
     let mut clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
     clock.read();
-    let assembled = assemble(&clock, protocols, stores, shards)?;
+    let assembled = assemble(&clock, protocols, stores, added, shards)?;
     if let Some(options) = protocols.streaming {
         report::subjects(options).iter().for_each(|line| tracing::debug!("STREAM: {line}"));
         let place = protocols.directory()?;
@@ -225,7 +227,8 @@ pub(crate) fn start(
 /// An instance, and its logs.
 pub(crate) type Assembled = (Box<dyn Service + Send>, Vec<LogId>);
 
-/// An instance for each of `shards` shards with the numbers of its logs, from all logs of a store.
+/// An instance for each of `shards` shards with the numbers of its logs, from all logs of a store, of which this start
+/// has `added` the last ones.
 ///
 /// # Errors
 /// The store belongs to another service.
@@ -233,6 +236,7 @@ pub(crate) fn assemble(
     now: &Clock,
     protocols: Protocols<'_>,
     stores: Vec<(LogId, Store)>,
+    added: usize,
     shards: u16,
 ) -> Result<Vec<Assembled>, CannotStart> {
     let mut logs = stores.into_iter().map(|(log, store)| SharedLog::new(log, store)).collect::<Vec<_>>();
@@ -241,7 +245,7 @@ pub(crate) fn assemble(
     if protocols.streaming.is_none_or(|options| options.clustering.is_none()) {
         streaming::pass_over_twins(&mut logs);
     }
-    let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs));
+    let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs, added));
     let recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
     if let Some(options) = protocols.jetstream {
         jetstream::set_twins_aside(now, options, &mut logs);

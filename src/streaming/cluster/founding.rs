@@ -127,6 +127,7 @@ impl Identity {
         clustering: &Clustering,
         logs: &mut [SharedLog],
         sets: &[Incarnation],
+        added: usize,
     ) -> Self {
         let copies = |key| logs.iter().zip(sets).map(move |(log, set)| log.store.value(*set, key));
         let replicas = logs.iter().flat_map(|log| log.store.streams().filter_map(|of| log.store.replica(of)));
@@ -144,7 +145,9 @@ impl Identity {
         let is_sound = !signs_of_loss.is_empty()
             && !signs_of_loss.contains(&true)
             && logs.iter().all(|log| !log.store.was_damaged());
-        let era = copies(ERA).reduce(|one, other| one.filter(|_| one == other)).flatten().filter(|_| is_sound);
+        // The logs that this start has added have had nothing to lose.
+        let eras = copies(ERA).take(logs.len() - added);
+        let era = eras.reduce(|one, other| one.filter(|_| one == other)).flatten().filter(|_| is_sound);
         let era = era.and_then(|era| era.try_into().ok()).map_or_else(|| fastrand::u64(..), u64::from_le_bytes);
         for (SharedLog { store, .. }, set) in logs.iter_mut().zip(sets) {
             for (key, value) in [(NODE_NAME, name.as_bytes()), (ERA, &era.to_le_bytes())] {
