@@ -183,3 +183,10 @@ fn stores_with_one_path_share_a_data_directory() {
     machine.shell("mv store second; mv first store");
     assert_messages(&machine.server("store", 1, "a").start(), streams, 1);
 }
+
+#[test]
+fn links_do_not_lead_through_the_working_directory() {
+    let Some(machine) = Machine::new() else { return };
+    drop(machine.server("../store", 1, "../a").working_dir(&machine.path("b")).start());
+    machine.shell("rmdir b; test -f store/log-000/store.json");
+}

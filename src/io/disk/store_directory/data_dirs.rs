@@ -3,7 +3,7 @@
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use super::{DIRECTORY_MODE, Unusable, canonical, entries, linked, log_path, present_logs, unreachable, was_used};
 use crate::io::disk::identity::{self, IdentityFile, Use};
@@ -38,7 +38,7 @@ impl DataDirs {
                 return Err(unusable(io::ErrorKind::NotADirectory.into()));
             }
             if dirs.iter().all(|other| other.canonical != canonical) {
-                dirs.push(DataDir { path: std::path::absolute(path).map_err(unusable)?, canonical });
+                dirs.push(DataDir { path: link_target(path).map_err(unusable)?, canonical });
             }
         }
         Ok(Self { store: canonical(store)?, dirs, are_named: !named.is_empty() })
@@ -121,4 +121,14 @@ fn is_of_other(log: &Path, id: Option<StoreId>) -> bool {
     let is_named_otherwise = |id| matches!(identity::read(log), Ok(IdentityFile::Sound(it)) if it.store != id);
     let lock = || regular_file::open_to_read(&log.join(LOCK)).and_then(|file| identity::lock(file, Use::Reading));
     id.is_some_and(is_named_otherwise) || matches!(lock(), Ok(Err(_)))
+}
+
+/// An absolute path without `..`, which would lead through a directory that may go, such as the working one.
+fn link_target(path: &Path) -> io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let parts = Vec::from_iter(path.components());
+    let Some(last) = parts.iter().rposition(|part| *part == Component::ParentDir) else { return Ok(path) };
+    let mut target = PathBuf::from_iter(&parts[..=last]).canonicalize()?;
+    target.extend(&parts[last + 1..]);
+    Ok(target)
 }
