@@ -190,3 +190,14 @@ fn links_do_not_lead_through_the_working_directory() {
     drop(machine.server("../store", 1, "../a").working_dir(&machine.path("b")).start());
     machine.shell("rmdir b; test -f store/log-000/store.json");
 }
+
+#[test]
+fn links_of_a_failed_growth_do_not_decide_the_next() {
+    let Some(machine) = Machine::new() else { return };
+    drop(machine.server("store", 1, "").start());
+    machine.shell("touch store/log-003");
+    machine.server("store", 4, "a").start().await_stderr("log-003 is in the way");
+    machine.shell("rm -r store/log-003 a/log-002-*");
+    machine.server("store", 3, "b").start().await_stderr("The store has grown from 1 to 3 logs");
+    assert_eq!([machine.logs_in("a"), machine.logs_in("b")], [0, 2]);
+}

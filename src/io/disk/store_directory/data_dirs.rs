@@ -102,8 +102,10 @@ impl DataDirs {
         path.canonicalize().is_ok_and(|path| self.dirs.iter().any(|dir| dir.canonical.starts_with(&path)))
     }
 
-    /// Makes the directory of a log in `dir`, unless something has the name of that log.
-    pub(super) fn create_log(&self, log: &Path, dir: &DataDir) -> Result<(), Unusable> {
+    /// Makes the directory of a log in `dir`, unless something has the name of that log. The link of an attempt that
+    /// has failed does not count: it may follow another setting.
+    pub(super) fn create_log(&self, log: &Path, dir: &DataDir, id: StoreId) -> Result<(), Unusable> {
+        linked::discard(&self.store, log, id)?;
         if log.symlink_metadata().is_err() {
             if dir.canonical == self.store {
                 let created = DirBuilder::new().mode(DIRECTORY_MODE).create(log);

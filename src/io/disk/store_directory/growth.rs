@@ -58,7 +58,7 @@ impl StoreDirectory {
 
     fn prepare(&self, log: u16, dir: &DataDir) -> Result<(LogDirectory, Option<Lock>), Unusable> {
         let directory = log_path(&self.path, log);
-        self.data_dirs.create_log(&directory, dir)?;
+        self.data_dirs.create_log(&directory, dir, self.named.store)?;
         if !is_vacant(&directory, self.named.store) {
             return Err(Unusable::InTheWay(directory));
         }

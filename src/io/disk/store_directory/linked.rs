@@ -10,10 +10,11 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use super::{DIRECTORY_MODE, Unusable, canonical, lock, was_used};
+use super::{DIRECTORY_MODE, Unusable, canonical, is_vacant, lock, was_used};
 use crate::io::disk::identity::Lock;
 use crate::io::disk::layout::{IDENTITY, OWNER};
 use crate::io::disk::regular_file::{self, flush_directory};
+use crate::storage::log::StoreId;
 
 /// Makes a directory in `data_dir`, and `log` a link to it. The name is random, so that stores can share a data directory.
 /// The link comes last: one that leads nowhere always means a loss.
@@ -33,6 +34,18 @@ pub(super) fn create(store: &Path, log: &Path, data_dir: &Path) -> Result<(), Un
         let _ = fs::remove_dir_all(&target);
         Unusable::Io(log.to_owned(), error)
     })
+}
+
+/// Undoes [`create`] for a log that no identity counts, unless something is in it. An operator's own link stays.
+pub(super) fn discard(store: &Path, log: &Path, id: StoreId) -> Result<(), Unusable> {
+    let Some(target) = log.read_link().ok().filter(|target| is_named_after(target, log)) else { return Ok(()) };
+    if is_vacant(log, id) || matches!(log.try_exists(), Ok(false)) {
+        let removed = fs::remove_file(log).and_then(|()| flush_directory(store));
+        removed.map_err(|error| Unusable::Io(log.to_owned(), error))?;
+        // What stays is in nobody's way.
+        let _ = fs::remove_dir_all(store.join(target));
+    }
+    Ok(())
 }
 
 /// Whether a directory has a name that [`create`] gives to that of `log`.

@@ -371,7 +371,11 @@ fn create(path: &Path, logs: u16, data_dirs: &DataDirs) -> Result<Named, Unusabl
     let named = Named { store: StoreId(bytes), logs: dealt.len() as u16, is_encrypted: false, format: Format::Plain };
     let mut locks = Vec::new();
     for (log, dir) in (0..).map(|log| log_path(path, log)).zip(dealt) {
-        data_dirs.create_log(&log, dir)?;
+        if let Err(error) = data_dirs.create_log(&log, dir, named.store) {
+            // Without an identity, a link whose directory is cleared away could not be told from the loss of a disk.
+            (0..named.logs).try_for_each(|log| linked::discard(path, &log_path(path, log), named.store))?;
+            return Err(error);
+        }
         locks.extend(linked::claim(path, &log)?);
     }
     let identity = Identity::new(named);
