@@ -201,3 +201,14 @@ fn links_of_a_failed_growth_do_not_decide_the_next() {
     machine.server("store", 3, "b").start().await_stderr("The store has grown from 1 to 3 logs");
     assert_eq!([machine.logs_in("a"), machine.logs_in("b")], [0, 2]);
 }
+
+#[test]
+fn directories_on_one_disk_share_its_room() {
+    let (Some(machine), Some(disk)) = (Machine::new(), SmallDisk::of_mebibytes(48)) else {
+        return eprintln!("skipped: mounting a tmpfs needs root");
+    };
+    drop(machine.server("store", 1, "").start());
+    machine.shell(&format!("mkdir {0}/1 {0}/2", disk.path()));
+    let server = machine.server("store", 1, &format!("{0}/1,{0}/2", disk.path())).start();
+    server.await_stderr("the number of logs stays at 2");
+}

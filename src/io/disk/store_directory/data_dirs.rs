@@ -1,8 +1,9 @@
 //! The directories over which new logs are dealt. They decide nothing about logs that exist: links say where those are.
 
+use std::collections::HashMap;
 use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use super::{DIRECTORY_MODE, Unusable, canonical, entries, linked, log_path, present_logs, unreachable, was_used};
@@ -25,6 +26,7 @@ pub(super) struct DataDir {
     /// As it was named, so that links follow an operator's own.
     path: PathBuf,
     canonical: PathBuf,
+    device: u64,
 }
 
 impl DataDirs {
@@ -34,11 +36,12 @@ impl DataDirs {
         for path in named.iter().map(PathBuf::as_path).chain(named.is_empty().then_some(store)) {
             let unusable = |error| Unusable::DataDir(path.to_owned(), error);
             let canonical = path.canonicalize().map_err(unusable)?;
-            if !canonical.is_dir() {
+            let metadata = canonical.metadata().map_err(unusable)?;
+            if !metadata.is_dir() {
                 return Err(unusable(io::ErrorKind::NotADirectory.into()));
             }
             if dirs.iter().all(|other| other.canonical != canonical) {
-                dirs.push(DataDir { path: link_target(path).map_err(unusable)?, canonical });
+                dirs.push(DataDir { path: link_target(path).map_err(unusable)?, canonical, device: metadata.dev() });
             }
         }
         Ok(Self { store: canonical(store)?, dirs, are_named: !named.is_empty() })
@@ -69,19 +72,20 @@ impl DataDirs {
     }
 
     /// Where the logs go that follow the `existing` ones, so that there are `wanted` and each named directory has one; and
-    /// whether that is reached, if a directory takes only as many as are `fitting`.
+    /// whether that is reached, if the directories of a file system together take only as many as are `fitting`.
     pub(super) fn deal(&self, existing: u16, wanted: u16, fitting: impl Fn(&Path) -> u64) -> (Vec<&DataDir>, bool) {
-        let mut hands =
-            Vec::from_iter(self.dirs.iter().map(|dir| (self.logs_in(dir, existing), fitting(&dir.path), dir)));
+        let mut hands = Vec::from_iter(self.dirs.iter().map(|dir| (self.logs_in(dir, existing), dir)));
+        let mut rooms: HashMap<_, _> = self.dirs.iter().map(|dir| (dir.device, fitting(&dir.path))).collect();
         let mut dealt = Vec::new();
         loop {
             let lacks_logs = usize::from(existing) + dealt.len() < wanted.into();
             let is_due = |logs: usize| lacks_logs || self.are_named && logs == 0;
-            let open = hands.iter_mut().filter(|(logs, room, _)| *room > 0 && is_due(*logs));
-            let Some((logs, room, dir)) = open.min_by_key(|(logs, ..)| *logs) else {
+            let open = hands.iter_mut().filter(|(logs, dir)| rooms[&dir.device] > 0 && is_due(*logs));
+            let Some((logs, dir)) = open.min_by_key(|(logs, ..)| *logs) else {
                 return (dealt, !hands.iter().any(|(logs, ..)| is_due(*logs)));
             };
-            (*logs, *room) = (*logs + 1, *room - 1);
+            *logs += 1;
+            rooms.entry(dir.device).and_modify(|room| *room -= 1);
             dealt.push(*dir);
         }
     }
