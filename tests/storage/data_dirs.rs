@@ -139,7 +139,8 @@ fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
     let (Some(machine), [Some(large), Some(small)]) = (Machine::new(), [64, 16].map(SmallDisk::of_mebibytes)) else {
         return eprintln!("skipped: mounting a tmpfs needs root");
     };
-    let server = machine.server("store", 2, &format!("{},{}", large.path(), small.path())).start();
+    let store = format!("{}/store", large.path());
+    let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
     assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 60 << 20);
     let (streams, payload) = (names("S"), "x".repeat(100_000));
     fill(&server, &streams);

@@ -255,10 +255,12 @@ pub(crate) fn space_for_store(path: &Path, data_dirs: &[PathBuf]) -> Option<u64>
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
     let files = entries(path).flat_map(|log| entries(&log.path())).filter_map(|file| file.metadata().ok());
     let logs = entries(path).filter(|entry| entry.file_name().to_str().and_then(log_named).is_some());
-    let directories = logs.map(|log| log.path()).chain(data_dirs.iter().cloned());
+    // The store's own directory may be among them.
+    let nearest = |path: &Path| Some(std::path::absolute(path).ok()?.ancestors().find(|it| it.exists())?.to_owned());
+    let directories = logs.map(|log| log.path()).chain(data_dirs.iter().filter_map(|dir| nearest(dir)));
     let disks = BTreeMap::from_iter(directories.filter_map(|it| Some((it.metadata().ok()?.dev(), free_bytes(&it)?))));
     let free = disks.into_values().reduce(u64::saturating_add);
-    let free = free.or_else(|| std::path::absolute(path).ok()?.ancestors().find_map(free_bytes))?;
+    let free = free.or_else(|| free_bytes(&nearest(path)?))?;
     Some(free.saturating_add(files.map(|file| file.blocks() * 512).sum()))
 }
 
