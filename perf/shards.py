@@ -2,7 +2,7 @@
 """Measures Leat against itself and against the disk, and prints the Markdown tables of shards.md.
 
 Needs two CPUs, nothing else running, `cargo build --release`, and fio for `large`. All shards share CPU 0, and the load
-has CPU 1. Stores lie below TMPDIR. All parts take about eight minutes.
+has CPU 1. Stores lie below TMPDIR. All parts take about five minutes.
 """
 
 import argparse
@@ -13,7 +13,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -168,18 +168,16 @@ def crossing(options: Options) -> None:
 
 
 def growth(options: Options) -> None:
-    columns: list[list[str]] = []
-    for shards in SHARDS:
-        with running(options, shards) as server:
-            cells = [f"{server.start_seconds:.2f}", f"{server.resident_mib():.0f}"]
-            for work in GROWTH:
-                runs = [server.run(work) for _ in range(options.rounds)]
-                cells.append(f"{median(runs, 'cpu_us'):.3g} / {median(runs, 'wake_ups'):.2f}")
-        columns.append(cells)
     head("Shards", *SHARDS)
-    names = ["first start, s", "idle, MiB", *(f"`{work}`: CPU in µs / wake-ups" for work in GROWTH)]
-    for line in zip(names, *columns, strict=True):
-        row(*line)
+    with ExitStack() as stack:
+        servers = [stack.enter_context(running(options, shards)) for shards in SHARDS]
+        row("first start, s", *(f"{server.start_seconds:.2f}" for server in servers))
+        row("idle, MiB", *(f"{server.resident_mib():.0f}" for server in servers))
+        for work in GROWTH:
+            rounds = [[server.run(work) for server in servers] for _ in range(options.rounds)]
+            columns = zip(*rounds, strict=True)
+            cells = (f"{median(runs, 'cpu_us'):.3g} / {median(runs, 'wake_ups'):.2f}" for runs in columns)
+            row(f"`{work}`: CPU in µs / wake-ups", *cells)
 
 
 def flags(options: Options) -> None:
