@@ -55,6 +55,12 @@ fn shrinks(key: Option<&str>, by_update: bool, formats: [u64; 2]) {
     let saved = || server.get_json("/varz")["leat"]["store"]["compression_saved_bytes"].as_u64();
     wait_until("half of the stream is compressed", PATIENCE, || saved() > Some(2 << 20));
     assert_eq!(format(), formats[1]);
+    let varz = server.get_json("/varz");
+    let shards = varz["leat"]["shards"].as_array().unwrap();
+    assert!(shards.iter().all(|shard| shard["cpu_seconds"].as_f64() > Some(0.0)), "{varz}");
+    let mut logs = shards.iter().flat_map(|shard| shard["logs"].as_array().unwrap());
+    let load = ["written_bytes", "commits", "commit_seconds"];
+    assert!(logs.any(|log| load.iter().all(|field| log[field].as_f64() > Some(0.0))), "{varz}");
     server.restart_same_port();
     with_client(&server, async |js| {
         let consumer = js.create_consumer_on_stream(OrderedConfig::default(), "LOG").await.unwrap();
