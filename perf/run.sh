@@ -142,17 +142,6 @@ ulimit -S -n "$(ulimit -H -n)"
     "$bench" connect --connections 9000 --with-sub --hold 5s "${against[@]}" --rounds 1
     printf '```\n'
 
-    section 'Two shards on one CPU (publisher and subscriber on different shards) against one shard'
-    for cores in 0 0,0; do
-        for size in 16 128 1k; do
-            stop_servers
-            alone --cores "$cores"
-            printf -- '--cores %s, %s B: ' "$cores" "$size"
-            "$bench" pubsub -s "$size" "${against[@]}" -d "$length" | grep 'server CPU s'
-        done
-    done
-    printf '```\n'
-
     section 'First PONG after start, milliseconds'
     stop_servers
     for _ in 1 2 3 4 5; do
