@@ -12,7 +12,7 @@ macro_rules! pages {
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
-                     [migrate]: crate::cli::manual::migrate\n\
+                     [migrate]: crate::cli::manual::migrate\n[tuning]: crate::cli::manual::tuning\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
                      [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n\
@@ -42,6 +42,8 @@ pages! {
     configuration
     /// requirements, cores, signals, monitoring, limits
     operating
+    /// which core or disk is the limit, and what each flag does
+    tuning
     /// streams, consumers, key-value and object stores: guarantees, settings
     jetstream
     /// NATS Streaming: what survives a crash, settings, clustering
