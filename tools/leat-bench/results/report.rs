@@ -232,12 +232,11 @@ pub(crate) fn document(results: Value, cpu_source: Option<&str>) -> Value {
 
 /// Reports are shared; credentials inside addresses are not.
 fn without_password(word: &str) -> String {
-    match (word.find("://"), word.rfind('@')) {
-        (Some(scheme), Some(at)) if at > scheme => {
-            format!("{}…{}", &word[..scheme + 3], &word[at..])
-        }
-        _ => word.to_owned(),
-    }
+    let Some((before, host)) = word.rsplit_once('@') else { return word.to_owned() };
+    // An address needs no scheme.
+    let flag = before.find('=').filter(|_| before.starts_with("--")).map(|at| at + 1);
+    let kept = before.find("://").map(|at| at + 3).or(flag).unwrap_or(0);
+    format!("{}…@{host}", &before[..kept])
 }
 
 /// A number with as many digits as mean something, thousands separated.
@@ -288,6 +287,8 @@ mod tests {
     fn credentials_stay_out_of_documents() {
         assert_eq!(without_password("nats://me:secret@host:1"), "nats://…@host:1");
         assert_eq!(without_password("--url=nats://tok@host"), "--url=nats://…@host");
-        assert_eq!(without_password("plain@word"), "plain@word");
+        assert_eq!(without_password("me:se=cret@host:1"), "…@host:1");
+        assert_eq!(without_password("--url=tok@host"), "--url=…@host");
+        assert_eq!(without_password("--size=16"), "--size=16");
     }
 }
