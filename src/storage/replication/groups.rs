@@ -504,10 +504,12 @@ impl Groups {
     }
 
     /// When the oldest flush has taken too long. After a long turn it may only just have been asked for. A write that no
-    /// group waits for counts too: leaders propose nothing while it lasts.
+    /// group has asked for counts once it holds one up, and until it ends. If it always counted, the writes that follow an
+    /// election would pass the lead around for ever where all disks are slow.
     fn stalled_at(&self, store: &Store) -> Option<Tick> {
         let flush = self.common.flushes.front().map(|(_, since, _)| *since);
-        let due = flush.into_iter().chain(store.blocked_since()).min()? + STALL_NS;
+        let blocked = store.blocked_since().filter(|_| self.common.is_stalled || store.holds_up_replicas());
+        let due = flush.into_iter().chain(blocked).min()? + STALL_NS;
         Some(if self.common.is_stalled { due } else { due.max(self.common.links.excused_until()) })
     }
 

@@ -340,6 +340,10 @@ impl Replicas {
         }
     }
 
+    fn raising_since(&self) -> Option<Tick> {
+        self.format_needed_at.filter(|_| self.format != FormatState::Raised)
+    }
+
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
     pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
         let needed_for = self.format_needed_at.map_or(0, |since| now.tick() - since);
@@ -560,8 +564,12 @@ impl Store {
 
     /// Since when nothing else can be written: a commit is on its way, or the format is being raised.
     pub(crate) fn blocked_since(&self) -> Option<Tick> {
-        let raising = self.replicas.format_needed_at.filter(|_| self.replicas.format != FormatState::Raised);
-        self.log.writing_since().into_iter().chain(raising).min()
+        self.log.writing_since().into_iter().chain(self.replicas.raising_since()).min()
+    }
+
+    /// Whether a replica waits while the log is blocked: for the format, or as a leader with something to propose.
+    pub(crate) fn holds_up_replicas(&self) -> bool {
+        self.replicas.raising_since().is_some() || !self.replicas.urgent.is_empty()
     }
 
     /// Asks for the format with replicas if one is about to be written. Returns whether the log may write.
