@@ -35,7 +35,7 @@ use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::{Options, REPLICAS_MAX, StorageLimits};
 use crate::shard::service::{Outbox, Source};
-use crate::storage::shared::Places;
+use crate::storage::shared::{PlaceKey, Places};
 use crate::wire::headers::header_value;
 
 /// The shard of the catalog.
@@ -169,7 +169,7 @@ impl Command {
     }
 
     /// By what the log of its stream is found.
-    pub(super) fn place_key(&self, server: &Server) -> Vec<u8> {
+    pub(super) fn place_key(&self, server: &Server) -> PlaceKey {
         let (account, name) = match self {
             Self::Assign { assignment, .. } => (&*assignment.account, &*assignment.config.name),
             Self::Withdraw { account, name, .. }
@@ -184,9 +184,21 @@ impl Command {
         place_key(&server.options, account, name.as_bytes())
     }
 
-    /// Sends it to the home of its stream, which reports the commit of `change`.
-    pub(super) fn send(self, server: &Server, places: &Places, change: Option<Change>, out: &mut Outbox) {
-        let (shard, _) = places.of(&self.place_key(server));
+    /// Whether its stream may go to any log. A replica that this server may have had before goes by its hash, which tells
+    /// it from a twin that comes back.
+    pub(super) fn is_for_new_stream(&self) -> bool {
+        match self {
+            Self::Create { .. } | Self::Restore { .. } => true,
+            Self::Assign { assignment: it, is_fresh, .. } => {
+                *is_fresh && it.members_version == 0 && it.relocation.is_none()
+            }
+            _ => false,
+        }
+    }
+
+    /// Sends it to the home of its stream, which reports the commit of `change`. For the catalog's shard only.
+    pub(super) fn send(self, now: Tick, server: &Server, places: &Places, change: Option<Change>, out: &mut Outbox) {
+        let (shard, _) = places.pin(now, self.place_key(server), self.is_for_new_stream());
         let source = Source::of_service(CATALOG);
         out.relay(Some(shard), source, |bytes| RelayMessage::Command(change, Box::new(self)).encode(bytes));
     }
@@ -385,7 +397,7 @@ impl<'a> Executive<'a> for Office<'a> {
     fn command(&mut self, command: Command) {
         let changes = !matches!(command, Command::Show { .. } | Command::Describe { .. } | Command::Unshare { .. });
         let change = command.stream().filter(|_| changes).map(|(account, _)| self.uncommitted.begin(account));
-        command.send(self.server, self.places, change, self.out);
+        command.send(self.now, self.server, self.places, change, self.out);
     }
 
     fn post(&mut self, asker: &Asker, payload: &[u8]) {
@@ -399,14 +411,14 @@ pub(super) fn is_channel(options: &Options, account: &str, stream: &str) -> bool
 }
 
 /// By what the log of a stream is found.
-pub(super) fn place_key(options: &Options, account: &str, stream: &[u8]) -> Vec<u8> {
+pub(super) fn place_key(options: &Options, account: &str, stream: &[u8]) -> PlaceKey {
     if options.serves_channels && account == DEFAULT_ACCOUNT {
         let channel = std::str::from_utf8(stream).ok().and_then(channel_of);
         if let Some(channel) = channel {
-            return channel.into_bytes();
+            return PlaceKey { hash: Places::hash(channel.as_bytes()), is_channel: true };
         }
     }
-    [account.as_bytes(), b"\0", stream].concat()
+    PlaceKey { hash: Places::hash(&[account.as_bytes(), b"\0", stream].concat()), is_channel: false }
 }
 
 /// Has the catalog forget a stream and order its deletion, also if the account may no longer ask for that.

@@ -7,7 +7,7 @@ use super::api::config::stream::StreamConfig;
 use super::catalog::place_key;
 use crate::base::clock::Time;
 use crate::config::jetstream::Options;
-use crate::storage::shared::Places;
+use crate::storage::shared::PlaceKey;
 
 /// What the meta of a stream begins with.
 const STREAM: &[u8] = b"js\0";
@@ -21,6 +21,9 @@ pub(crate) struct StreamRecord<'a> {
     /// A random number of a restored stream. Those from one backup are equal in all else.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) salt: Option<u64>,
+    /// When it was restored: `created` is that of its backup then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) restored: Option<Time>,
     /// Its messages have not all come yet: if the server ends before that, it is to be deleted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_restoring: bool,
@@ -39,6 +42,7 @@ pub(crate) struct KnownStream {
     pub(crate) created: Time,
     pub(crate) config: StreamConfig,
     pub(crate) salt: Option<u64>,
+    pub(crate) restored: Option<Time>,
     #[serde(default)]
     pub(crate) is_restoring: bool,
     pub(crate) number: Option<u64>,
@@ -66,7 +70,7 @@ pub(crate) struct KnownConsumer {
 
 impl<'a> StreamRecord<'a> {
     pub(crate) fn new(account: &'a str, created: Time, config: &'a StreamConfig) -> Self {
-        Self { account, created, config, salt: None, is_restoring: false, number: None, revision: None }
+        Self { account, created, config, salt: None, restored: None, is_restoring: false, number: None, revision: None }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -83,8 +87,8 @@ impl KnownStream {
     }
 
     /// By what its log is found.
-    pub(super) fn hash(&self, options: &Options) -> u64 {
-        Places::hash(&place_key(options, &self.account, self.config.name.as_bytes()))
+    pub(super) fn place_key(&self, options: &Options) -> PlaceKey {
+        place_key(options, &self.account, self.config.name.as_bytes())
     }
 }
 

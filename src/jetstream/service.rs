@@ -73,6 +73,16 @@ struct AckPlace {
     consumer: ConsumerKey,
 }
 
+/// How far a request or an acknowledgement has come.
+///
+/// It is relayed to a home at most once: on a second way, later messages of its connection could overtake it. If its stream
+/// turns out to be elsewhere, that was [pinned](Places::pin) meanwhile. It is older than the stream then, and finds none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hop {
+    First,
+    Last,
+}
+
 /// Borrows what a home needs, and leaves `homes` free.
 macro_rules! context {
     ($self:ident, $now:expr, $log:expr, $out:expr) => {
@@ -210,7 +220,7 @@ impl JetStream {
     #[inline]
     fn place_of(&self, account: AccountNo, stream: &[u8]) -> (u16, LogId) {
         let name = self.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
-        self.places.of(&place_key(&self.server.options, name, stream))
+        self.places.of_key(place_key(&self.server.options, name, stream))
     }
 
     fn home(&self, log: LogId) -> Option<usize> {
@@ -268,11 +278,11 @@ impl JetStream {
                 // Nothing else is there under the name of a domain.
                 return out.refuse(account, source, subject, reply);
             }
-            self.request(now, logs, source, passed, out);
+            self.request(now, logs, source, passed, Hop::First, out);
         } else if tag == ACCOUNT_PURGES {
             out.relay(Some(CATALOG), source, |bytes| RelayMessage::PurgeRequest(passed).encode(bytes));
         } else {
-            self.acknowledge(now, logs, source, passed, out);
+            self.acknowledge(now, logs, source, passed, Hop::First, out);
         }
     }
 
@@ -287,8 +297,8 @@ impl JetStream {
     ) {
         match RelayMessage::decode(said) {
             None => {}
-            Some(RelayMessage::Request(passed)) => self.request(now, logs, source, passed, out),
-            Some(RelayMessage::Ack(passed)) => self.acknowledge(now, logs, source, passed, out),
+            Some(RelayMessage::Request(passed)) => self.request(now, logs, source, passed, Hop::Last, out),
+            Some(RelayMessage::Ack(passed)) => self.acknowledge(now, logs, source, passed, Hop::Last, out),
             Some(RelayMessage::Orphan(passed)) => self.find_mirror(now, logs, source, passed, out),
             Some(RelayMessage::ForOrigin { mirror, passed }) => {
                 self.answer_for_origin(now, logs, source, mirror, passed, out);
@@ -321,6 +331,9 @@ impl JetStream {
                 let homes = self.homes.iter_mut().zip(logs);
                 let by_log = homes.map(|(home, log)| home.purge_account(context!(self, now, log, out), account));
                 self.purges.await_flush(number, by_log.collect());
+            }
+            Some(RelayMessage::Unled(passed)) if self.server.membership.mode == Mode::Standalone => {
+                self.request(now, logs, source, passed, Hop::First, out);
             }
             Some(RelayMessage::Unled(passed)) => {
                 self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, passed));
@@ -390,7 +403,7 @@ impl JetStream {
         let Passed { account, subject, reply, payload, .. } = passed;
         let (_, log) = self.place_of(account, mirror.as_bytes());
         let Some(call @ Call::DirectGet { subject: of, .. }) = Call::parse(subject) else { return };
-        let Some(place) = self.home(log) else { return };
+        let Some(place) = self.home(log) else { return out.refuse(account, source, subject, reply) };
         let asker = Asker::of(account, reply, &call);
         let mirror = self.homes[place].direct_stream(account, mirror, true);
         let context = context!(self, now, logs[place], out);
@@ -423,9 +436,13 @@ impl JetStream {
         command: Command,
         out: &mut Outbox,
     ) {
-        let (_, log) = self.places.of(&command.place_key(&self.server));
+        let (_, log) = self.places.of_key(command.place_key(&self.server));
         let place = self.home(log).expect("the catalog sends commands to the shard of the log");
+        let is_new = command.is_for_new_stream();
         let pending = self.homes[place].hear(context!(self, now, logs[place], out), command);
+        if is_new {
+            self.places.arrived(now.tick(), &logs[place]);
+        }
         self.unreported.extend(change.map(|change| (change, place, pending)));
     }
 
@@ -447,6 +464,7 @@ impl JetStream {
         logs: &mut [SharedLog],
         source: Source,
         passed: Passed<'_>,
+        hop: Hop,
         out: &mut Outbox,
     ) {
         let Passed { account, subject, reply, headers, payload, .. } = passed;
@@ -468,10 +486,10 @@ impl JetStream {
             return out.refuse(account, source, subject, reply);
         }
         let (shard, log) = self.place_of(account, ack.stream);
-        if shard != self.shard {
+        if shard != self.shard && hop == Hop::First {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Ack(passed).encode(bytes));
         }
-        let Some(place) = self.home(log) else { return };
+        let Some(place) = self.home(log) else { return out.refuse(account, source, subject, reply) };
         let (home, context) = (&mut self.homes[place], context!(self, now, logs[place], out));
         let key = home.find(account, ack.stream).and_then(|of| home.find_consumer(of, ack.consumer));
         let is_wanted = |key: &ConsumerKey| flow.is_some() || home.takes_acks(*key);
@@ -486,7 +504,15 @@ impl JetStream {
     }
 
     /// A request.
-    fn request(&mut self, now: &Clock, logs: &mut [SharedLog], source: Source, passed: Passed<'_>, out: &mut Outbox) {
+    fn request(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        source: Source,
+        passed: Passed<'_>,
+        hop: Hop,
+        out: &mut Outbox,
+    ) {
         let Passed { account, subject, reply, headers, payload, .. } = passed;
         let Some(call) = Call::parse(subject) else { return };
         if self.server.accounts.is_answered_elsewhere(account, subject) {
@@ -497,10 +523,10 @@ impl JetStream {
             return out.refuse(account, source, subject, reply);
         }
         let place = call.at_home_of().map(|stream| self.place_of(account, stream.as_bytes()));
-        let shard = place.map_or(CATALOG, |(shard, _)| shard);
+        let shard = if hop == Hop::Last { self.shard } else { place.map_or(CATALOG, |(shard, _)| shard) };
         let is_for_messages = matches!(call, Call::Next { .. } | Call::DirectGet { .. });
         // It comes here first, if it has come from a client of this shard.
-        let is_first = source.shard == self.shard && !is_for_messages;
+        let is_first = hop == Hop::First && source.shard == self.shard && !is_for_messages;
         let refusal_only = matches!(call, Call::GetMessage(_));
         let note = || self.audits.note(source, (account, subject, payload), refusal_only, reply);
         let noted = is_first.then(note).flatten();
@@ -513,6 +539,7 @@ impl JetStream {
         if fingerprint.is_some_and(|it| self.server.fences.is_route(source) && self.claims.take(now.tick(), it)) {
             return;
         }
+        // Any home can say that it does not have a stream.
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
         let is_led = |stream: &str| {
             let home = &self.homes[place];

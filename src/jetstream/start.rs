@@ -17,21 +17,20 @@ use crate::base::subject::OverlapSet;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::Options;
 use crate::storage::log::{Incarnation, LogId};
-use crate::storage::shared::{Places, SharedLog};
+use crate::storage::shared::{PlaceKey, Places, SharedLog};
 use crate::streaming;
 
 /// A stream of before.
 pub(crate) struct Known {
-    /// By what its log is found.
-    pub(crate) hash: u64,
+    pub(crate) key: PlaceKey,
     pub(crate) log: LogId,
     of: Incarnation,
-    pub(super) stream: KnownStream,
+    pub(crate) stream: KnownStream,
 }
 
 /// The streams that logs hold. A channel has its subject only if no other stream takes that.
 pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known> {
-    let known = |log, of, stream: KnownStream| Known { hash: stream.hash(options), log, of, stream };
+    let known = |log, of, stream: KnownStream| Known { key: stream.place_key(options), log, of, stream };
     let all = || logs.iter().flat_map(|log| log.store.streams().map(move |of| (log, of)));
     let own = logs.iter().flat_map(|log| {
         let streams =
@@ -62,6 +61,7 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
                 created,
                 config,
                 salt: None,
+                restored: None,
                 is_restoring: false,
                 number: None,
                 revision: None,
@@ -78,7 +78,7 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
 pub(crate) fn restoring_streams(options: &Options, logs: &[SharedLog]) -> impl Iterator<Item = (u64, LogId)> {
     logs.iter().flat_map(move |log| {
         let restoring = streams_of(&log.store).filter(|(_, stream)| stream.is_restoring);
-        restoring.map(move |(_, stream)| (stream.hash(options), log.id))
+        restoring.map(move |(_, stream)| (stream.place_key(options).hash, log.id))
     })
 }
 

@@ -26,7 +26,8 @@ pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [Shared
         let mut chosen = HashMap::new();
         for (of, stream) in streams_of(store) {
             let Some(number) = stream.number else { continue };
-            let (other, _) = chosen.entry(number).or_insert((of, GroupId { place: stream.hash(options), number }));
+            let (other, _) =
+                chosen.entry(number).or_insert((of, GroupId { place: stream.place_key(options).hash, number }));
             if *other != of {
                 twins.push((log, if rank(of) > rank(*other) { std::mem::replace(other, of) } else { of }));
             }
@@ -52,7 +53,10 @@ pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [Shared
 pub(crate) fn pass_over_twins(options: &Options, logs: &mut [SharedLog]) {
     let streams = logs.iter().enumerate().flat_map(|(log, SharedLog { store, .. })| {
         let own = streams_of(store).filter(|(_, stream)| stream.number.is_none() && !stream.is_restoring);
-        own.map(move |(of, stream)| Namesake { log, of, hash: stream.hash(options), name: stream.config.name })
+        own.map(move |(of, stream)| {
+            let (hash, made) = (stream.place_key(options).hash, stream.restored.unwrap_or(stream.created));
+            Namesake { log, of, hash, made: Some(made), name: stream.config.name }
+        })
     });
     let streams = streams.collect();
     pass_over_namesakes("JetStream", logs, streams);

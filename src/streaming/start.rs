@@ -107,7 +107,7 @@ pub(crate) fn pass_over_twins(logs: &mut [SharedLog]) {
     let channels = logs.iter().enumerate().flat_map(|(log, SharedLog { store, .. })| {
         store.streams().filter_map(move |of| {
             let name = channel_of(store.stream_meta(of)?)?;
-            Some(Namesake { log, of, hash: Places::hash(name.as_bytes()), name })
+            Some(Namesake { log, of, hash: Places::hash(name.as_bytes()), made: None, name })
         })
     });
     let channels = channels.collect();

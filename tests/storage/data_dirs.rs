@@ -136,12 +136,12 @@ fn the_setting_is_checked_and_needs_a_restart() {
 /// The first log, on whose shard the catalog decides, is on the disk that stays free.
 #[test]
 fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
-    let (Some(machine), [Some(large), Some(small)]) = (Machine::new(), [64, 16].map(SmallDisk::of_mebibytes)) else {
+    let (Some(machine), [Some(large), Some(small)]) = (Machine::new(), [64, 48].map(SmallDisk::of_mebibytes)) else {
         return eprintln!("skipped: mounting a tmpfs needs root");
     };
     let store = format!("{}/store", large.path());
     let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
-    assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 60 << 20);
+    assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 84 << 20);
     let (streams, payload) = (names("S"), "x".repeat(100_000));
     fill(&server, &streams);
     let mut api = JsApi::new(server.client());
@@ -152,12 +152,16 @@ fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
         files.values().any(|content| memchr::memmem::find(content, text.as_bytes()).is_some())
     };
     let (on_small, on_large): (Vec<_>, Vec<_>) = streams.iter().partition(is_on_small);
-    let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 16 << 20]);
+    let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 48 << 20]);
     wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
     wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
     assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
     let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
     assert_eq!(error_of(&large), 10023);
+    for stream in &names("NEW")[..4] {
+        api.create_stream(stream, &json!({}));
+        assert_eq!(error_of(&api.ask(stream, &payload)), 0, "{stream} is on the disk with room");
+    }
 }
 
 #[test]

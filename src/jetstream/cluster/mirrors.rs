@@ -63,7 +63,7 @@ impl Mirrors {
         let Some(Call::DirectGet { stream, .. }) = Call::parse(passed.subject) else { return };
         let Some(account) = desk.server.accounts.get(passed.account) else { return };
         let Some((_, mirror)) = self.answering.get(&(account.name.to_string(), stream.to_owned())) else { return };
-        let (shard, _) = desk.places.of(&place_key(&desk.server.options, &account.name, mirror.as_bytes()));
+        let (shard, _) = desk.places.of_key(place_key(&desk.server.options, &account.name, mirror.as_bytes()));
         desk.out.relay(Some(shard), source, |bytes| RelayMessage::ForOrigin { mirror, passed }.encode(bytes));
     }
 }

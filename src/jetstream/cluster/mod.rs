@@ -166,7 +166,7 @@ pub(super) struct Desk<'a> {
 
 impl Desk<'_> {
     fn command(&mut self, change: Option<Change>, command: Command) {
-        command.send(self.server, self.places, change, self.out);
+        command.send(self.now.tick(), self.server, self.places, change, self.out);
     }
 
     /// Asks the home of a stream that is led here to give it to another server.

@@ -134,7 +134,7 @@ impl Cluster {
             let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
             // The server that will lead a stream has dropped the requests about it.
             let is_put_off = awaits_offers && call.at_home_of().is_none() && !is_late;
-            if is_put_off { RelayMessage::Unled(passed) } else { RelayMessage::Request(passed) }.encode(&mut request);
+            RelayMessage::Unled(passed).encode(&mut request);
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
             return self.delayed.push(desk, Refusal { asker, error, request, source, unheard, is_put_off });

@@ -176,6 +176,8 @@ struct StreamEntry {
     created: Time,
     /// Tells it from other streams that were restored from the same backup.
     salt: Option<u64>,
+    /// When it was restored.
+    restored: Option<Time>,
     /// It is a channel of NATS Streaming.
     is_channel: bool,
     /// As in its record.

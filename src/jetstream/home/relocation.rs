@@ -9,11 +9,10 @@ use crate::jetstream::catalog::place_key;
 use crate::jetstream::cluster::{self, Assignment};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::{GroupId, Members};
-use crate::storage::shared::Places;
 
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
     let key = place_key(&context.server.options, &assignment.account, assignment.config.name.as_bytes());
-    GroupId { place: Places::hash(&key), number: assignment.number }
+    GroupId { place: key.hash, number: assignment.number }
 }
 
 impl Home {

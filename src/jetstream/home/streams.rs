@@ -71,6 +71,7 @@ impl StreamEntry {
             config: Arc::new(config),
             created,
             salt: None,
+            restored: None,
             is_channel: false,
             is_restoring: false,
             number: None,
@@ -93,16 +94,17 @@ impl StreamEntry {
 
     /// A stream that the store has. It is not served yet.
     pub(super) fn found(known: KnownStream, domain: Option<&str>) -> Box<Self> {
-        let KnownStream { account, created, config, salt, is_restoring, number, revision, .. } = known;
+        let KnownStream { account, created, config, salt, restored, is_restoring, number, revision, .. } = known;
         let mut entry = Self::new(None, account.into(), config, created, domain);
-        (entry.salt, entry.is_restoring, entry.number, entry.revision) = (salt, is_restoring, number, revision);
+        (entry.salt, entry.restored) = (salt, restored);
+        (entry.is_restoring, entry.number, entry.revision) = (is_restoring, number, revision);
         entry
     }
 
     /// What the store is to keep of it.
     pub(super) fn record(&self) -> StreamRecord<'_> {
-        let Self { ref account_name, created, ref config, salt, is_restoring, number, revision, .. } = *self;
-        StreamRecord { account: account_name, created, config, salt, is_restoring, number, revision }
+        let Self { ref account_name, created, ref config, salt, restored, is_restoring, number, revision, .. } = *self;
+        StreamRecord { account: account_name, created, config, salt, restored, is_restoring, number, revision }
     }
 
     /// Makes ready what the configuration says of messages that come.

@@ -9,7 +9,7 @@ use crate::jetstream::JetStream;
 use crate::shard::service::{Due, Outbox, Source, Surroundings};
 use crate::storage::log::LogId;
 use crate::storage::replication::{self, FRAME_KINDS, Transport};
-use crate::storage::shared::{Places, SharedLog};
+use crate::storage::shared::{PlaceKey, Places, SharedLog};
 
 /// The first byte of a relay with a frame; those of the protocols are lower. The sender's id (8 bytes), the number of the
 /// log (2) and the frame follow.
@@ -44,7 +44,7 @@ impl Replicating<'_> {
             return self.jetstream.frame(self.now, self.logs, from, frame, self.out);
         }
         let places = self.places;
-        let log_of = |place| places.of_hash(place).1;
+        let log_of = |hash| places.of_key(PlaceKey { hash, is_channel: false }).1;
         replication::split(frame, log_of, |log, part| {
             if !self.receive(from, log, part) {
                 let shard = places.shard_of(log);

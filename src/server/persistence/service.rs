@@ -175,6 +175,7 @@ impl Service for Persistence {
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
             log.store.set_short_of_memory(!self.budget.has_room_to_grow());
             let next = outlet::turn(log, now, around, streaming, jetstream, out);
+            self.places.report_load(now.tick(), log);
             let cache = log.store.cache_figures();
             let limit = size.review(now.tick(), cache, &self.budget, self.caches_grow);
             log.store.set_cache_limit(limit);

@@ -273,11 +273,13 @@ pub(crate) fn assemble(
 /// Keeps every name where it is. What is served comes last, and so decides.
 fn places(protocols: Protocols<'_>, logs: &[SharedLog], streams: &[jetstream::Known], shards: u16) -> Places {
     // Also of a replica that has lost its name to damage: its group must not get a second one in another log.
-    let groups = logs.iter().flat_map(|log| log.replicas().map(|(_, group)| (group.place, log.id)));
-    let restoring = protocols.jetstream.into_iter().flat_map(|options| jetstream::restoring_streams(options, logs));
+    let groups = || logs.iter().flat_map(|log| log.replicas().map(|(_, group)| (group.place, log.id)));
     let channels = streaming::Recovered::channels(logs).map(|(name, log)| (Places::hash(name.as_bytes()), log));
-    let streams = streams.iter().map(|known| (known.hash, known.log));
-    Places::new(logs.len() as u16, shards, groups.chain(restoring).chain(channels).chain(streams))
+    let restoring = protocols.jetstream.into_iter().flat_map(|options| jetstream::restoring_streams(options, logs));
+    let place = |known: &jetstream::Known| (known.key.hash, known.log);
+    let channels = groups().chain(channels).chain(streams.iter().filter(|known| known.key.is_channel).map(place));
+    let streams = groups().chain(restoring).chain(streams.iter().filter(|known| !known.stream.is_channel).map(place));
+    Places::new(logs.len() as u16, shards, channels).with_streams(logs, streams)
 }
 
 /// What a store of nats-streaming-server has left in a directory without a store of this server.

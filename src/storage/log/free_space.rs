@@ -13,6 +13,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 /// With so many free bytes the logs are not asked for their surplus.
 const PLENTY_BYTES: u64 = 4 << 30;
 
+/// A file system is nearly full with less than one part in so many of its volume free, or less than so many bytes.
+const PARTS_OF_VOLUME: u64 = 16;
+const SCARCE_BYTES: u64 = 32 << 20;
+
 /// What the logs of one store know of their file system. Each looks at it about once per turn.
 #[derive(Debug)]
 pub struct FreeSpace {
@@ -98,6 +102,11 @@ impl FreeSpace {
     /// Bytes that the files of all logs could have.
     pub(super) fn volume(&self) -> u64 {
         self.bytes.load(SeqCst).saturating_add(self.used.load(SeqCst))
+    }
+
+    /// Bytes that would have to be freed for it not to be nearly full.
+    pub(crate) fn shortfall(&self) -> u64 {
+        (self.volume() / PARTS_OF_VOLUME).max(SCARCE_BYTES).saturating_sub(self.bytes.load(SeqCst))
     }
 
     /// Whether there are other claims than one of so many bytes.

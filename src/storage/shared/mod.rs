@@ -2,13 +2,15 @@
 //! stream or channel is at home ([`Places`]), and what each must know of the other's use of a channel.
 
 mod channels;
+mod loads;
 mod log;
 mod namesakes;
+mod pins;
 mod places;
 mod strays;
 
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
 pub(crate) use log::SharedLog;
 pub(crate) use namesakes::{Namesake, pass_over_namesakes};
-pub(crate) use places::Places;
+pub(crate) use places::{PlaceKey, Places};
 pub(crate) use strays::set_strays_aside;

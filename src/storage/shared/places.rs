@@ -1,9 +1,13 @@
 //! Where streams and channels are at home.
 //!
-//! A name belongs to the log that its hash chooses among those that the store has now, unless a log had that name at the
-//! start. The latter holds until the server ends, also for a stream that is deleted and created again: so one log orders
-//! all that happens to a name, however many logs were added. Only damage, by hiding a stream from a start or bringing
-//! one back, can put a name into two logs. What was created later is in the higher one then, see [`jump`].
+//! A name that a log had at the start stays there. Any other channel is in the log that its hash chooses. Any other stream
+//! of JetStream is *pinned* to a log by the shard of the catalog, before the first command for it leaves that shard: a new
+//! one to the log with the least load, any other to that of its hash. Whatever follows from that command, such as the answer
+//! to a creation or a replica's first frame, comes after the pin, on every shard. What comes earlier goes to the log of the
+//! hash, and is answered like any request that is older than its stream.
+//!
+//! A name keeps its log until the server ends, also when it is deleted and created again: so one log orders all that
+//! happens to it. Only damage, by hiding a stream from a start or bringing one back, can put a name into two logs.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -11,19 +15,35 @@ use std::hash::{BuildHasher as _, Hasher as _};
 use foldhash::fast::{FixedState, RandomState};
 use hashbrown::HashMap;
 
+use super::SharedLog;
+use super::loads::Loads;
+use super::pins::Pins;
+use crate::base::clock::Tick;
 use crate::storage::log::LogId;
 
-/// The log of each channel, and the shard of each log. The same on all shards, and as long as the server runs.
+/// The log of each channel and stream, and the shard of each log. The same on all shards.
 #[derive(Debug)]
 pub(crate) struct Places {
     logs: u16,
     shards: u16,
-    /// The names of before whose log is another one than the hash says, by their hashes.
+    /// The channels of before whose log is another one than the hash says, by their hashes.
     elsewhere: HashMap<u64, LogId, RandomState>,
+    /// All streams of before, likewise.
+    streams: HashMap<u64, LogId, RandomState>,
+    pins: Pins,
+    loads: Loads,
+}
+
+/// By what the log of a stream of JetStream is found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PlaceKey {
+    pub(crate) hash: u64,
+    /// It stands for the channel with that hash.
+    pub(crate) is_channel: bool,
 }
 
 impl Places {
-    /// `known` are the [hashes](Places::hash) of the names that logs have already. Of two equal ones the later counts.
+    /// `known` are the [hashes](Places::hash) of the channels that logs have already. Of two equal ones the later counts.
     pub(crate) fn new(logs: u16, shards: u16, known: impl Iterator<Item = (u64, LogId)>) -> Self {
         let mut elsewhere = HashMap::default();
         for (hash, log) in known {
@@ -33,7 +53,12 @@ impl Places {
                 elsewhere.insert(hash, log)
             };
         }
-        Self { logs, shards, elsewhere }
+        Self { logs, shards, elsewhere, streams: HashMap::default(), pins: Pins::default(), loads: Loads::default() }
+    }
+
+    /// Adds all logs, and the streams of JetStream that they have.
+    pub(crate) fn with_streams(self, logs: &[SharedLog], known: impl Iterator<Item = (u64, LogId)>) -> Self {
+        Self { streams: known.collect(), loads: Loads::new(logs), ..self }
     }
 
     pub(crate) fn shards(&self) -> u16 {
@@ -65,6 +90,52 @@ impl Places {
         let log = self.elsewhere.get(&hash).copied().unwrap_or_else(|| LogId(jump(hash, self.logs)));
         (self.shard_of(log), log)
     }
+
+    /// The shard and the log where a stream of JetStream is at home.
+    #[inline]
+    pub(crate) fn of_key(&self, PlaceKey { hash, is_channel }: PlaceKey) -> (u16, LogId) {
+        if is_channel {
+            return self.of_hash(hash);
+        }
+        let log = self.pinned(hash).unwrap_or_else(|| LogId(jump(hash, self.logs)));
+        (self.shard_of(log), log)
+    }
+
+    /// As [`Places::of_key`], and that holds from now on. For one shard only. When there is no room for more pins, the hash
+    /// decides, which holds as well. A new stream counts as load of its log until it has [arrived](Places::arrived).
+    pub(crate) fn pin(&self, now: Tick, key: PlaceKey, is_new: bool) -> (u16, LogId) {
+        if self.logs > 1 && !key.is_channel && self.pinned(key.hash).is_none() {
+            let by_hash = LogId(jump(key.hash, self.logs));
+            let log = if is_new { self.loads.lightest(now, by_hash, |log| self.shard_of(log)) } else { by_hash };
+            self.pins.add(key.hash, log);
+        }
+        let (shard, log) = self.of_key(key);
+        if is_new {
+            self.loads.expect_stream(log);
+        }
+        (shard, log)
+    }
+
+    /// The home has heard of a stream that was pinned as a new one, and has made or refused it.
+    pub(crate) fn arrived(&self, now: Tick, log: &SharedLog) {
+        self.report_load(now, log);
+        self.loads.stream_arrived(log.id);
+    }
+
+    fn pinned(&self, hash: u64) -> Option<LogId> {
+        self.streams.get(&hash).copied().or_else(|| self.pins.get(hash))
+    }
+
+    /// For the shard of a log, at the end of each turn.
+    #[inline]
+    pub(crate) fn report_load(&self, now: Tick, SharedLog { id, store, .. }: &SharedLog) {
+        self.loads.report(now, *id, store.stream_count() as u64, store.log().written().fresh);
+    }
+}
+
+/// Whether a hash chooses this log with some number of logs. With more logs it never chooses a lower one.
+pub(super) fn may_choose(hash: u64, log: u16) -> bool {
+    jump(hash, log + 1) == log
 }
 
 fn in_small_letters(channel: &[u8]) -> Cow<'_, str> {
@@ -92,6 +163,8 @@ fn jump(mut key: u64, buckets: u16) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::log::StoreId;
+    use crate::storage::store::Store;
 
     #[test]
     fn channels_are_spread_and_stay() {
@@ -116,6 +189,25 @@ mod tests {
             assert_eq!(later.of_hash(Places::hash(name.as_bytes())), (shard, log), "{name}");
         }
         assert_eq!(later.of_hash(0), (0, LogId(0)));
+    }
+
+    #[test]
+    fn a_stream_keeps_its_first_log_and_moves_no_channel() {
+        let store = |log| Store::in_memory(LogId(log), StoreId([7; 16]), Default::default());
+        let logs = [0, 1, 2].map(|log| SharedLog::new(LogId(log), store(log)));
+        // The hash of each is that of the first log.
+        let hashes =
+            (1..).map(|number| Places::hash(format!("{number}").as_bytes())).filter(|hash| jump(*hash, 3) == 0);
+        let keys = Vec::from_iter(hashes.take(5).map(|hash| PlaceKey { hash, is_channel: false }));
+        let places = Places::new(3, 3, std::iter::empty()).with_streams(&logs, [(keys[0].hash, LogId(0))].into_iter());
+        let pin = |key, is_new| places.pin(Tick::new(0), key, is_new).1.0;
+        let first =
+            [(1, true), (0, true), (2, false), (3, true), (4, true)].map(|(nth, is_new)| pin(keys[nth], is_new));
+        assert_eq!(first, [0, 0, 0, 1, 2]);
+        for (key, log) in keys.iter().zip([0, 0, 0, 1, 2]) {
+            assert_eq!((places.of_key(*key).1.0, pin(*key, true)), (log, log));
+            assert_eq!(pin(PlaceKey { is_channel: true, ..*key }, true), 0);
+        }
     }
 
     /// One of the two is the log that the hash chooses.

@@ -1,13 +1,14 @@
 //! Streams of a cluster whose name is at home in another log.
 //!
-//! A server creates a stream again that damage hides from it, and does so in a higher log if logs were added since the
-//! first time. When the damage is mended, two logs have the name. Commands and frames reach only one of them, so the
-//! streams of the other are *strays*. The choice is that between twins in one log: see
+//! A server creates a stream again that damage hides from it, in the log of its hash, which need not be the one that it had.
+//! When the damage is mended, two logs have the name. Commands and frames reach only one of them, so the streams of the
+//! other are *strays*. The choice is that between twins in one log: see
 //! [`Groups::set_twins_aside`](crate::storage::replication::Groups::set_twins_aside).
 
 use std::collections::BTreeMap;
 
 use super::SharedLog;
+use super::places::may_choose;
 use crate::base::clock::Clock;
 use crate::storage::log::Incarnation;
 use crate::storage::replication::GroupId;
@@ -28,6 +29,12 @@ pub(crate) fn set_strays_aside(now: &Clock, logs: &mut [SharedLog], streams: Vec
     for ((place, log), streams) in by_name {
         let mut home = (log, streams);
         if let Some(mut other) = homes.remove(&place) {
+            // Of twins, the later is in the highest log that their hash may have chosen.
+            let age =
+                |(log, streams): &Namesakes| (streams.keys().max().copied(), may_choose(place, *log as u16), *log);
+            if age(&home) < age(&other) {
+                std::mem::swap(&mut home, &mut other);
+            }
             if gives_way(logs, &home, &other) {
                 std::mem::swap(&mut home, &mut other);
             }
@@ -44,14 +51,14 @@ pub(crate) fn set_strays_aside(now: &Clock, logs: &mut [SharedLog], streams: Vec
     strays
 }
 
-/// Whether all that the higher log has are poorer twins of streams in the lower one.
-fn gives_way(logs: &[SharedLog], (higher, later): &Namesakes, (lower, earlier): &Namesakes) -> bool {
-    let (higher, lower) = (&logs[*higher], &logs[*lower]);
+/// Whether all of the later streams are poorer twins of earlier ones.
+fn gives_way(logs: &[SharedLog], (new, later): &Namesakes, (old, earlier): &Namesakes) -> bool {
+    let (new, old) = (&logs[*new], &logs[*old]);
     let rank = |log: &SharedLog, of| (log.store.replica(of).is_some(), log.store.has_stored(of));
     later.iter().all(|(number, &of)| {
         earlier.get(number).is_some_and(|&twin| {
-            rank(higher, of) < rank(lower, twin)
-                && (higher.store.replica(of).is_none() || higher.groups.is_alone_since(of, (&lower.groups, twin)))
+            rank(new, of) < rank(old, twin)
+                && (new.store.replica(of).is_none() || new.groups.is_alone_since(of, (&old.groups, twin)))
         })
     })
 }

@@ -472,6 +472,10 @@ impl Store {
         self.latest_time
     }
 
+    pub(crate) fn stream_count(&self) -> usize {
+        self.streams.len()
+    }
+
     /// All streams, in the order of their numbers.
     pub fn streams(&self) -> impl Iterator<Item = Incarnation> {
         self.streams.keys().copied()

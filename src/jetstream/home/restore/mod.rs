@@ -160,7 +160,8 @@ impl Home {
             Err(why) => return self.leader.restores.give_up(context, &mut self.leader.answers, of, &why),
         };
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
-        (entry.created, entry.salt) = (created, Some(context.random.u64(..)));
+        (entry.created, entry.restored) = (created, Some(context.now.time()));
+        entry.salt = Some(context.random.u64(..));
         (entry.is_restoring, entry.revision) = (false, entry.number.map(|_| 0));
         let (config, record) = (entry.config.clone(), entry.record());
         let first_seq = Some(context.draft(of).config().first_seq);

@@ -393,6 +393,11 @@ impl Log {
         self.measure_room();
     }
 
+    /// That of its file system.
+    pub(crate) fn free_space(&self) -> &Arc<FreeSpace> {
+        &self.free_space
+    }
+
     /// Joins the other logs of its file system, before anything is appended.
     pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
         assert_eq!(self.claimed, 0, "a claim cannot move");
