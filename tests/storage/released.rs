@@ -13,10 +13,11 @@ use data_encoding::{BASE64, HEXLOWER};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::added_cores::names;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{Server, run_with, shard_suite, skip_on_peer, wait_until};
 
-shard_suite!(one_shard = 1, three_shards = 3 => {
+shard_suite!(one_shard = 1, two_shards = 2, three_shards = 3 => {
     after_a_clean_stop,
     after_a_kill,
     encrypted,
@@ -45,11 +46,16 @@ fn with_a_torn_batch_that_is_cleaned(shards: usize) {
             contents.any(|content| memchr::memmem::find(&content, b"TORN-PART").is_some())
         };
         assert!(has_torn_batch());
-        // Erasing a message has its segment cleaned.
+        // Erasing a message has its segment cleaned. Of so many streams one goes to the first log.
         let mut api = api_of(server, "a");
-        api.create_stream("OTHER", &json!({}));
-        api.store("OTHER", 1);
-        api.expect("STREAM.MSG.DELETE.OTHER", &json!({"seq": 1}));
+        let others = names("OTHER");
+        for stream in &others {
+            api.create_stream(stream, &json!({}));
+            api.store(stream, 1);
+        }
+        for stream in &others {
+            api.expect(&format!("STREAM.MSG.DELETE.{stream}"), &json!({"seq": 1}));
+        }
         wait_until("the torn batch to leave the disk", Duration::from_secs(30), || !has_torn_batch());
     });
 }
