@@ -13,6 +13,7 @@ mod disk;
 mod encryption;
 mod faults;
 mod full;
+mod grown;
 #[path = "../support/installs.rs"]
 mod installs;
 mod jetstream;
