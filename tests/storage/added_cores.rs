@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::support::cluster::Caller;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::small_disk::SmallDisk;
+use crate::support::small_disk::{SmallDisk, with_right_to_mount};
 use crate::support::{PATIENCE, Server, ServerBuilder, run, run_with, skip_on_peer};
 
 const STREAM_NOT_FOUND: u64 = 10059;
@@ -93,14 +93,19 @@ fn an_added_log_is_encrypted_and_has_the_key() {
 
 #[test]
 fn without_room_the_logs_stay_as_they_are() {
-    let Some(disk) = SmallDisk::of_mebibytes(24).filter(|_| !skip_on_peer("it has no logs")) else { return };
-    let (store, old, new) = (Path::new(disk.path()), names("OLD"), names("NEW"));
-    fill(&on(store, 1).start(), &old);
-    let server = on(store, 2).start();
-    server.await_stderr("the number of logs stays at 1 until the next start: each further one needs 32 MiB");
-    fill(&server, &new);
-    assert_messages(&server, &[old, new].concat(), 1);
-    assert!(!store.join("log-001").exists());
+    with_right_to_mount(|| {
+        if skip_on_peer("it has no logs") {
+            return;
+        }
+        let disk = SmallDisk::of_mebibytes(24).unwrap();
+        let (store, old, new) = (Path::new(disk.path()), names("OLD"), names("NEW"));
+        fill(&on(store, 1).start(), &old);
+        let server = on(store, 2).start();
+        server.await_stderr("the number of logs stays at 1 until the next start: each further one needs 32 MiB");
+        fill(&server, &new);
+        assert_messages(&server, &[old, new].concat(), 1);
+        assert!(!store.join("log-001").exists());
+    });
 }
 
 /// The first log is emptied for one start, in which clients create its streams again, most of them in other logs.

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::added_cores::{assert_messages, fill, names, on, streams_by_log};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::small_disk::{SmallDisk, long_subjects};
+use crate::support::small_disk::{SmallDisk, long_subjects, with_right_to_mount};
 use crate::support::{PATIENCE, ServerBuilder, run, skip_on_peer, wait_until};
 
 /// A folder with the data directories `a` and `b`.
@@ -136,32 +136,33 @@ fn the_setting_is_checked_and_needs_a_restart() {
 /// The first log, on whose shard the catalog decides, is on the disk that stays free.
 #[test]
 fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
-    let (Some(machine), [Some(large), Some(small)]) = (Machine::new(), [64, 48].map(SmallDisk::of_mebibytes)) else {
-        return eprintln!("skipped: mounting a tmpfs needs root");
-    };
-    let store = format!("{}/store", large.path());
-    let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
-    assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 84 << 20);
-    let (streams, payload) = (names("S"), "x".repeat(100_000));
-    fill(&server, &streams);
-    let mut api = JsApi::new(server.client());
-    let is_on_small = |stream: &&String| {
-        let text = format!("<{stream}>");
-        api.ask(stream, &text);
-        let files = super::store_tool::content(Path::new(small.path()));
-        files.values().any(|content| memchr::memmem::find(content, text.as_bytes()).is_some())
-    };
-    let (on_small, on_large): (Vec<_>, Vec<_>) = streams.iter().partition(is_on_small);
-    let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 48 << 20]);
-    wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
-    wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
-    assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
-    let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
-    assert_eq!(error_of(&large), 10023);
-    for stream in &names("NEW")[..4] {
-        api.create_stream(stream, &json!({}));
-        assert_eq!(error_of(&api.ask(stream, &payload)), 0, "{stream} is on the disk with room");
-    }
+    with_right_to_mount(|| {
+        let Some(machine) = Machine::new() else { return };
+        let [large, small] = [64, 48].map(|size| SmallDisk::of_mebibytes(size).unwrap());
+        let store = format!("{}/store", large.path());
+        let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
+        assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 84 << 20);
+        let (streams, payload) = (names("S"), "x".repeat(100_000));
+        fill(&server, &streams);
+        let mut api = JsApi::new(server.client());
+        let is_on_small = |stream: &&String| {
+            let text = format!("<{stream}>");
+            api.ask(stream, &text);
+            let files = super::store_tool::content(Path::new(small.path()));
+            files.values().any(|content| memchr::memmem::find(content, text.as_bytes()).is_some())
+        };
+        let (on_small, on_large): (Vec<_>, Vec<_>) = streams.iter().partition(is_on_small);
+        let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 48 << 20]);
+        wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
+        wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
+        assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
+        let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
+        assert_eq!(error_of(&large), 10023);
+        for stream in &names("NEW")[..4] {
+            api.create_stream(stream, &json!({}));
+            assert_eq!(error_of(&api.ask(stream, &payload)), 0, "{stream} is on the disk with room");
+        }
+    });
 }
 
 #[test]
@@ -209,11 +210,12 @@ fn links_of_a_failed_growth_do_not_decide_the_next() {
 
 #[test]
 fn directories_on_one_disk_share_its_room() {
-    let (Some(machine), Some(disk)) = (Machine::new(), SmallDisk::of_mebibytes(48)) else {
-        return eprintln!("skipped: mounting a tmpfs needs root");
-    };
-    drop(machine.server("store", 1, "").start());
-    machine.shell(&format!("mkdir {0}/1 {0}/2", disk.path()));
-    let server = machine.server("store", 1, &format!("{0}/1,{0}/2", disk.path())).start();
-    server.await_stderr("the number of logs stays at 2");
+    with_right_to_mount(|| {
+        let Some(machine) = Machine::new() else { return };
+        let disk = SmallDisk::of_mebibytes(48).unwrap();
+        drop(machine.server("store", 1, "").start());
+        machine.shell(&format!("mkdir {0}/1 {0}/2", disk.path()));
+        let server = machine.server("store", 1, &format!("{0}/1,{0}/2", disk.path())).start();
+        server.await_stderr("the number of logs stays at 2");
+    });
 }
