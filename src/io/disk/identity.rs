@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{IDENTITY, ON_ITS_WAY};
-use super::regular_file;
+use super::regular_file::{self, is_disk_full};
 use crate::storage::log::{Format, StoreId};
 
 /// No identity is longer.
@@ -167,11 +167,7 @@ pub(crate) fn update(directory: &Path, logs: u16) -> Result<(), IdentityError> {
         return Ok(());
     }
     match current.write(directory) {
-        Err(IdentityError::Io(_, error))
-            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
-        {
-            Ok(())
-        }
+        Err(IdentityError::Io(_, error)) if is_disk_full(&error) => Ok(()),
         written => written,
     }
 }
@@ -203,11 +199,7 @@ pub(crate) fn allow(directory: &Path, format: Format) -> Result<(), IdentityErro
     raise(directories[0], found[0])?;
     match raise(directories[1], found[1]) {
         // A log that waited for room for its copy could not be emptied either.
-        Err(IdentityError::Io(_, error))
-            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
-        {
-            Ok(())
-        }
+        Err(IdentityError::Io(_, error)) if is_disk_full(&error) => Ok(()),
         outcome => outcome,
     }
 }

@@ -15,7 +15,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::identity::{self, Lock, Use};
 use super::layout::LEASE;
-use super::regular_file;
+use super::regular_file::{self, is_disk_full};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the last heartbeat of a holder that has crashed must stay the last.
@@ -141,7 +141,7 @@ impl Holder {
         let (file, heartbeat) = (self.lock.file(), format!("{} {:020}\n", self.token, self.heartbeats));
         match file.write_all_at(heartbeat.as_bytes(), 0).and_then(|()| file.sync_data()) {
             Ok(()) => self.heartbeats += 1,
-            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {}
+            Err(error) if is_disk_full(&error) => {}
             Err(error) => return Err(error),
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::{DIRECTORY_MODE, Unusable, canonical, is_vacant, lock, was_used};
 use crate::io::disk::identity::Lock;
 use crate::io::disk::layout::{IDENTITY, OWNER};
-use crate::io::disk::regular_file::{self, flush_directory};
+use crate::io::disk::regular_file::{self, flush_directory, is_disk_full};
 use crate::storage::log::StoreId;
 
 /// Makes a directory in `data_dir`, and `log` a link to it. The name is random, so that stores can share a data directory.
@@ -78,7 +78,7 @@ pub(super) fn claim(store: &Path, log: &Path) -> Result<Option<Lock>, Unusable> 
     if owner_of(log)?.is_none() {
         match write_owner(log, &canonical(store)?) {
             // The store has to open to be emptied.
-            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {}
+            Err(error) if is_disk_full(&error) => {}
             written => written.map_err(|error| Unusable::Io(log.join(OWNER), error))?,
         }
     }
