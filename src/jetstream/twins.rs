@@ -64,6 +64,5 @@ pub(crate) fn pass_over_twins(options: &Options, logs: &mut [SharedLog]) {
 
 /// The streams of JetStream in a store, but for those that are set aside.
 pub(super) fn streams_of(store: &Store) -> impl Iterator<Item = (Incarnation, KnownStream)> {
-    let streams = store.streams().filter(|of| store.replica(*of).is_none_or(|replica| !replica.is_set_aside()));
-    streams.filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)))
+    store.streams_not_set_aside().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)))
 }

@@ -91,8 +91,7 @@ impl Recovered {
     /// The channels that are neither set aside nor passed over, and the logs that have them.
     pub(crate) fn channels(logs: &[SharedLog]) -> impl Iterator<Item = (String, LogId)> {
         logs.iter().flat_map(|SharedLog { id, store, passed_over, .. }| {
-            let streams = store.streams().filter(|of| store.replica(*of).is_none_or(|it| !it.is_set_aside()));
-            let streams = streams.filter(|of| !passed_over.contains(of));
+            let streams = store.streams_not_set_aside().filter(|of| !passed_over.contains(of));
             streams.filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, *id)))
         })
     }

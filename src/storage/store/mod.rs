@@ -476,6 +476,11 @@ impl Store {
         self.streams.len()
     }
 
+    /// As [`Store::streams`], without the replicas that are set aside.
+    pub(crate) fn streams_not_set_aside(&self) -> impl Iterator<Item = Incarnation> {
+        self.streams().filter(|of| self.replica(*of).is_none_or(|replica| !replica.is_set_aside()))
+    }
+
     /// All streams, in the order of their numbers.
     pub fn streams(&self) -> impl Iterator<Item = Incarnation> {
         self.streams.keys().copied()
