@@ -28,7 +28,13 @@ impl StoreDirectory {
     /// # Errors
     /// A log that the store has cannot be written to.
     pub(crate) fn grow(&mut self, logs: u16) -> Result<(), Unusable> {
-        let why = match self.add(logs) {
+        let before = self.named.logs;
+        let added = self.add(logs);
+        // A commit that has failed may have reached `store.json`.
+        if self.named.logs > before || added.is_err() {
+            self.update_identities()?;
+        }
+        let why = match added {
             Ok(true) => None,
             Ok(false) => Some(format!("each further one needs {} MiB of free space", ROOM_BYTES >> 20)),
             Err(error) => Some(error.to_string()),
@@ -36,7 +42,7 @@ impl StoreDirectory {
         self.oddities.extend(why.map(|why| Oddity::TooFewLogs(self.named.logs, why)));
         let outside = self.data_dirs.logs_outside(self.named.logs);
         self.oddities.extend((outside > 0).then_some(Oddity::Outside(outside)));
-        Ok(self.update_identities()?)
+        Ok(())
     }
 
     /// The first two steps. Returns whether there was room for all. If it is not known whether the commit has happened, the
