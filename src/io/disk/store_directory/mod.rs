@@ -53,7 +53,7 @@ pub enum Oddity {
     Foreign(PathBuf),
     /// This copy of the store's identity was damaged or gone; it has been written anew from another one.
     Rewritten(PathBuf),
-    /// The directory of this log had nothing of one. It begins anew.
+    /// The directory of this log had nothing of one, so nothing tells whether it was ever written. It begins anew.
     Emptied(PathBuf),
     /// The store goes on with so many logs, which are fewer than it should have, for this reason.
     TooFewLogs(u16, String),
@@ -70,8 +70,8 @@ impl fmt::Display for Oddity {
             }
             Self::Emptied(path) => write!(
                 f,
-                "{} is empty: this server begins that log anew, without what it had; if its disk is only not mounted, \
-                 stop the server and mount it",
+                "{} is empty: this server begins that log anew, without whatever it may have had; if its disk is only \
+                 not mounted, stop the server and mount it",
                 path.display()
             ),
             Self::TooFewLogs(logs, why) => write!(f, "the number of logs stays at {logs} until the next start: {why}"),
