@@ -13,6 +13,9 @@ pub(super) const WIDTH: f64 = 920.0;
 /// The room at the left and right edges.
 pub(super) const MARGIN: f64 = 20.0;
 
+/// Where the legend is, from the top.
+pub(super) const LEGEND_Y: f64 = 76.0;
+
 /// The classes that give the two servers their colours.
 pub(super) const SIDES: [&str; 2] = ["a", "b"];
 
@@ -80,6 +83,16 @@ impl Canvas {
         self.text((x + 12.0, y), "small", text);
         // The viewer chooses the font, so the width is a guess on the wide side.
         x + 40.0 + 6.4 * text.chars().count() as f64
+    }
+
+    /// Begins the legend with the marker of each server. Returns where the next symbol goes.
+    pub(super) fn legend_of_servers(&mut self, report: &Report) -> f64 {
+        let mut x = MARGIN + 5.0;
+        for (side, server) in report.servers.iter().enumerate() {
+            self.marker((x, LEGEND_Y), side, "");
+            x = self.legend((x, LEGEND_Y), &server.label);
+        }
+        x
     }
 
     /// The document, with these lines of small print below `y`. It states its conditions, because a chart is

@@ -1,12 +1,11 @@
 //! The chart of latency against offered load: a panel for each percentile, all on the same scale.
 
 use super::axis::Axis;
-use super::canvas::{Canvas, MARGIN, SIDES, WIDTH};
+use super::canvas::{Canvas, LEGEND_Y, MARGIN, SIDES, WIDTH};
 use crate::report::Report;
 use crate::report::row::{LATENCIES, Row};
 use crate::report::text;
 
-const LEGEND_Y: f64 = 76.0;
 const TOP: f64 = 122.0;
 const BOTTOM: f64 = 382.0;
 const LEFT: f64 = 70.0;
@@ -17,11 +16,7 @@ const GAP: f64 = 16.0;
 pub(super) fn chart(report: &Report) -> String {
     let subtitle = format!("1:1, 128 B, open loop: from the intended send time. {}", report.statistic("whiskers"));
     let mut canvas = Canvas::new("Latency against offered load", &subtitle);
-    let mut x = MARGIN + 5.0;
-    for (side, server) in report.servers.iter().enumerate() {
-        canvas.marker((x, LEGEND_Y), side, "");
-        x = canvas.legend((x, LEGEND_Y), &server.label);
-    }
+    let x = canvas.legend_of_servers(report);
     canvas.marker((x, LEGEND_Y), 0, "hollow");
     canvas.marker((x + 14.0, LEGEND_Y), 1, "hollow");
     canvas.legend((x + 14.0, LEGEND_Y), "the schedule was not kept");

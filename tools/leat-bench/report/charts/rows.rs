@@ -1,7 +1,7 @@
 //! The charts with a line for each row: throughput and CPU time per message.
 
 use super::axis::Axis;
-use super::canvas::{Canvas, MARGIN, SIDES, WIDTH};
+use super::canvas::{Canvas, LEGEND_Y, MARGIN, SIDES, WIDTH};
 use crate::report::row::{KERNEL_PERCENT_DOMINANT, Pair, Row};
 use crate::report::text::{self, shortened};
 use crate::report::{DURABILITY, Report};
@@ -12,7 +12,6 @@ const PLOT: [f64; 2] = [290.0, 600.0];
 /// The right ends of the columns with the ratio and the figures of both servers.
 const COLUMNS: [f64; 3] = [672.0, 776.0, WIDTH - MARGIN - 6.0];
 
-const LEGEND_Y: f64 = 76.0;
 const HEAD_Y: f64 = 106.0;
 const LINE_HEIGHT: f64 = 22.0;
 
@@ -70,11 +69,7 @@ pub(super) fn throughput(report: &Report) -> String {
 pub(super) fn cpu(report: &Report) -> String {
     let subtitle = format!("Less is better; logarithmic scale. {}", report.statistic("whiskers"));
     let mut canvas = Canvas::new("The server's CPU time per message", &subtitle);
-    let mut x = MARGIN + 5.0;
-    for (side, server) in report.servers.iter().enumerate() {
-        canvas.marker((x, LEGEND_Y), side, "");
-        x = canvas.legend((x, LEGEND_Y), &server.label);
-    }
+    canvas.legend_of_servers(report);
 
     let rows: Vec<&Row> = report.rows.iter().collect();
     let times = rows.iter().flat_map(|row| row.cpu().sides).flatten().flat_map(|time| [time.min, time.max]);
