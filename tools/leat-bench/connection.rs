@@ -240,3 +240,8 @@ impl Message {
         Failure::new(format!("the server answers {:?}", String::from_utf8_lossy(&start[..start.len().min(200)]).trim()))
     }
 }
+
+/// Drives connections on the thread that blocks on it.
+pub(crate) fn runtime() -> Outcome<tokio::runtime::Runtime> {
+    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+}

@@ -18,6 +18,7 @@ use self::args::{Aged, Scenario};
 use self::table::{Row, Table};
 use self::trial::Trial;
 use crate::args::Options;
+use crate::connection::runtime;
 use crate::failure::{Failure, Outcome};
 use crate::process::{Installation, output_of};
 use crate::sys;
@@ -31,7 +32,7 @@ pub(crate) fn run(options: &Options, aged: &Aged) -> Outcome<()> {
     servers.extend(aged.peer.as_deref().map(|peer| (peer, None)));
     let names = servers.iter().map(|(binary, _)| name_of(binary)).collect::<Outcome<Vec<_>>>()?;
     let cpu = pin_load(options)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = runtime()?;
     let mut table = Table::new(names.clone());
     let outcome = aged.scenarios().try_for_each(|scenario| {
         let mut columns = Vec::new();

@@ -4,7 +4,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::connection::Connection;
+use crate::connection::{Connection, runtime};
 use crate::failure::Outcome;
 use crate::units::ServerUrl;
 
@@ -22,7 +22,7 @@ impl Pinger {
     pub(super) fn start(url: ServerUrl) -> Pinger {
         let ((stop, stopped), (ready, is_ready)) = (mpsc::channel(), mpsc::channel::<()>());
         let thread = thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = runtime()?;
             let mut connection = runtime.block_on(Connection::open(&url))?;
             drop(ready);
             let mut longest = Duration::ZERO;

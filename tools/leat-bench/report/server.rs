@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::text::{plain, shortened};
-use crate::connection::Connection;
+use crate::connection::{Connection, runtime};
 use crate::failure::Outcome;
 use crate::load::drive::Target;
 use crate::modes::js::STREAM;
@@ -47,7 +47,7 @@ impl Server {
     }
 
     fn ask(target: &Target, label: Option<&str>) -> Outcome<Server> {
-        block_on(async {
+        runtime()?.block_on(async {
             let mut connection = Connection::open(&target.url).await?;
             let info = connection.info.clone();
             let jetstream = info["jetstream"] == true && {
@@ -74,7 +74,8 @@ pub(super) fn delete_stream(url: &ServerUrl) {
     let deletion =
         async { Connection::open(url).await?.request(&format!("$JS.API.STREAM.DELETE.{STREAM}"), b"").await };
     // The row has failed already, and the next one that makes the stream deletes it first.
-    let _ = block_on(async { Ok(tokio::time::timeout(DELETION_PATIENCE, deletion).await) });
+    let _ =
+        runtime().map(|runtime| runtime.block_on(async { tokio::time::timeout(DELETION_PATIENCE, deletion).await }));
 }
 
 /// Leat's `version` is that of the nats-server it is compatible with, and `leat` its own.
@@ -89,10 +90,6 @@ fn product(info: &Value) -> String {
 
 fn name(text: &str) -> String {
     shortened(&plain(text), NAME_CHARS)
-}
-
-fn block_on<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ use self::setup::{Segments, Setup};
 use self::stream::{Storage, Stream};
 use self::target::Target;
 use crate::args::Options;
-use crate::connection::Connection;
+use crate::connection::{Connection, runtime};
 use crate::failure::{Failure, Outcome};
 use crate::program::Verdict;
 use crate::results::progress::Progress;
@@ -89,7 +89,7 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
         streams: RefCell::default(),
         report: RefCell::new(Report::new(seed, level, verify.replicas)),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = runtime()?;
     let outcome = tokio::task::LocalSet::new().block_on(&runtime, run.execute());
     run.conclude(outcome)
 }
