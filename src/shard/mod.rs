@@ -76,6 +76,7 @@ mod turn;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -98,6 +99,7 @@ use self::neighbours::handover::ClusterNotice;
 use self::neighbours::replies::Directory;
 use self::peers::Peers;
 use self::routing::account::Account;
+use self::routing::changed::ChangedAccounts;
 use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
 use self::service::hosted::Hosted;
@@ -354,6 +356,7 @@ pub struct Shard {
     cpu: usize,
     siblings: Siblings,
     accounts: Vec<Account>,
+    changed: Rc<ChangedAccounts>,
     /// Connections to other servers.
     neighbours: Neighbours,
     /// What clients are told of those.
@@ -399,8 +402,8 @@ impl Shard {
     #[must_use]
     pub fn new(config: Config, shared: Arc<ServerState>, links: Links, cpu: usize, seed: u64) -> Self {
         let siblings = Siblings::new(links);
-        let accounts = config.access.accounts().iter();
-        let accounts = accounts.map(|facts| Account::of(facts, !siblings.is_empty())).collect();
+        let mut accounts = Vec::new();
+        reload::configure_accounts(&mut accounts, &config.access, !siblings.is_empty());
         let awaited = Awaited::new(shared.answer_tag, siblings.shard());
         let local = Local {
             conns: Slots::default(),
@@ -436,6 +439,7 @@ impl Shard {
             shared,
             cpu,
             siblings,
+            changed: Rc::clone(accounts[0].changed()),
             accounts,
             neighbours: Neighbours::default(),
             peers: Peers::default(),

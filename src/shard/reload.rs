@@ -25,12 +25,7 @@ impl Shard {
         self.awaited.forget_revoked(&before, &config.access);
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
-        for (number, facts) in config.access.accounts().iter().enumerate() {
-            know_account(&mut self.accounts, AccountNo::at(number), !self.siblings.is_empty());
-            self.accounts[number].name = (&*facts.name).into();
-            self.accounts[number].crosses = facts.crosses();
-            self.accounts[number].maps = facts.mappings().is_some();
-        }
+        configure_accounts(&mut self.accounts, &config.access, !self.siblings.is_empty());
         self.reload_neighbours();
         self.configure_service();
         for slot in self.open_slots() {
@@ -171,10 +166,18 @@ impl Shard {
     }
 }
 
+/// Makes a shard's accounts those of an access table.
+pub(super) fn configure_accounts(accounts: &mut Vec<Account>, access: &AccessTable, has_siblings: bool) {
+    for (number, facts) in access.accounts().iter().enumerate() {
+        know_account(accounts, AccountNo::at(number), has_siblings);
+        accounts[number].configure(facts);
+    }
+}
+
 /// Makes room for account `number`: another shard that has reloaded already may speak of it first.
 pub(super) fn know_account(accounts: &mut Vec<Account>, number: AccountNo, has_siblings: bool) {
     while accounts.len() <= number.index() {
-        accounts.push(Account::new("", has_siblings));
+        accounts.push(Account::behind(accounts, has_siblings));
     }
 }
 

@@ -20,7 +20,6 @@ use super::links::batch::SiblingInterest;
 use super::links::siblings::Fate;
 use super::reload;
 use super::rules::{Rule, broken};
-use crate::auth::AccountNo;
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::CloseReason;
@@ -279,13 +278,10 @@ impl Shard {
     }
 
     pub(super) fn gather_interest(&mut self) {
-        for (number, account) in self.accounts.iter_mut().enumerate() {
-            if account.has_changes() {
-                let siblings = &mut self.siblings;
-                account.take_changes(|change| {
-                    siblings.push_interest(AccountNo::at(number), None, change.old, change.new, &change.key)
-                });
-            }
+        while let Some(account) = self.changed.for_siblings.pop() {
+            let siblings = &mut self.siblings;
+            self.accounts[account.index()]
+                .take_changes(|change| siblings.push_interest(account, None, change.old, change.new, &change.key));
         }
     }
 

@@ -161,8 +161,8 @@ impl Shard {
 
     /// Tells the neighbours what has changed.
     pub(crate) fn tell_neighbours(&mut self) {
-        for number in 0..self.neighbours.audiences.len() {
-            self.tell_news(AccountNo::at(number));
+        while let Some(account) = self.changed.for_neighbours.pop() {
+            self.tell_news(account);
         }
     }
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
-use crate::auth::PermissionsId;
 use crate::auth::access_table::AccountFacts;
+use crate::auth::{AccountNo, PermissionsId};
 use crate::base::subject::{self, Index, Matches};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::slots::SubSlot;
@@ -23,6 +23,7 @@ use crate::shard::snapshot::IndexSnapshot;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Joined;
 
+use super::changed::ChangedAccounts;
 use super::tally::{InterestChange, Tally, join_key, split_key};
 use crate::shard::neighbours::card::{Holder, Passage, Stake};
 use abroad::{Abroad, JournalEntry, Journalled};
@@ -133,6 +134,8 @@ pub(crate) struct Account {
     /// Subjects that its clients publish to may be mapped.
     pub(crate) maps: bool,
     pub(crate) usage: Usage,
+    number: AccountNo,
+    changed: Rc<ChangedAccounts>,
     index: Index<Target>,
     generation: u64,
     memo: DestinationMemo,
@@ -203,12 +206,15 @@ impl Watched {
 }
 
 impl Account {
-    pub(crate) fn new(name: &str, has_siblings: bool) -> Self {
+    /// An account without a name, behind those that a shard has.
+    pub(crate) fn behind(accounts: &[Self], has_siblings: bool) -> Self {
         Self {
-            name: name.into(),
+            name: "".into(),
             crosses: false,
             maps: false,
             usage: Usage::default(),
+            number: AccountNo::at(accounts.len()),
+            changed: accounts.first().map(|first| Rc::clone(&first.changed)).unwrap_or_default(),
             index: Index::new(),
             generation: 1,
             memo: DestinationMemo::default(),
@@ -228,10 +234,14 @@ impl Account {
         }
     }
 
-    /// The account that an access table describes.
-    pub(crate) fn of(facts: &AccountFacts, has_siblings: bool) -> Self {
-        let maps = facts.mappings().is_some();
-        Self { crosses: facts.crosses(), maps, ..Self::new(&facts.name, has_siblings) }
+    /// Makes it the account that an access table describes.
+    pub(crate) fn configure(&mut self, facts: &AccountFacts) {
+        (self.name, self.crosses, self.maps) = ((&*facts.name).into(), facts.crosses(), facts.mappings().is_some());
+    }
+
+    /// What it shares with all accounts of its shard.
+    pub(crate) fn changed(&self) -> &Rc<ChangedAccounts> {
+        &self.changed
     }
 
     /// Whether a message reaches somebody who has subscribed to this very subject, in `group` unless that is empty.
@@ -400,17 +410,13 @@ impl Account {
         if is_on {
             *watched.subjects.entry(subject.into()).or_insert(0) += 1;
             watched.touched.push(subject.into());
+            self.changed.for_service.insert(self.number);
         } else if let Some(count) = watched.subjects.get_mut(subject) {
             *count -= 1;
             if *count == 0 {
                 watched.subjects.remove(subject);
             }
         }
-    }
-
-    /// Whether interest in a watched subject may have changed.
-    pub(crate) fn is_touched(&self) -> bool {
-        self.watched.as_ref().is_some_and(|watched| !watched.touched.is_empty())
     }
 
     /// The watched subjects in which interest may have changed since the last call.
@@ -422,6 +428,9 @@ impl Account {
     fn touch(&mut self, pattern: &[u8]) {
         if let Some(watched) = &mut self.watched {
             watched.touch(pattern);
+            if !watched.touched.is_empty() {
+                self.changed.for_service.insert(self.number);
+            }
         }
     }
 
@@ -515,6 +524,7 @@ impl Account {
     fn count(&mut self, pattern: &[u8], queue: Option<&[u8]>, by: i64) {
         if self.has_siblings {
             self.interest.add(&join_key(pattern, queue), queue.is_some(), by);
+            self.changed.for_siblings.insert(self.number);
         }
     }
 
@@ -547,12 +557,6 @@ impl Account {
         }
         *entries_max -= snapshot.fanout_entries as usize;
         snapshot
-    }
-
-    /// Whether [`Account::take_changes`] has anything to look at.
-    #[inline]
-    pub(crate) fn has_changes(&self) -> bool {
-        self.interest.has_changes()
     }
 
     /// Gives out what the other shards have to be told since the last call.

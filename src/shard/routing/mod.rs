@@ -72,6 +72,7 @@
 
 pub(crate) mod account;
 mod burst;
+pub(crate) mod changed;
 pub(crate) mod crossing;
 pub(crate) mod deliver;
 pub(crate) mod inquiries;

@@ -252,10 +252,12 @@ impl Shard {
             hosted.service.configured(&hosted.clock, &self.config, &mut hosted.outbox);
             self.carry_out(io, &mut hosted);
         }
-        hosted.watches.take_changes(&mut self.accounts, |account, subject| {
-            hosted.service.interest_changed(account, subject);
-            hosted.is_due = true;
-        });
+        while let Some(changed) = self.changed.for_service.pop() {
+            hosted.watches.take_changes(&mut self.accounts, changed, |account, subject| {
+                hosted.service.interest_changed(account, subject);
+                hosted.is_due = true;
+            });
+        }
         let has_room = hosted.wants_room && !self.siblings.is_spilled();
         hosted.is_due |= has_room || hosted.deadline.is_some_and(|deadline| deadline <= hosted.clock.tick());
         let mut rounds = 0;
@@ -333,7 +335,7 @@ impl Shard {
     pub(crate) fn service_goes_on(&self) -> bool {
         self.service.as_ref().is_some_and(|hosted| {
             let has_room = hosted.wants_room && !self.siblings.is_spilled();
-            hosted.is_due || !self.local.intake.is_empty() || has_room || hosted.watches.has_changes(&self.accounts)
+            hosted.is_due || !self.local.intake.is_empty() || has_room || !self.changed.for_service.is_empty()
         })
     }
 

@@ -1,6 +1,6 @@
 //! Who listens to the subjects that a service sends to, in their account and through imports, and when that changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Interest;
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
@@ -68,8 +68,6 @@ pub(super) struct Watches {
     subjects: BTreeMap<Place, (u32, Vec<Place>)>,
     /// The reverse: the subjects whose interest a place decides.
     decided: BTreeMap<Place, Vec<Place>>,
-    /// Accounts that have had such places.
-    accounts: BTreeSet<usize>,
     /// What wakes the shard, and how many places have each part of that.
     topics: u64,
     places_by_topic: BTreeMap<u64, u32>,
@@ -107,7 +105,6 @@ impl Watches {
         for place in &places {
             accounts[place.0.index()].watch(&place.1, true);
             self.count_topic(place, 1);
-            self.accounts.insert(place.0.index());
             self.decided.entry(place.clone()).or_default().push(subject.clone());
         }
         self.subjects.insert(subject, (count, places));
@@ -141,17 +138,16 @@ impl Watches {
         self.topics = self.places_by_topic.keys().fold(0, |topics, topic| topics | topic);
     }
 
-    pub(super) fn has_changes(&self, accounts: &[Account]) -> bool {
-        self.accounts.iter().any(|index| accounts[*index].is_touched())
-    }
-
-    /// Calls `changed` for the subjects whose interest may have changed since the last call.
-    pub(super) fn take_changes(&self, accounts: &mut [Account], mut changed: impl FnMut(AccountNo, &[u8])) {
-        for &index in &self.accounts {
-            for touched in accounts[index].take_touched() {
-                for (account, subject) in self.decided.get(&(AccountNo::at(index), touched)).into_iter().flatten() {
-                    changed(*account, subject);
-                }
+    /// Calls `changed` for the subjects whose interest may have changed through that in an account since the last call.
+    pub(super) fn take_changes(
+        &self,
+        accounts: &mut [Account],
+        of: AccountNo,
+        mut changed: impl FnMut(AccountNo, &[u8]),
+    ) {
+        for touched in accounts[of.index()].take_touched() {
+            for (account, subject) in self.decided.get(&(of, touched)).into_iter().flatten() {
+                changed(*account, subject);
             }
         }
     }

@@ -147,6 +147,7 @@ impl Account {
     pub(super) fn note(&mut self, holder: Option<&Arc<Holder>>, pattern: &[u8], queue: Option<&[u8]>, by: i64) {
         if self.journalled != Journalled::Nobody {
             self.journal.push(JournalEntry { holder: holder.cloned(), key: join_key(pattern, queue)[..].into(), by });
+            self.changed.for_neighbours.insert(self.number);
         }
     }
 
