@@ -14,11 +14,6 @@ pub struct Senders {
 }
 
 impl Senders {
-    /// Nobody.
-    pub(crate) fn new() -> Self {
-        Self { bits: AtomicU64::new(0) }
-    }
-
     /// The producer of this number, which is below 64, has pushed something.
     pub(crate) fn add(&self, producer: u8) {
         self.bits.fetch_or(1 << producer, Ordering::Release);
@@ -34,6 +29,6 @@ impl Senders {
 
 impl Default for Senders {
     fn default() -> Self {
-        Self::new()
+        Self { bits: AtomicU64::new(0) }
     }
 }
