@@ -94,6 +94,30 @@ fn caches_make_room_for_memory_streams() {
     assert!(figure(&server, "/leat/store/cache_hits") > 0 && figure(&server, "/leat/store/cache_misses") > 0);
 }
 
+/// The stream is larger than what a cache begins with, and most of its reads are done ahead.
+#[test]
+fn a_replay_that_is_repeated_comes_to_be_served_from_memory() {
+    const MESSAGES: usize = 160;
+    let config = Config::new(&CONFIG.replace("64MB", "1GB"));
+    let server = config.server().shards(1).monitor().start();
+    let mut api = JsApi::new(server.requester());
+    api.expect("STREAM.CREATE.S", &json!({"name": "S"}));
+    let payload = vec![b'x'; MIB as usize / 2];
+    (0..MESSAGES).for_each(|_| api.0.publish("S", &payload));
+    wait_until("all is stored", PATIENCE, || api.messages("S") == MESSAGES as u64);
+    let mut reader = server.client();
+    let is_served_from_memory = |pass: usize| {
+        let (before, subject) = (figure(&server, "/leat/store/cache_misses"), format!("pass.{pass}"));
+        reader.subscribe(&subject, &pass.to_string());
+        reader.fence();
+        let config = json!({"deliver_subject": subject, "ack_policy": "none"});
+        api.expect("CONSUMER.CREATE.S", &json!({"stream_name": "S", "config": config}));
+        (0..MESSAGES).for_each(|_| assert!(reader.next_msg().payload == payload));
+        figure(&server, "/leat/store/cache_misses") == before
+    };
+    assert!((0..4).any(is_served_from_memory), "the cache has {} bytes", used(&server, "caches"));
+}
+
 #[test]
 fn a_reload_says_that_the_limit_needs_a_restart() {
     let (server, _, config) = start(&[]);

@@ -1,8 +1,9 @@
 //! How much the cache of a log may hold.
 //!
-//! It begins with a base size, which is all that writes fill. While it is full, each miss adds a little. When all caches
-//! together have more than the budget leaves them, each shrinks by the same proportion: so a cache that goes on missing
-//! takes over the memory of those that do not. What nobody has read for [`KEEP_NS`] is given back.
+//! It begins with a base size, which is all that writes fill. While it is full, each miss adds a little, and a replay that
+//! is repeated adds what it reads. When all caches together have more than the budget leaves them, each shrinks by the same
+//! proportion: so a cache that goes on missing takes over the memory of those that do not. What nobody has read for
+//! [`KEEP_NS`] is given back.
 
 use crate::base::clock::Tick;
 use crate::shard::memory::{Budget, Use};
@@ -47,7 +48,10 @@ impl CacheSize {
             cache.limit.min((cache.bytes as u128 * room as u128 / all as u128) as usize)
         } else if may_grow && self.kept_until.is_some() {
             let is_full = cache.bytes >= cache.limit / 4 * 3;
-            let wanted = if is_full { (cache.misses - seen.misses) as usize * MISS_BYTES } else { 0 };
+            let missed = (cache.misses - seen.misses) as usize * MISS_BYTES;
+            let read_again = (cache.bytes_read_again - seen.bytes_read_again) as usize;
+            // Decoded runs and indexes take their share beside the bytes.
+            let wanted = if is_full { missed + 2 * read_again } else { 0 };
             (cache.limit + wanted.min(cache.limit / 8)).max(self.base)
         } else {
             self.base

@@ -43,6 +43,8 @@ pub struct CacheFigures {
     pub hits: u64,
     /// Reads that a reader had to wait for.
     pub misses: u64,
+    /// Bytes that readers in order have read again, after it had let go of them. Few of those reads are waited for.
+    pub bytes_read_again: u64,
 }
 
 /// Where the runs of messages of each stream are in a batch that was verified. Good as long as the batch is in memory.
@@ -146,6 +148,7 @@ pub(in crate::storage::store) struct Cache {
     accounting: HashMap<Incarnation, Accounting>,
     pub(super) hits: u64,
     pub(super) misses: u64,
+    bytes_read_again: u64,
 }
 
 /// A cache of this size can hold what is read ahead for some readers.
@@ -164,11 +167,13 @@ impl Cache {
             accounting: HashMap::new(),
             hits: 0,
             misses: 0,
+            bytes_read_again: 0,
         }
     }
 
     pub(in crate::storage::store) fn figures(&self) -> CacheFigures {
-        CacheFigures { bytes: self.entries.bytes(), limit: self.entries.limit, hits: self.hits, misses: self.misses }
+        let Self { hits, misses, bytes_read_again, .. } = *self;
+        CacheFigures { bytes: self.entries.bytes(), limit: self.entries.limit, hits, misses, bytes_read_again }
     }
 
     pub(in crate::storage::store) fn set_limit(&mut self, bytes: usize) {
@@ -206,6 +211,9 @@ impl Cache {
 
     fn insert_chunk(&mut self, key: Key, bytes: Bytes, leads_on: bool, queue: Queue) {
         let size = bytes.len();
+        if queue == Queue::Kept {
+            self.bytes_read_again += size as u64;
+        }
         self.entries.insert(key, Content::Chunk(Chunk { bytes, leads_on, indexes: HashMap::new() }), size, queue);
     }
 
