@@ -22,6 +22,8 @@ pub(crate) struct Buffers {
     /// For large messages of clients and other servers.
     pub(crate) blocks: BlockPool,
     runs: Runs,
+    /// Bytes of runs that outbound queues have taken without a copy, ever.
+    pub(super) uncopied_bytes: u64,
 }
 
 /// Bytes of a run that belong to one outbound queue.

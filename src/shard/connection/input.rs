@@ -32,6 +32,9 @@ const SPARE_PARTIAL_BYTES: usize = 4 << 10;
 const OUTPUT_PER_READ: u64 = 8 << 20;
 /// Bytes that a delivery writes beside the payload, about.
 const MESSAGE_OVERHEAD: u64 = 24;
+/// So many bytes that subscribers share count as one. They take no memory, and their time goes with the number of writes
+/// more than with their size: fan-out to 1,000 is twice as fast with writes of 32 KiB as with 8 KiB.
+const UNCOPIED_BYTES_PER_BYTE: u64 = 4;
 /// A rule of permissions that is looked at for a verdict takes as long as so many bytes of output, about.
 const LOOK_BYTES: u64 = 64;
 /// First read of a connection with permissions: how long verdicts take is not known yet.
@@ -99,7 +102,7 @@ impl Shard {
 
     /// One read.
     fn serve_once<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> Served {
-        let (before, looks) = (self.local.counters, self.local.looks);
+        let (before, looks, uncopied) = (self.local.counters, self.local.looks, self.local.buffers.uncopied_bytes);
         let conn = &mut self.local.conns[slot];
         let more = match std::mem::take(&mut conn.input) {
             Input::Block { block, filled, want } => self.read_block(io, slot, block, filled, want),
@@ -107,8 +110,10 @@ impl Shard {
             Input::Partial(kept) => self.read(io, slot, kept),
         };
         let after = &self.local.counters;
-        let caused = after.out_bytes - before.out_bytes
-            + MESSAGE_OVERHEAD * (after.out_msgs - before.out_msgs)
+        let output = after.out_bytes - before.out_bytes + MESSAGE_OVERHEAD * (after.out_msgs - before.out_msgs);
+        let uncopied = self.local.buffers.uncopied_bytes - uncopied;
+        let caused = output.saturating_sub(uncopied)
+            + uncopied / UNCOPIED_BYTES_PER_BYTE
             + LOOK_BYTES * (self.local.looks - looks);
         self.adapt_read(slot, caused);
         self.local.charge(slot);
@@ -442,5 +447,31 @@ impl Shard {
         conn.stalled_until = self.now + pause;
         conn.read_bytes = GATED_READ_BYTES;
         self.timers.set(conn.stalled_until, (slot, conn.cid, Timer::StallEnd));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Options;
+    use crate::shard::fake::Rig;
+
+    /// The size of a publisher's reads after one that has reached so many subscribers.
+    fn read_bytes(subscribers: usize, sid: fn(usize) -> usize) -> usize {
+        let mut rig = Rig::new(&Options::default(), 1, 4);
+        let hello = "CONNECT {\"verbose\":false}\r\n";
+        for number in 0..subscribers {
+            rig.connect(0, &format!("{hello}SUB a {}\r\n", sid(number)));
+        }
+        let publisher = rig.connect(0, hello);
+        rig.give(publisher, &format!("PUB a 400\r\n{}\r\n", "x".repeat(400)).repeat(150));
+        rig.shards[0].0.local.conns[publisher.1].read_bytes as usize
+    }
+
+    #[test]
+    fn reads_shrink_under_fan_out_and_later_where_subscribers_share_their_bytes() {
+        assert!(read_bytes(300, |number| number) < READ_BYTES / 2);
+        assert_eq!(read_bytes(300, |_| 1), READ_BYTES);
+        assert!(read_bytes(700, |_| 1) < READ_BYTES);
     }
 }

@@ -121,9 +121,11 @@ impl Outbound {
         let bytes = part.bytes();
         self.pending += bytes;
         if self.part.append(part) {
+            buffers.uncopied_bytes += bytes as u64;
             return;
         }
         if self.part.bytes() == 0 && self.open.is_empty() {
+            buffers.uncopied_bytes += bytes as u64;
             self.part = part;
             return;
         }
