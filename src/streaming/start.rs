@@ -1,5 +1,6 @@
 //! From the logs of a store to an instance for each shard.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::service::{Clustered, Streaming};
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Options, StoreType};
-use crate::storage::log::LogId;
+use crate::storage::log::{Incarnation, LogId};
 use crate::storage::shared::{Namesake, Places, SharedLog, pass_over_namesakes, set_strays_aside};
 
 /// The store is not one for a server with these options.
@@ -101,16 +102,30 @@ impl Recovered {
     }
 }
 
-/// Leaves each channel of a server that is no node to one log. Comes before anything else looks at the channels.
+/// Leaves each channel that has no replica to one log. Comes before anything else looks at the channels.
 pub(crate) fn pass_over_twins(logs: &mut [SharedLog]) {
     let channels = logs.iter().enumerate().flat_map(|(log, SharedLog { store, .. })| {
-        store.streams().filter_map(move |of| {
+        store.streams().filter(|of| store.replica(*of).is_none()).filter_map(move |of| {
             let name = channel_of(store.stream_meta(of)?)?;
             Some(Namesake { log, of, hash: Places::hash(name.as_bytes()), made: None, name })
         })
     });
-    let channels = channels.collect();
+    let replicas =
+        logs.iter().enumerate().flat_map(|(log, it)| it.replicas().map(move |(_, group)| (group.place, log)));
+    let replicas = BTreeSet::from_iter(replicas);
+    // The twin that was chosen when the cluster was founded is a replica now.
+    let (left_behind, channels): (Vec<_>, Vec<_>) = channels.partition(|&Namesake { hash, log, .. }| {
+        replicas.range((hash, 0)..=(hash, usize::MAX)).next().is_some() && !replicas.contains(&(hash, log))
+    });
+    for Namesake { log, of, .. } in left_behind {
+        warn_of_twin(log, of);
+        logs[log].passed_over.insert(of);
+    }
     pass_over_namesakes("STREAM", logs, channels);
+}
+
+fn warn_of_twin(log: usize, of: Incarnation) {
+    tracing::warn!("STREAM: log {log}: stream {} is kept and not served: it has a twin", of.get());
 }
 
 /// Leaves each group of a node one replica.
@@ -121,7 +136,7 @@ fn set_twins_aside(now: &Clock, logs: &mut [SharedLog]) {
         left.extend(log.replicas().map(|(of, group)| ((place, of), group)));
     }
     for (log, of) in twins.into_iter().chain(set_strays_aside(now, logs, left)) {
-        tracing::warn!("STREAM: log {log}: stream {} is kept and not served: it has a twin", of.get());
+        warn_of_twin(log, of);
     }
 }
 

@@ -242,9 +242,7 @@ pub(crate) fn assemble(
     let mut logs = stores.into_iter().map(|(log, store)| SharedLog::new(log, store)).collect::<Vec<_>>();
     streaming::check_store(protocols.streaming, &logs).map_err(CannotStart::WrongStore)?;
     // Also without NATS Streaming: JetStream may serve the channels.
-    if protocols.streaming.is_none_or(|options| options.clustering.is_none()) {
-        streaming::pass_over_twins(&mut logs);
-    }
+    streaming::pass_over_twins(&mut logs);
     let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs, added));
     let recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
     if let Some(options) = protocols.jetstream {

@@ -1,4 +1,4 @@
-//! Streams and channels of a single server whose name is in several logs.
+//! Streams and channels without replicas whose name is in several logs.
 //!
 //! Clients create again what an empty log directory hides from them, and that may go to another log. Requests reach only
 //! one log, so those of the others are *passed over*. Nothing records that: each start chooses anew.

@@ -82,8 +82,8 @@ pub(in crate::streaming) struct Found {
 impl Found {
     pub(in crate::streaming) fn in_logs(logs: &[SharedLog]) -> Self {
         let mut found = Self::default();
-        for SharedLog { store, groups, .. } in logs {
-            for of in store.streams() {
+        for SharedLog { store, groups, passed_over, .. } in logs {
+            for of in store.streams().filter(|of| !passed_over.contains(of)) {
                 match (groups.group_of(of), store.stream_meta(of).and_then(channel_of)) {
                     (Some(group), Some(name)) => _ = found.replicated.insert(group.number, name),
                     (Some(_), None) => found.replica = Founding::of(store, of).map(|it| (of, it)).or(found.replica),

@@ -47,8 +47,8 @@ pub(in crate::streaming) struct Replicas {
 
 impl Replicas {
     pub(in crate::streaming) fn new(me: ServerId, logs: &[SharedLog]) -> Self {
-        let own = logs.iter().flat_map(|SharedLog { store, .. }| {
-            let streams = store.streams().filter(|of| store.replica(*of).is_none());
+        let own = logs.iter().flat_map(|SharedLog { store, passed_over, .. }| {
+            let streams = store.streams().filter(|of| store.replica(*of).is_none() && !passed_over.contains(of));
             streams.filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, of)))
         });
         Self {

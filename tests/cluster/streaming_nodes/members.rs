@@ -1,5 +1,7 @@
 //! How a cluster begins, and how its nodes change.
 
+use std::fs;
+
 use prost::Message as _;
 use tempfile::TempDir;
 
@@ -108,6 +110,37 @@ fn an_answer_of_the_service_removes_no_node() {
     client.publish_numbers("orders", [2]);
     assert_eq!(ask(&cluster, 0, "remove", "b"), "+OK");
     (0..3).for_each(|place| assert!(!cluster.node(place).stderr().contains("Removed node \"a\"")));
+}
+
+/// A log is emptied for one start with more cores, in which subscribers create its channels again, some in new logs.
+#[test]
+fn of_twin_channels_the_one_with_messages_begins_a_cluster() {
+    let (mut cluster, folder) = (Cluster::empty(Way::Routes, &[]), TempDir::new().expect("a directory"));
+    let [store, log, away] = ["store", "store/log-001", "away"].map(|name| folder.path().join(name));
+    let dir = ["-dir", store.to_str().expect("temporary paths are text")];
+    let channels = Vec::from_iter((0..8).map(|number| format!("orders.{number}")));
+    let with_single = |shards, work: &dyn Fn(&mut Stan, &str)| {
+        let single = cluster.server(1).shards(shards).arg("--streaming").args(&dir).start();
+        let mut client = Stan::connect(&single, &format!("c{shards}"));
+        channels.iter().for_each(|channel| work(&mut client, channel));
+    };
+    with_single(2, &|client, channel| client.publish_numbers(channel, 1..=3));
+    fs::rename(&log, &away).and_then(|()| fs::create_dir(&log)).expect("the log is emptied");
+    with_single(6, &|client, channel| {
+        let request = client.wants(channel);
+        client.subscribe(&request);
+    });
+    fs::remove_dir_all(&log).and_then(|()| fs::rename(&away, &log)).expect("the log is put back");
+    for next in [4, 5] {
+        cluster.nodes[1] = None;
+        cluster.add(1, &[dir[0], dir[1], BOOTSTRAP[0]]);
+        cluster.node(1).await_stderr("is kept and not served");
+        let mut client = cluster.connect(1, &format!("n{next}"));
+        for channel in &channels {
+            client.publish_numbers(channel, [next]);
+            assert_numbers(&mut client, channel, next);
+        }
+    }
 }
 
 #[test]
