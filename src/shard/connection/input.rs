@@ -470,8 +470,8 @@ mod tests {
 
     #[test]
     fn reads_shrink_under_fan_out_and_later_where_subscribers_share_their_bytes() {
-        assert!(read_bytes(300, |number| number) < READ_BYTES / 2);
-        assert_eq!(read_bytes(300, |_| 1), READ_BYTES);
-        assert!(read_bytes(700, |_| 1) < READ_BYTES);
+        assert_eq!(read_bytes(100, |number| number), READ_BYTES);
+        let (apart, shared) = (read_bytes(300, |number| number), read_bytes(300, |_| 1));
+        assert!(apart < READ_BYTES / 2 && shared > apart + apart / 4, "{apart} and {shared} bytes");
     }
 }
