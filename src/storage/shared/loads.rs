@@ -17,6 +17,8 @@ const PERIOD_NS: u64 = 10_000_000_000;
 const QUIET_BYTES: f64 = (16 << 20) as f64;
 /// All traffic weighs so much beside all streams. It is the less lasting of the two.
 const TRAFFIC_WEIGHT: f64 = 0.5;
+/// A log whose write has been waiting for so long counts as failing.
+const BLOCKED_NS: i64 = 2_000_000_000;
 
 /// Of all logs, in their order.
 #[derive(Debug, Default)]
@@ -33,6 +35,8 @@ struct Load {
     published: AtomicU64,
     traffic: AtomicU64,
     period: AtomicU64,
+    /// From when on it counts as failing, in nanoseconds; 0 for never. Such a log stores nothing, and so looks idle.
+    fails_at: AtomicU64,
 }
 
 impl Loads {
@@ -57,8 +61,17 @@ impl Loads {
         }
     }
 
-    /// Among the logs whose disks lack the least room, the one that has the least load, with that of its shard. The
-    /// `default` wins a tie.
+    /// Likewise. A write that hangs brings no further turn, so its log fails by the time that passes.
+    #[inline]
+    pub(super) fn report_health(&self, now: Tick, SharedLog { id, store, faults, .. }: &SharedLog) {
+        let Some(load) = self.0.get(usize::from(id.0)) else { return };
+        let is_failing = !faults.is_empty() || store.log().is_full();
+        let fails_at = if is_failing { Some(now) } else { store.blocked_since().map(|since| since + BLOCKED_NS) };
+        load.fails_at.store(fails_at.map_or(0, |at| at.nanos().max(1)), Relaxed);
+    }
+
+    /// Among the logs that work and whose disks lack the least room, the one that has the least load, with that of its
+    /// shard. The `default` wins a tie.
     pub(super) fn lightest(&self, now: Tick, default: LogId, shard_of: impl Fn(LogId) -> u16) -> LogId {
         let figures = self.0.iter().map(|load| (load.streams() as f64, load.traffic(now) as f64));
         let figures = Vec::from_iter(figures);
@@ -70,7 +83,7 @@ impl Loads {
         let ranked = logs().zip(&self.0).map(|((log, share), load)| {
             // Floats that are not negative have the order of their bits.
             let weight = f64::to_bits(share + of_shards[usize::from(shard_of(log))]);
-            (load.disk.shortfall(), weight, log != default, log.0)
+            (load.is_failing(now), load.disk.shortfall(), weight, log != default, log.0)
         });
         ranked.min().map_or(default, |(.., log)| LogId(log))
     }
@@ -88,6 +101,10 @@ impl Loads {
 }
 
 impl Load {
+    fn is_failing(&self, now: Tick) -> bool {
+        (1..=now.nanos()).contains(&self.fails_at.load(Relaxed))
+    }
+
     fn streams(&self) -> u64 {
         self.streams.load(Relaxed) + self.expected.load(Relaxed)
     }
@@ -126,6 +143,15 @@ mod tests {
         assert_eq!(deal(&loads([(0, 0); 3]), 0, 3, 1), [0, 1, 0]);
         assert_eq!(deal(&loads([(10, 0), (4, 0), (0, 0)]), 0, 3, 16), [0, 6, 10]);
         assert_eq!(deal(&loads([(0, 0); 3]), 0, 2, 70), [20, 30, 20], "the first and the last share a shard");
+    }
+
+    #[test]
+    fn a_failing_log_gets_streams_only_if_all_fail() {
+        let loads = loads([(5, 0), (0, 0), (5, 0)]);
+        loads.0[1].fails_at.store(BLOCKED_NS as u64, Relaxed);
+        assert_eq!((deal(&loads, 1, 3, 1), deal(&loads, 2, 3, 2)), (vec![0, 1, 0], vec![1, 0, 1]));
+        loads.0.iter().for_each(|load| load.fails_at.store(1, Relaxed));
+        assert_eq!(deal(&loads, 2, 3, 2), [0, 2, 0]);
     }
 
     #[test]
