@@ -93,6 +93,23 @@ pub(super) enum RelayMessage<'a> {
 }
 
 impl<'a> RelayMessage<'a> {
+    /// The account that it names by number, unless it answers what its receiver has said.
+    pub(super) fn account(&self) -> Option<AccountNo> {
+        match self {
+            Self::Request(passed)
+            | Self::Ack(passed)
+            | Self::Orphan(passed)
+            | Self::ForOrigin { passed, .. }
+            | Self::PurgeRequest(passed)
+            | Self::Unled(passed) => Some(passed.account),
+            Self::Command(_, command) => match &**command {
+                Command::Assign { asker, .. } => asker.as_ref().map(|asker| asker.account),
+                command => command.stream().map(|(account, _)| account),
+            },
+            _ => None,
+        }
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Request(passed) => passed.encode(REQUEST, out),

@@ -60,6 +60,8 @@ pub(crate) struct JetStream {
     uncommitted: Uncommitted,
     /// Changes that the catalog is to hear of, each when a flush of the log at that place has come.
     unreported: Vec<(Change, usize, Pending)>,
+    /// What [waits](JetStream::is_early) for the next configuration.
+    early_relays: Vec<(Source, Box<[u8]>)>,
 }
 
 /// What acknowledgements of one consumer have in common.
@@ -155,6 +157,7 @@ impl JetStream {
             random: fastrand::Rng::new(),
             uncommitted: Uncommitted::default(),
             unreported: Vec::new(),
+            early_relays: Vec::new(),
         }
     }
 
@@ -180,6 +183,9 @@ impl JetStream {
         }
         self.serve_accounts(now, logs, out);
         self.homes.iter_mut().for_each(|home| home.close_revoked_pulls(&config.access));
+        for (source, said) in std::mem::take(&mut self.early_relays) {
+            self.relayed(now, logs, source, &said, out);
+        }
     }
 
     /// Takes the requests and serves the streams that the accounts and the server's mode call for.
@@ -297,6 +303,7 @@ impl JetStream {
     ) {
         match RelayMessage::decode(said) {
             None => {}
+            Some(message) if self.is_early(&message) => self.early_relays.push((source, said.into())),
             Some(RelayMessage::Request(passed)) => self.request(now, logs, source, passed, Hop::Last, out),
             Some(RelayMessage::Ack(passed)) => self.acknowledge(now, logs, source, passed, Hop::Last, out),
             Some(RelayMessage::Orphan(passed)) => self.find_mirror(now, logs, source, passed, out),
@@ -364,6 +371,14 @@ impl JetStream {
                 }
             }
         }
+    }
+
+    /// Whether a relay has to wait for a reload, which its sender has had and this shard is about to have. What the
+    /// catalog orders stays in its order.
+    fn is_early(&self, message: &RelayMessage<'_>) -> bool {
+        let is_of_catalog = matches!(message, RelayMessage::Command(..) | RelayMessage::Purge { .. });
+        message.account().is_some_and(|account| self.server.accounts.get(account).is_none())
+            || is_of_catalog && !self.early_relays.is_empty()
     }
 
     /// A message is wanted of a stream that is not there: of the catalog's shard.

@@ -5,6 +5,7 @@ use super::reload_access::accounts;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Instant;
 
 use serde_json::{Value, json};
 
@@ -349,6 +350,44 @@ fn logins_under_way_are_judged_anew(shards: usize) {
 }
 
 /// Without a file there is nothing to read again.
+/// Shards take a configuration one after the other. The first that has it lets a client in, whose request goes to others.
+#[test]
+fn a_new_account_creates_streams_while_its_reload_is_under_way() {
+    if skip_on_peer("it has no shards") {
+        return;
+    }
+    let text = |last: usize| {
+        let account = |nth| format!("A{nth} {{ jetstream: enabled, users: [{{user: u{nth}, password: p}}] }}\n");
+        format!("jetstream {{ store_dir: jetstream }}\naccounts {{\n{}}}", String::from_iter((0..=last).map(account)))
+    };
+    let config = Config::new(&text(0));
+    let server = config.server().shards(8).start();
+    let create_at_once = |user: &str, stream: usize| {
+        let (connect, request) = (options(user, "p"), json!({"name": format!("S{stream}"), "storage": "memory"}));
+        let create =
+            format!("PUB $JS.API.STREAM.CREATE.S{stream} r{stream} {}\r\n{request}", request.to_string().len());
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let mut client = server.connect();
+            client.send(format!("CONNECT {connect}\r\nSUB r{stream} 1\r\n{create}\r\n"));
+            let answer = String::from_utf8(client.read_up_to(1)).expect("text");
+            if !answer.starts_with("-ERR 'Authorization Violation'") {
+                return assert!(answer.contains(r#""did_create":true"#), "{answer:?}");
+            }
+            assert!(Instant::now() < deadline, "{user} is not let in");
+        }
+    };
+    for round in 1..=20 {
+        config.rewrite(&text(round));
+        server.signal(libc::SIGHUP);
+        thread::scope(|scope| {
+            for stream in 0..4 {
+                scope.spawn(move || create_at_once(&format!("u{round}"), stream));
+            }
+        });
+    }
+}
+
 #[test]
 fn without_a_file_nothing_is_reloaded() {
     let server = Server::start(1);

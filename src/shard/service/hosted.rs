@@ -232,7 +232,8 @@ impl Shard {
         Some(hosted.service.snapshot(&hosted.clock, want))
     }
 
-    /// Reads the clocks for this turn, and passes on what has become of requests for files.
+    /// Reads the clocks for this turn, and passes on what has become of requests for files, and another configuration:
+    /// the service has to listen in a new account before its first client is read.
     pub(crate) fn begin_service_turn<I: Io>(&mut self, io: &mut I) {
         let Some(hosted) = &mut self.service else { return };
         hosted.read_clocks(io);
@@ -242,16 +243,16 @@ impl Shard {
             hosted.service.completed(&hosted.clock, log, id, outcome, free);
             hosted.is_due = true;
         }
+        if !std::mem::replace(&mut hosted.is_configured, true) {
+            hosted.watches.reload(&mut self.accounts, &self.config.access);
+            hosted.service.configured(&hosted.clock, &self.config, &mut hosted.outbox);
+            self.carry_out_calls(io);
+        }
     }
 
     /// The service's part of the end of a turn. `true` if it had something to do.
     pub(crate) fn run_service<I: Io>(&mut self, io: &mut I) -> bool {
         let Some(mut hosted) = self.service.take() else { return false };
-        if !std::mem::replace(&mut hosted.is_configured, true) {
-            hosted.watches.reload(&mut self.accounts, &self.config.access);
-            hosted.service.configured(&hosted.clock, &self.config, &mut hosted.outbox);
-            self.carry_out(io, &mut hosted);
-        }
         while let Some(changed) = self.changed.for_service.pop() {
             hosted.watches.take_changes(&mut self.accounts, changed, |account, subject| {
                 hosted.service.interest_changed(account, subject);
