@@ -22,7 +22,7 @@ pub(crate) struct Buffers {
     /// For large messages of clients and other servers.
     pub(crate) blocks: BlockPool,
     runs: Runs,
-    /// Bytes of runs that outbound queues have taken without a copy, ever.
+    /// Bytes of runs that outbound queues have taken since the start, less those that they had to copy after all.
     pub(super) uncopied_bytes: u64,
 }
 

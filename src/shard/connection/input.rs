@@ -111,7 +111,7 @@ impl Shard {
         };
         let after = &self.local.counters;
         let output = after.out_bytes - before.out_bytes + MESSAGE_OVERHEAD * (after.out_msgs - before.out_msgs);
-        let uncopied = self.local.buffers.uncopied_bytes - uncopied;
+        let uncopied = self.local.buffers.uncopied_bytes.saturating_sub(uncopied);
         let caused = output.saturating_sub(uncopied)
             + uncopied / UNCOPIED_BYTES_PER_BYTE
             + LOOK_BYTES * (self.local.looks - looks);

@@ -153,6 +153,7 @@ impl Outbound {
         match shared {
             Some(bytes) => self.done.push_back(Segment::Shared(bytes)),
             None => {
+                buffers.uncopied_bytes -= part.bytes() as u64;
                 self.next_chunk(buffers, part.bytes());
                 self.open.extend_from_slice(buffers.part(part));
             }
