@@ -10,6 +10,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use crate::support::config::{Config, reload};
+use crate::support::js_api::{JsApi, error_of};
 use crate::support::{Client, PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
@@ -385,6 +386,40 @@ fn a_new_account_creates_streams_while_its_reload_is_under_way() {
                 scope.spawn(move || create_at_once(&format!("u{round}"), stream));
             }
         });
+    }
+}
+
+/// The catalog and the home of a stream are on different shards, of which one may have the new configuration first.
+#[test]
+fn deletions_count_whole_or_not_at_all_while_jetstream_is_switched() {
+    const NOT_ENABLED: u64 = 10039;
+    if skip_on_peer("it has no shards") {
+        return;
+    }
+    let text = |switch: &str| {
+        let account = format!("A {{ jetstream: {switch}, users: [{{user: a, password: p}}] }}");
+        format!("jetstream {{ store_dir: jetstream }}\naccounts {{ {account} }}")
+    };
+    let config = Config::new(&text("enabled"));
+    let server = config.server().shards(8).start();
+    let mut api = JsApi::new(log_in(&server, "a", "p"));
+    for round in 0..6 {
+        let streams = Vec::from_iter((0..100).map(|nth| format!("S{round}_{nth}")));
+        streams.iter().for_each(|stream| drop(api.create_stream(stream, &json!({"storage": "memory"}))));
+        if round % 2 == 0 {
+            config.reload(&server, &text("disabled"));
+        }
+        let codes = thread::scope(|scope| {
+            scope.spawn(|| config.reload(&server, &text(if round % 2 == 0 { "enabled" } else { "disabled" })));
+            Vec::from_iter(
+                streams.iter().map(|it| error_of(&api.request(&format!("STREAM.DELETE.{it}"), &Value::Null))),
+            )
+        });
+        config.reload(&server, &text("enabled"));
+        for (stream, code) in streams.iter().zip(codes) {
+            let is_there = error_of(&api.request(&format!("STREAM.INFO.{stream}"), &Value::Null)) == 0;
+            assert_eq!(code, if is_there { NOT_ENABLED } else { 0 }, "{stream}");
+        }
     }
 }
 

@@ -105,6 +105,21 @@ impl Home {
         }
     }
 
+    /// Shards take a reload one after the other, so the catalog may have decided for an account that has no JetStream here.
+    /// Its decision counts: the stream is served until it is [reviewed](Home::review). Returns whether that is the case.
+    pub(super) fn serve_for_catalog(&mut self, context: &mut Context<'_>, account: AccountNo, name: &str) -> bool {
+        let Some(known) = context.server.accounts.get(account).filter(|known| known.limits.is_none()) else {
+            return false;
+        };
+        let is_withheld =
+            |entry: &StreamEntry| entry.account.is_none() && entry.number.is_none() && !entry.is_restoring;
+        let mut named = self.streams.iter().filter(|(_, it)| it.account_name == known.name && it.config.name == name);
+        if let Some((&of, _)) = named.find(|(_, entry)| is_withheld(entry)) {
+            self.serve(context, of, account, Occasion::Found(Pending::NONE));
+        }
+        true
+    }
+
     /// Ceases to serve a stream that stays.
     pub(super) fn withhold(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let StreamEntry { account: Some(account), ref config, is_replica, .. } = *self.streams[&of] else { return };

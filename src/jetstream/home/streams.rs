@@ -143,6 +143,7 @@ impl Home {
                 other => unreachable!("{other:?} names the number of an account"),
             };
         };
+        let lacks_jetstream = self.serve_for_catalog(context, account, &name);
         match command {
             Command::Create { asker, config, creation } | Command::Restore { asker, config, creation }
                 if config.storage != StorageType::Memory && !context.store.has_room_to_grow()
@@ -174,6 +175,9 @@ impl Home {
                 // It is coming in.
                 None => catalog::described(context.out, gather, index, b""),
             },
+        }
+        if let Some(of) = self.find(account, name.as_bytes()).filter(|_| lacks_jetstream) {
+            self.review(context, of);
         }
         self.leader.answers.stream_pending(account, &name)
     }
