@@ -458,7 +458,8 @@ mod tests {
 
     /// The size of a publisher's reads after one that has reached so many subscribers.
     fn read_bytes(subscribers: usize, sid: fn(usize) -> usize) -> usize {
-        let mut rig = Rig::new(&Options::default(), 1, 4);
+        // Subscribers are written to before a run ends, as with the sizes outside of tests.
+        let mut rig = Rig::new(&Options { max_pending: 2000, ..Options::default() }, 1, 4);
         let hello = "CONNECT {\"verbose\":false}\r\n";
         for number in 0..subscribers {
             rig.connect(0, &format!("{hello}SUB a {}\r\n", sid(number)));
@@ -471,7 +472,8 @@ mod tests {
     #[test]
     fn reads_shrink_under_fan_out_and_later_where_subscribers_share_their_bytes() {
         assert_eq!(read_bytes(100, |number| number), READ_BYTES);
-        let (apart, shared) = (read_bytes(300, |number| number), read_bytes(300, |_| 1));
-        assert!(apart < READ_BYTES / 2 && shared > apart + apart / 4, "{apart} and {shared} bytes");
+        assert!(read_bytes(300, |number| number) < READ_BYTES / 2);
+        assert_eq!(read_bytes(300, |_| 1), READ_BYTES);
+        assert!(read_bytes(700, |_| 1) < READ_BYTES);
     }
 }
