@@ -263,7 +263,9 @@ fn a_restored_twin_is_as_late_as_its_restore() {
             if was_restored {
                 api.restore(stream, request, chunks);
             } else {
-                fill(&server, std::slice::from_ref(stream));
+                // Not by a second client, which would get the answers of this one.
+                assert_eq!(api.create_stream(stream, &json!({}))["error"], Value::Null, "{stream}");
+                api.store(stream, 1);
             }
         }
         drop(server);
