@@ -306,12 +306,19 @@ def large(options: Options) -> None:
                 row(f"{name}, {what}", *rates, ratios, f"{median(runs, 'cpu_us'):.0f}")
 
 
-def main() -> None:
-    parts = {part.__name__: part for part in (crossing, growth, accounts, copies, first_shard, flags, large)}
-    parser = argparse.ArgumentParser(description=__doc__)
+def argument_parser(description: str | None, rounds: int) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--leat", default=str(BUILT / "leat"), help="its path")
     parser.add_argument("--bench", default=str(BUILT / "leat-bench"), help="its path")
-    parser.add_argument("--rounds", type=int, default=5, choices=range(1, 100), metavar="N", help="of each row (5)")
+    parser.add_argument(
+        "--rounds", type=int, default=rounds, choices=range(1, 100), metavar="N", help=f"of each row ({rounds})"
+    )
+    return parser
+
+
+def main() -> None:
+    parts = {part.__name__: part for part in (crossing, growth, accounts, copies, first_shard, flags, large)}
+    parser = argument_parser(__doc__, rounds=5)
     parser.add_argument("--seconds", type=float, default=0.5, help="of a run (0.5)")
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts), help="what to measure")
     options = Options(**vars(parser.parse_args()))
