@@ -4,7 +4,7 @@
 //! protocol header (`proxy`) and a TLS handshake, on threads of [`tls::handshakes`], of which `rate` lets only so many
 //! begin in a second, and the HTTP request of a WebSocket ([`upgrades`]). `sockets` implements [`crate::shard::io::Io`]
 //! over what they have become: plain TCP, TLS (`session`), or `websocket`, and between servers `compressed` with any of
-//! them. [`logins`] decides the logins that take too long for a shard.
+//! them. [`logins`] decides the logins that take too long for a shard, and [`http_client`] asks web servers.
 //!
 //! # WebSocket
 //!
@@ -18,6 +18,7 @@
 pub(crate) mod acceptor;
 pub(crate) mod admission;
 pub(crate) mod compressed;
+pub(crate) mod http_client;
 pub(crate) mod listen;
 pub(crate) mod logins;
 pub(crate) mod proxy;

@@ -1,0 +1,81 @@
+//! Requests to web servers, each on a connection of its own. Redirects are not followed, and no proxy is asked.
+//!
+//! The caller bounds the time, and decides which servers may be asked.
+
+use std::io;
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::tls::handshakes::not_pinned;
+use crate::wire::tls::{ClientContext, TlsFacts};
+
+/// Sends a request whose URI is a whole URL. A user and password in that go into the `Authorization` header.
+///
+/// # Errors
+/// No answer has come, its body is longer than `body_bytes_max`, or the URL needs TLS and `tls` is `None`.
+pub(crate) async fn send(
+    mut request: Request<Bytes>,
+    tls: Option<&ClientContext>,
+    body_bytes_max: usize,
+) -> io::Result<Response<Bytes>> {
+    let url = request.uri().clone();
+    let authority = url.authority().ok_or_else(|| io::Error::other("the URL names no host"))?;
+    let (tls, default_port) = match (url.scheme_str(), tls) {
+        (Some("http"), _) => (None, 80),
+        (Some("https"), Some(tls)) => (Some(tls), 443),
+        _ => return Err(io::Error::other("the scheme of the URL is not supported")),
+    };
+    let (credentials, address) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
+    let header = |text: &str| HeaderValue::from_str(text).map_err(io::Error::other);
+    request.headers_mut().insert(HOST, header(address)?);
+    if !credentials.is_empty() {
+        let mut pair: Vec<u8> = percent_decode_str(credentials).collect();
+        pair.extend((!credentials.contains(':')).then_some(b':'));
+        request.headers_mut().insert(AUTHORIZATION, header(&format!("Basic {}", BASE64.encode(&pair)))?);
+    }
+    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    *request.uri_mut() = format!("{}{query}", url.path()).parse().map_err(io::Error::other)?;
+
+    let host = authority.host().trim_start_matches('[').trim_end_matches(']');
+    let socket = TcpStream::connect((host, authority.port_u16().unwrap_or(default_port))).await?;
+    let Some(tls) = tls else { return exchange(socket, request, body_bytes_max).await };
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let session = TlsConnector::from(tls.config.clone()).connect(name, socket).await?;
+    match not_pinned(&TlsFacts::of(session.get_ref().1, false), &tls.pinned) {
+        Some(failure) => Err(io::Error::other(failure.text)),
+        None => exchange(session, request, body_bytes_max).await,
+    }
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: Request<Bytes>,
+    body_bytes_max: usize,
+) -> io::Result<Response<Bytes>> {
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
+    let response = async {
+        let (head, body) = sender.send_request(request.map(Full::new)).await.map_err(io::Error::other)?.into_parts();
+        let body = Limited::new(body, body_bytes_max).collect().await.map_err(io::Error::other)?;
+        Ok(Response::from_parts(head, body.to_bytes()))
+    };
+    // The response reports the errors of the connection, which may end before the body has been taken.
+    let drive = async {
+        let _ = connection.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        outcome = response => outcome,
+        never = drive => never,
+    }
+}
