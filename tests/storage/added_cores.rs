@@ -97,7 +97,7 @@ fn without_room_the_logs_stay_as_they_are() {
         if skip_on_peer("it has no logs") {
             return;
         }
-        let disk = SmallDisk::of_mebibytes(24).unwrap();
+        let disk = SmallDisk::of_mebibytes(24);
         let (store, old, new) = (Path::new(disk.path()), names("OLD"), names("NEW"));
         fill(&on(store, 1).start(), &old);
         let server = on(store, 2).start();

@@ -138,7 +138,7 @@ fn the_setting_is_checked_and_needs_a_restart() {
 fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
     with_right_to_mount(|| {
         let Some(machine) = Machine::new() else { return };
-        let [large, small] = [64, 48].map(|size| SmallDisk::of_mebibytes(size).unwrap());
+        let [large, small] = [64, 48].map(|size| SmallDisk::of_mebibytes(size));
         let store = format!("{}/store", large.path());
         let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
         assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 84 << 20);
@@ -212,7 +212,7 @@ fn links_of_a_failed_growth_do_not_decide_the_next() {
 fn directories_on_one_disk_share_its_room() {
     with_right_to_mount(|| {
         let Some(machine) = Machine::new() else { return };
-        let disk = SmallDisk::of_mebibytes(48).unwrap();
+        let disk = SmallDisk::of_mebibytes(48);
         drop(machine.server("store", 1, "").start());
         machine.shell(&format!("mkdir {0}/1 {0}/2", disk.path()));
         let server = machine.server("store", 1, &format!("{0}/1,{0}/2", disk.path())).start();

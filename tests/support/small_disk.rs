@@ -9,12 +9,16 @@ use tempfile::TempDir;
 pub(crate) struct SmallDisk(TempDir);
 
 impl SmallDisk {
-    /// Of 48 MiB. `None` for any user but root.
-    pub(crate) fn mount() -> Option<Self> {
+    /// Of 48 MiB. Within [`with_right_to_mount`], as the next one.
+    pub(crate) fn mount() -> Self {
         Self::of_mebibytes(48)
     }
 
-    pub(crate) fn of_mebibytes(size: usize) -> Option<Self> {
+    pub(crate) fn of_mebibytes(size: usize) -> Self {
+        Self::try_mount(size).expect("the test has the right to mount")
+    }
+
+    fn try_mount(size: usize) -> Option<Self> {
         let options = format!("size={size}m");
         let dir = tempfile::tempdir().expect("a temporary folder");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(dir.path()).output();
@@ -37,7 +41,7 @@ impl Drop for SmallDisk {
 pub(crate) fn with_right_to_mount(test: impl FnOnce()) {
     const IS_COPY: &str = "LEAT_TEST_IN_NAMESPACE";
     const NEEDS: &str = "mounting a tmpfs needs root or `unshare -Urm`";
-    if SmallDisk::mount().is_some() {
+    if SmallDisk::try_mount(1).is_some() {
         return test();
     }
     assert!(env::var_os(IS_COPY).is_none(), "{NEEDS}");
