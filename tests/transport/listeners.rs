@@ -38,6 +38,21 @@ fn urls(server: &Server, kind: &str) -> Vec<String> {
     list.iter().map(|url| url.as_str().expect("a URL is text").to_owned()).collect()
 }
 
+/// Whether the server listens on the port of `addr` in its family. A connection would not tell: where it does not, the
+/// port is free for the servers of other tests.
+fn listens_in_family_of(server: &Server, addr: SocketAddr) -> bool {
+    let (pid, family) = (server.pid(), if addr.is_ipv6() { "6" } else { "" });
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).expect("the server runs").flatten();
+    let sockets = Vec::from_iter(descriptors.filter_map(|fd| std::fs::read_link(fd.path()).ok()));
+    let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp{family}")).expect("the server runs");
+    table.lines().map(|line| Vec::from_iter(line.split_whitespace())).any(|fields| {
+        let (local, is_listening, inode) = (fields[1], fields[3] == "0A", fields[9]);
+        is_listening
+            && local.ends_with(&format!(":{:04X}", addr.port()))
+            && sockets.contains(&format!("socket:[{inode}]").into())
+    })
+}
+
 /// Hosts may be numbers of IPv6, in the file with brackets and as flags without, and all addresses means those of both
 /// families, in whichever family they are written.
 fn addresses_of_both_families(shards: usize) {
@@ -56,7 +71,7 @@ fn addresses_of_both_families(shards: usize) {
         for ip in [V4, V6] {
             let addr = SocketAddr::new(ip, port);
             if !reachable.contains(&ip) {
-                assert!(TcpStream::connect(addr).is_err(), "{addr} should be closed");
+                assert!(!listens_in_family_of(&server, addr), "{addr} should be closed");
                 continue;
             }
             let mut client = Client::connect(addr).login(&quiet());
