@@ -104,8 +104,8 @@ impl Recovered {
 
 /// Leaves each channel that has no replica to one log. Comes before anything else looks at the channels.
 pub(crate) fn pass_over_twins(logs: &mut [SharedLog]) {
-    let channels = logs.iter().enumerate().flat_map(|(log, SharedLog { store, .. })| {
-        store.streams().filter(|of| store.replica(*of).is_none()).filter_map(move |of| {
+    let channels = logs.iter().enumerate().flat_map(|(log, shared @ SharedLog { store, .. })| {
+        shared.unreplicated().filter_map(move |of| {
             let name = channel_of(store.stream_meta(of)?)?;
             Some(Namesake { log, of, hash: Places::hash(name.as_bytes()), made: None, name })
         })

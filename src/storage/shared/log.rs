@@ -35,6 +35,11 @@ impl SharedLog {
         Self { id, store, groups, passed_over: HashSet::new(), proof: None, faults: Vec::new(), requests: Vec::new() }
     }
 
+    /// The streams without a replica, but for those that are passed over.
+    pub(crate) fn unreplicated(&self) -> impl Iterator<Item = Incarnation> {
+        self.store.streams().filter(|of| self.store.replica(*of).is_none() && !self.passed_over.contains(of))
+    }
+
     /// The streams that have a group.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = (Incarnation, GroupId)> {
         self.store.streams().filter_map(|of| Some((of, self.groups.group_of(of)?)))

@@ -82,14 +82,15 @@ pub(in crate::streaming) struct Found {
 impl Found {
     pub(in crate::streaming) fn in_logs(logs: &[SharedLog]) -> Self {
         let mut found = Self::default();
-        for SharedLog { store, groups, passed_over, .. } in logs {
-            for of in store.streams().filter(|of| !passed_over.contains(of)) {
-                match (groups.group_of(of), store.stream_meta(of).and_then(channel_of)) {
-                    (Some(group), Some(name)) => _ = found.replicated.insert(group.number, name),
-                    (Some(_), None) => found.replica = Founding::of(store, of).map(|it| (of, it)).or(found.replica),
-                    (None, name) => found.own.extend(name.filter(|_| store.replica(of).is_none())),
+        for log in logs {
+            let name_of = |of| log.store.stream_meta(of).and_then(channel_of);
+            for (of, group) in log.replicas() {
+                match name_of(of) {
+                    Some(name) => _ = found.replicated.insert(group.number, name),
+                    None => found.replica = Founding::of(&log.store, of).map(|it| (of, it)).or(found.replica),
                 }
             }
+            found.own.extend(log.unreplicated().filter_map(name_of));
         }
         found
     }

@@ -47,10 +47,9 @@ pub(in crate::streaming) struct Replicas {
 
 impl Replicas {
     pub(in crate::streaming) fn new(me: ServerId, logs: &[SharedLog]) -> Self {
-        let own = logs.iter().flat_map(|SharedLog { store, passed_over, .. }| {
-            let streams = store.streams().filter(|of| store.replica(*of).is_none() && !passed_over.contains(of));
-            streams.filter_map(|of| Some((channel_of(store.stream_meta(of)?)?, of)))
-        });
+        let own = logs
+            .iter()
+            .flat_map(|log| log.unreplicated().filter_map(|of| Some((channel_of(log.store.stream_meta(of)?)?, of))));
         Self {
             me,
             channels: HashMap::new(),
