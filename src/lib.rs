@@ -43,6 +43,7 @@
 //! | [`streaming`] | NATS Streaming, on the stores of a shard | |
 //! | [`jetstream`] | JetStream, likewise | |
 //! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes | |
+//! | [`resolver`] | finds and keeps the JWTs of accounts | |
 //! | [`monitor`] | the HTTP endpoints and the system account, made of the values that shards report | |
 //! | [`server`] | shards on their threads, the service inside them; start, signals, drain, reload | [`server::persistence`], [`server::control`] |
 //! | [`cli`] | from arguments to exit code; `leat store`; `leat migrate`; the manual | [`cli::manual`], [`cli::store_tool`], [`cli::launch`] |
@@ -82,8 +83,8 @@
 //! stall gate as a client's. Leats that replicate streams also have *links* ([`shard::peers`]), over which their
 //! services exchange frames, core to core.
 //!
-//! **Other threads.** Control, signals, monitoring, the system account and log output each have a thread. They
-//! exchange orders and plain values with the shards, and no message waits for them.
+//! **Other threads.** Control, signals, monitoring, the system account, auth callouts and log output each have a thread.
+//! They exchange orders and plain values with the shards, and no message waits for them.
 //!
 //! # Where to read on
 //!
@@ -101,7 +102,7 @@
 //! | interest and messages between servers | [`shard::neighbours`] |
 //! | the format on disk; recovery | [`storage::log`] |
 //! | replicas in the store; elections, doubt, transfers; the meta group | `storage/store/replica`, [`storage::replication`], `jetstream/cluster` |
-//! | logins, accounts, operators | [`auth`] |
+//! | logins, accounts, operators; auth callout; resolvers | [`auth`], [`auth::callout`], [`resolver`] |
 //! | the driver and its pollers; TLS; WebSocket | [`io`], [`io::poller`], [`io::net::tls`], [`io::net`] |
 //! | reload | [`server::control`] |
 //!
@@ -137,6 +138,7 @@ pub mod host;
 pub mod io;
 mod jetstream;
 pub mod monitor;
+mod resolver;
 pub mod server;
 pub mod shard;
 #[cfg(test)]

@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::crossings::{Crossings, ServiceCrossing};
 use super::accounts::mapping::Mappings;
-use super::accounts::trust::Trust;
+use super::accounts::trust::{AccountTokens, Resolved, Trust};
+use super::accounts::wanted::WantedAccounts;
+use super::callout::Callouts;
 use super::grant::{Grant, Reason};
 use super::leafnodes::LeafnodeAccess;
 use super::rights::permissions::Permissions;
@@ -22,6 +24,7 @@ use crate::config::access::accounts::{Account, AccountLimits};
 use crate::config::access::authorization::{ConnectionType, Identity, User as ConfiguredUser};
 use crate::config::access::exports::{Export, Import};
 use crate::config::access::mappings::Mapping;
+use crate::config::access::operators::AccountToken;
 use crate::config::access::permissions as config;
 use crate::config::jetstream::{StorageLimits, Tiers};
 use crate::config::leafnodes::domains;
@@ -69,6 +72,8 @@ pub struct AccessTable {
     mapping_kinds: Vec<ConnectionType>,
     /// Accounts whose users have tokens. If there is this, nobody else may log in.
     pub(super) trust: Option<Arc<Trust>>,
+    resolved: Resolved,
+    pub(super) callouts: Callouts,
 }
 
 /// The credentials that one listener accepts.
@@ -158,13 +163,28 @@ impl AccessTable {
     /// The table of a configuration.
     #[must_use]
     pub fn new(options: &Options) -> Self {
-        Self::after(&[], 0, options)
+        Self::after(&Self::empty(0), 0, options, Arc::default()).warning_beyond(None)
     }
 
     /// The table that follows this one when the configuration has been read again.
     #[must_use]
     pub(crate) fn successor(&self, options: &Options) -> Self {
-        Self::after(&self.accounts, self.version + 1, options)
+        Self::after(self, self.version + 1, options, self.resolved.tokens.clone()).warning_beyond(None)
+    }
+
+    /// The table that follows this one under the same options, when the resolver has these accounts.
+    #[must_use]
+    pub(crate) fn with_accounts(&self, options: &Options, tokens: Arc<AccountTokens>) -> Self {
+        Self::after(self, self.version + 1, options, tokens).warning_beyond(self.trust.as_deref())
+    }
+
+    /// Logs what is wrong with the accounts, but not what has been logged for `known`.
+    fn warning_beyond(self, known: Option<&Trust>) -> Self {
+        let all = self.trust.iter().flat_map(|trust| &trust.warnings);
+        for warning in all.filter(|warning| known.is_none_or(|known| !known.warnings.contains(*warning))) {
+            tracing::warn!("{warning}");
+        }
+        self
     }
 
     /// A table without accounts and users.
@@ -181,15 +201,19 @@ impl AccessTable {
             leafnodes: LeafnodeAccess::default(),
             mapping_kinds: Vec::new(),
             trust: None,
+            resolved: Resolved::default(),
+            callouts: Callouts::default(),
         }
     }
 
     /// A table in which the accounts of `before` keep their numbers and counts.
-    fn after(before: &[AccountFacts], version: u64, options: &Options) -> Self {
+    fn after(before: &Self, version: u64, options: &Options, tokens: Arc<AccountTokens>) -> Self {
         let access = &options.access;
+        let resolved = Resolved { tokens, wanted: before.resolved.wanted.clone() };
+        let (callouts, before) = (before.callouts.successor(), &before.accounts);
         let accounts = before.iter().map(AccountFacts::without_settings).collect();
         let numbers = before.iter().enumerate().map(|(at, facts)| (facts.name.as_bytes().into(), AccountNo::at(at)));
-        let mut table = Self { accounts, numbers: numbers.collect(), ..Self::empty(version) };
+        let mut table = Self { accounts, numbers: numbers.collect(), resolved, callouts, ..Self::empty(version) };
         let default = table.number(DEFAULT_ACCOUNT);
         debug_assert_eq!(default, AccountNo::DEFAULT, "it is the first of the first table");
         table.add_users(default, &access.users, access.default_permissions.as_ref());
@@ -214,6 +238,7 @@ impl AccessTable {
             // Whatever its token allows.
             table.accounts[number.index()].storage = None;
         }
+        table.add_callouts(access);
         (table.clients, table.websocket) = table.doors(options);
         table.admit_leafnodes(options);
         table.mapping_kinds = mapping_kinds(options);
@@ -299,9 +324,9 @@ impl AccessTable {
     fn add_trust(&mut self, options: &Options) -> Option<Vec<Account>> {
         let access = Some(&options.access).filter(|access| access.operators.are_asked())?;
         let now = unix_seconds(SystemTime::now());
-        let (trust, accounts) = Trust::new(access, now, |name| self.number(name));
-        for account in trust.accounts().filter(|account| !account.name.is_empty()) {
-            self.accounts[account.number.index()].name_tag = account.name.as_str().into();
+        let (trust, accounts) = Trust::new(access, &self.resolved.clone(), now, |name| self.number(name));
+        for account in trust.accounts().filter(|account| !account.token.name.is_empty()) {
+            self.accounts[account.number.index()].name_tag = account.token.name.as_str().into();
         }
         self.trust = Some(Arc::new(trust));
         Some(accounts)
@@ -316,7 +341,31 @@ impl AccessTable {
     /// When the token of an account expires, seconds since 1970, if it ever does.
     #[must_use]
     pub(crate) fn account_expires(&self, account: AccountNo) -> Option<i64> {
-        self.trust.as_ref()?.known(&self.accounts.get(account.index())?.name)?.expires()
+        self.token(&self.accounts.get(account.index())?.name)?.expires
+    }
+
+    /// The JWT of the account of this name.
+    pub(crate) fn token(&self, name: &str) -> Option<&AccountToken> {
+        Some(&self.trust.as_ref()?.known(name)?.token)
+    }
+
+    /// What the resolver has to look up, for this table and all that follow it.
+    pub(crate) fn wanted(&self) -> &Arc<WantedAccounts> {
+        &self.resolved.wanted
+    }
+
+    /// Where an account can be asked for; `None` if this table has it, or there is no resolver that could find it.
+    pub(crate) fn resolver_for(&self, name: &str) -> Option<&Arc<WantedAccounts>> {
+        self.trust.as_ref()?.resolver_for(name)
+    }
+
+    /// Has the resolver look for an account until it is found, unless this table has it.
+    pub(crate) fn need(&self, name: &[u8]) {
+        if let Ok(name) = str::from_utf8(name)
+            && let Some(wanted) = self.resolver_for(name)
+        {
+            wanted.add(name, None);
+        }
     }
 
     fn add_crossings(&mut self, options: &Options, accounts: &[Account]) {
@@ -394,7 +443,7 @@ impl AccessTable {
     pub(crate) fn present(&self) -> impl Iterator<Item = (AccountNo, &AccountFacts)> {
         let is_signed = |name| self.trust.as_ref().is_some_and(|trust| trust.known(name).is_some());
         let all = self.accounts.iter().enumerate().map(|(index, facts)| (AccountNo::at(index), facts));
-        all.filter(move |(_, facts)| facts.written.is_some() || facts.is_system || is_signed(&facts.name))
+        all.filter(move |(_, facts)| facts.is_configured() || is_signed(&facts.name))
     }
 
     /// The account of the server's own events, if there is one.
@@ -411,7 +460,8 @@ impl AccessTable {
     /// Whether a client has to log in before it may do anything.
     #[must_use]
     pub(crate) fn is_required(&self, kind: ConnectionType) -> bool {
-        self.door(kind).shared.is_some() || self.knows_users(kind) || self.trust.is_some()
+        let is_delegated = self.trust.is_some() || self.callouts.is_configured();
+        self.door(kind).shared.is_some() || self.knows_users(kind) || is_delegated
     }
 
     /// Whether the configuration names a user for clients without credentials.
@@ -428,7 +478,7 @@ impl AccessTable {
             // A certificate is judged with CONNECT.
             Some(_) if self.door(kind).by_subject.is_some() => None,
             Some(user) if !user.may_use(kind) => None,
-            Some(user) => Some(Grant::without_credentials(user)),
+            Some(user) => Some(Grant::without_credentials(user)).filter(|grant| !self.needs_callout(grant, kind)),
             None if self.is_required(kind) => None,
             None => Some(Grant::open(Reason::Open(None))),
         }
@@ -502,6 +552,11 @@ impl AccountFacts {
             elsewhere: Arc::default(),
             written: None,
         }
+    }
+
+    /// Whether something in force describes it.
+    pub(super) fn is_configured(&self) -> bool {
+        self.written.is_some() || self.is_system
     }
 
     /// Whether messages of its clients may leave it.

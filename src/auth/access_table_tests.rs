@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use super::*;
 use crate::auth::{Client, LoginVerdict, Review};
 use crate::wire::connect::Connect;
-use crate::wire::tls::{PeerNames, Subject};
+use crate::wire::tls::{PeerNames, Subject, TlsFacts};
 
 const CLIENT: Client<'static> = Client {
     kind: ConnectionType::Standard,
     nonce: "",
-    certificate: None,
+    id: 1,
+    tls: None,
     ip: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
 };
 
@@ -132,7 +133,8 @@ fn certificates_name_users() {
         (names(&[], &[], &[("CN", "bo"), (EMAIL, ""), ("DC", "org")]), Some("CN=bo,DC=org")),
         (names(&[], &[], &[(EMAIL, "al@example.com")]), None),
     ] {
-        let client = Client { certificate: Some(&names), ..CLIENT };
+        let tls = TlsFacts { peer_names: Some(names), ..TlsFacts::default() };
+        let client = Client { tls: Some(&tls), ..CLIENT };
         let user = match table.check(&connect(Some("other"), Some("x"), None), &client) {
             LoginVerdict::Granted(grant) => grant.user,
             _ => None,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::access_table::{AccountNo, SharedSecret, User};
-use super::accounts::trust::TrustedAccount;
 use super::rights::permissions::Permissions;
 use super::user_token::{TokenUser, UserLimits};
 use crate::config::Secret;
@@ -109,13 +108,24 @@ impl Basis {
 }
 
 impl Grant {
-    /// What a user with a token may be in an account that knows the issuer.
-    pub(super) fn to_token_user(user: Arc<TokenUser>, account: &TrustedAccount) -> Self {
+    /// What a user with a token may be in an account that gives these permissions to those without any.
+    pub(super) fn to_token_user(user: Arc<TokenUser>, account: AccountNo, default: Option<&Arc<Permissions>>) -> Self {
+        // The key of a user that a service has let in is made for one login, and tells nothing.
+        let name = if user.admitted_by.is_some() { &user.name } else { &user.subject };
         Self {
-            account: account.number,
-            permissions: user.permissions.clone().or_else(|| account.default_permissions.clone()),
-            user: Some(user.subject.clone()),
+            account,
+            permissions: user.permissions.as_ref().or(default).cloned(),
+            user: Some(name.clone()).filter(|name| !name.is_empty()),
             basis: Basis(Reason::Token(user)),
+        }
+    }
+
+    /// Name or nkey of the user of the configuration that it is for, if it is for one.
+    pub(super) fn configured_user(&self) -> Option<&str> {
+        match self.basis.claim() {
+            Some(Claim::User(name) | Claim::Nkey(name)) => Some(name),
+            None => self.user.as_deref(),
+            Some(Claim::Token | Claim::Jwt(_)) => None,
         }
     }
 

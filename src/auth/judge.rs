@@ -11,7 +11,7 @@ use super::verify::{Check, Proof, Task, equal};
 use crate::config::Secret;
 use crate::config::access::authorization::ConnectionType;
 use crate::wire::connect::Connect;
-use crate::wire::tls::PeerNames;
+use crate::wire::tls::{PeerNames, TlsFacts};
 
 /// The outcome of a CONNECT.
 #[derive(Debug)]
@@ -27,27 +27,63 @@ pub enum LoginVerdict {
 /// What is known of a client beside its CONNECT.
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
+    /// Id of its connection.
+    pub(crate) id: u64,
     /// How it is connected.
     pub(crate) kind: ConnectionType,
     /// The text that INFO gave it to sign; empty if none.
     pub(crate) nonce: &'a str,
-    /// Names in the certificate that it has presented.
-    pub(crate) certificate: Option<&'a PeerNames>,
+    /// The outcome of its handshake.
+    pub(crate) tls: Option<&'a TlsFacts>,
     /// Where the connection comes from.
     pub(crate) ip: IpAddr,
+}
+
+impl Client<'_> {
+    /// Names in the certificate that it has presented.
+    pub(super) fn certificate(&self) -> Option<&PeerNames> {
+        self.tls?.peer_names.as_ref()
+    }
 }
 
 impl AccessTable {
     /// Judges the credentials of a CONNECT. Says nothing of which part was wrong.
     #[must_use]
     pub fn check(&self, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
-        let given = |field: &Option<String>| field.clone().unwrap_or_default();
-        if let Some(trust) = &self.trust {
-            return check_token(trust, connect, client);
+        match &self.trust {
+            Some(trust) => self.check_token(trust, connect, client),
+            None => self.delegate(self.check_configured(connect, client), connect, client),
         }
+    }
+
+    /// A token is judged elsewhere, with all that has to fit it.
+    fn check_token(&self, trust: &Arc<Trust>, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
+        let (jwt, is_sentinel) = match (&connect.jwt, &trust.sentinel) {
+            (Some(jwt), _) => (jwt.as_str(), false),
+            (None, Some(sentinel)) => (sentinel.expose(), true),
+            (None, None) => return LoginVerdict::Denied,
+        };
+        let check = Check::new(Task::Token(Box::new(Presented {
+            trust: trust.clone(),
+            jwt: jwt.to_owned(),
+            is_sentinel,
+            nonce: client.nonce.to_owned(),
+            signature: connect.sig.clone().unwrap_or_default(),
+            kind: client.kind,
+            ip: client.ip,
+        })));
+        LoginVerdict::Undecided(match self.callout(&Connect { jwt: Some(jwt.to_owned()), ..connect.clone() }, client) {
+            Some(callout) => check.or_ask(callout),
+            None => check,
+        })
+    }
+
+    /// Judges by the users, or the one secret, of the configuration.
+    fn check_configured(&self, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
+        let given = |field: &Option<String>| field.clone().unwrap_or_default();
         if self.knows_users(client.kind) {
             let nkey = connect.nkey.as_deref().filter(|nkey| !nkey.is_empty() && self.needs_nonce());
-            return match (nkey, &self.door(client.kind).by_subject, client.certificate) {
+            return match (nkey, &self.door(client.kind).by_subject, client.certificate()) {
                 (Some(nkey), ..) => self.check_nkey(nkey, connect, client),
                 (None, Some(by_subject), Some(names)) => {
                     self.check_certificate(by_subject, names, connect, client.kind)
@@ -124,24 +160,6 @@ impl AccessTable {
         };
         judge(Grant::to_user(user), &user.secret(), connect.pass.clone().unwrap_or_default())
     }
-}
-
-/// A token is judged elsewhere, with all that has to fit it.
-fn check_token(trust: &Arc<Trust>, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
-    let (jwt, is_sentinel) = match (&connect.jwt, &trust.sentinel) {
-        (Some(jwt), _) => (jwt.as_str(), false),
-        (None, Some(sentinel)) => (sentinel.expose(), true),
-        (None, None) => return LoginVerdict::Denied,
-    };
-    LoginVerdict::Undecided(Check::new(Task::Token(Box::new(Presented {
-        trust: trust.clone(),
-        jwt: jwt.to_owned(),
-        is_sentinel,
-        nonce: client.nonce.to_owned(),
-        signature: connect.sig.clone().unwrap_or_default(),
-        kind: client.kind,
-        ip: client.ip,
-    }))))
 }
 
 fn judge(grant: Grant, secret: &Secret, given: String) -> LoginVerdict {

@@ -56,7 +56,7 @@ impl AccessTable {
     pub(crate) fn check_leafnode(&self, connect: &Connect, leafnode: &Client<'_>) -> LoginVerdict {
         let table = self.leafnodes.own_users.as_deref().unwrap_or(self);
         // The listener for WebSocket need not ask for certificates, and users that these name often have no password.
-        if table.door(leafnode.kind).by_subject.is_some() && leafnode.certificate.is_none() {
+        if table.door(leafnode.kind).by_subject.is_some() && leafnode.certificate().is_none() {
             return LoginVerdict::Denied;
         }
         match table.check(connect, leafnode) {
@@ -70,9 +70,11 @@ impl AccessTable {
         let table = self.leafnodes.own_users.as_deref().unwrap_or(self);
         let stays_open = matches!(grant.basis.0, Reason::Open(_)) && !table.is_required(kind);
         match table.review(&grant.basis, if stays_open { AccountNo::DEFAULT } else { grant.account }, kind) {
-            Review::Stays(new) => {
-                self.placed(new).filter(|new| new.account == grant.account).map_or(Review::Gone, Review::Stays)
-            }
+            Review::Stays(new) => self
+                .placed(new)
+                .map(|new| self.confined(new))
+                .filter(|new| new.account == grant.account)
+                .map_or(Review::Gone, Review::Stays),
             other => other,
         }
     }

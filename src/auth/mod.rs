@@ -14,10 +14,15 @@
 //!
 //! Where operators vouch for accounts, these come from signed tokens ([`crate::wire::jwt`]) instead of the file, and
 //! become the same values; a user is what its token says, in an account that knows who has signed it. When a token
-//! begins or ceases to be in force the control thread makes a new access table, as for a reload.
+//! begins or ceases to be in force, or the [resolver](crate::resolver) has found or been sent one, the control thread
+//! makes a new access table, as for a reload.
+//!
+//! A login may have to wait for others, without holding up a thread: for the resolver to find its account
+//! ([`accounts::wanted`]), or for the service of an auth [`callout`].
 
 pub(crate) mod access_table;
 pub(crate) mod accounts;
+pub(crate) mod callout;
 mod grant;
 mod judge;
 mod leafnodes;
@@ -33,4 +38,4 @@ pub use grant::{Basis, Grant};
 pub use judge::{Client, LoginVerdict};
 pub use review::Review;
 pub use user_token::{TokenUser, UserLimits};
-pub use verify::{Check, Presence};
+pub use verify::{Check, Decision, Presence, Refusal};

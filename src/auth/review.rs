@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::access_table::{AccessTable, AccountNo, SharedSecret, User};
 use super::grant::{Basis, Grant, Reason, Unasked};
 use super::user_token::TokenUser;
-use super::verify::equal;
+use super::verify::{Decision, Refusal, equal};
 use crate::config::Secret;
 use crate::config::access::authorization::{ConnectionType, Identity};
 use crate::wire::errors::Lapse;
@@ -30,6 +30,29 @@ impl AccessTable {
     /// stays that as long as the configuration says the same of him.
     #[must_use]
     pub(crate) fn review(&self, basis: &Basis, account: AccountNo, kind: ConnectionType) -> Review {
+        match self.review_basis(basis, account, kind) {
+            Review::Stays(grant) if self.needs_callout(&grant, kind) => Review::Denied,
+            review => review,
+        }
+    }
+
+    /// What is left of a decision that began under the table of `version`; `None` if the login has to be judged again.
+    ///
+    /// A user with a token is reviewed as if it had come a moment earlier: a resolver may bring new tables faster than a
+    /// service answers.
+    pub(crate) fn confirm(&self, decision: Decision, version: u64, kind: ConnectionType) -> Option<Decision> {
+        match decision {
+            _ if version == self.version() => Some(decision),
+            Ok(grant) if grant.basis.token_user().is_some() => match self.review(&grant.basis, grant.account, kind) {
+                Review::Stays(grant) => Some(Ok(grant)),
+                _ => None,
+            },
+            Ok(_) | Err(Refusal::ByTable) => None,
+            Err(Refusal::UnknownAccount | Refusal::ByCallout(..)) => Some(decision),
+        }
+    }
+
+    fn review_basis(&self, basis: &Basis, account: AccountNo, kind: ConnectionType) -> Review {
         let stays = |grant: Grant| if grant.account == account { Review::Stays(grant) } else { Review::Gone };
         match &basis.0 {
             Reason::Token(user) => self.review_token(user, SystemTime::now()),
@@ -93,16 +116,24 @@ impl AccessTable {
 
     /// Looks at what may have changed since a user was let in: the account and what it says of the user.
     fn review_token(&self, user: &Arc<TokenUser>, now: SystemTime) -> Review {
-        let Some(account) = self.trust.as_ref().and_then(|trust| trust.account(&user.account)) else {
-            return Review::Denied;
+        let Some(trust) = &self.trust else {
+            return self.grant_of_configured_service(user).map_or(Review::Denied, Review::Stays);
         };
+        let Some(account) = trust.account(&user.account) else {
+            let is_deleted = trust.resolver_for(&user.account).is_some();
+            return if is_deleted { Review::Lapsed(Lapse::Account) } else { Review::Denied };
+        };
+        if user.admitted_by.is_some_and(|callout_account| !self.may_place(callout_account, &user.account)) {
+            return Review::Denied;
+        }
         let now = unix_seconds(now);
         match account.signer_by_key(&user.issuer) {
             _ if account.has_expired(now) => Review::Lapsed(Lapse::Account),
             _ if account.has_revoked(&user.subject, user.issued_at) => Review::Lapsed(Lapse::Revoked),
             Some(scope) if *scope == user.scope => {
                 let is_refused = !account.is_in_force(now) || (user.is_bearer && account.refuses_bearers);
-                if is_refused { Review::Denied } else { Review::Stays(Grant::to_token_user(user.clone(), account)) }
+                let grant = Grant::to_token_user(user.clone(), account.number, account.default_permissions.as_ref());
+                if is_refused { Review::Denied } else { Review::Stays(grant) }
             }
             _ => Review::Lapsed(Lapse::Signer),
         }

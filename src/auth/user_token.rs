@@ -4,7 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use super::access_table::AccountNo;
 use super::accounts::trust::{Trust, TrustedAccount};
+use super::accounts::wanted::WantedAccounts;
 use super::grant::Grant;
 use super::rights::permissions::Permissions;
 use super::rights::schedule;
@@ -30,10 +32,26 @@ pub(super) struct Presented {
     pub(super) ip: IpAddr,
 }
 
+/// Why a token does not let its client in, or not yet.
+pub(super) enum Objection {
+    /// Not for the client.
+    Refused(String),
+    /// The resolver may find the account of this key.
+    UnknownAccount(String, Arc<WantedAccounts>),
+    /// The token is good, and its account has a service that decides.
+    NeedsCallout(Grant),
+}
+
+impl<T: Into<String>> From<T> for Objection {
+    fn from(reason: T) -> Self {
+        Self::Refused(reason.into())
+    }
+}
+
 /// A user that a token has proved.
 #[derive(Debug)]
 pub struct TokenUser {
-    /// The token, unless everybody has it.
+    /// The token, unless everybody has it or a service has made it.
     pub(crate) jwt: String,
     /// Public key of the user.
     pub(crate) subject: String,
@@ -43,8 +61,10 @@ pub struct TokenUser {
     pub(crate) tags: Vec<String>,
     /// Public key of whoever has signed the token.
     pub(crate) issuer: String,
-    /// Public key of the account.
+    /// Public key of the account; its name where there is no operator.
     pub(crate) account: String,
+    /// The callout account whose service has made the token.
+    pub(super) admitted_by: Option<AccountNo>,
     /// Seconds since 1970.
     pub(super) issued_at: i64,
     pub(super) is_bearer: bool,
@@ -68,6 +88,46 @@ pub struct UserLimits {
 }
 
 impl TokenUser {
+    /// The user of a token whose signer is trusted, if its `rules` allow this connection now.
+    ///
+    /// # Errors
+    /// Why they do not.
+    pub(super) fn new(
+        token: Token<User>,
+        account: String,
+        rules: &UserRules,
+        (kind, ip): (ConnectionType, IpAddr),
+        now: SystemTime,
+    ) -> Result<Self, String> {
+        let kinds = claims::connection_types(&rules.allowed_connection_types)?;
+        if !kinds.is_empty() && !kinds.contains(&kind) {
+            return Err("the user may not use this kind of connection".to_owned());
+        }
+        if rules.proxy_required {
+            return Err("the user has to come through a trusted proxy".to_owned());
+        }
+        if !schedule::is_among(ip, &rules.src)? {
+            return Err("the user may not come from this address".to_owned());
+        }
+        let until = schedule::allowed_until(&rules.times, &rules.times_location, now)?;
+        let limit = |number: i64| usize::try_from(number).ok();
+        Ok(Self {
+            jwt: String::new(),
+            account,
+            admitted_by: None,
+            issued_at: token.issued_at,
+            is_bearer: rules.bearer_token,
+            scope: None,
+            permissions: permissions(rules)?,
+            limits: UserLimits { max_subscriptions: limit(rules.subs), max_payload: limit(rules.payload) },
+            expires: token.expires.and_then(moment).into_iter().chain(until).min(),
+            subject: token.subject,
+            name: token.name,
+            tags: token.tags,
+            issuer: token.issuer,
+        })
+    }
+
     /// The token for monitoring and events, unless it would let whoever reads it log in.
     pub(crate) fn shown_jwt(&self) -> Option<&str> {
         Some(self.jwt.as_str()).filter(|jwt| !jwt.is_empty() && !self.is_bearer)
@@ -78,65 +138,61 @@ impl Presented {
     /// What the token lets the client be at `now`.
     ///
     /// # Errors
-    /// Why it lets the client be nothing. Not for the client.
-    pub(super) fn decide(self, now: SystemTime) -> Result<Grant, String> {
-        let refusal = |what: &str| Err(what.to_owned());
+    /// Why it lets the client be nothing.
+    pub(super) fn decide(self, now: SystemTime) -> Result<Grant, Objection> {
         let token = Token::<User>::decode(&self.jwt).map_err(|error| error.to_string())?;
-        let seconds = unix_seconds(now);
-        if !token.is_in_force(seconds) {
-            return refusal("the JWT has expired or is not yet valid");
+        if !token.is_in_force(unix_seconds(now)) {
+            return Err("the JWT has expired or is not yet valid".into());
         }
-        let key = Some(&token.claims.issuer_account).filter(|key| !key.is_empty()).unwrap_or(&token.issuer);
-        let Some(account) = self.trust.account(key) else { return refusal("the account is not known") };
-        let Some(scope) = account.signer(&token) else { return refusal("the account does not know the issuer") };
-        let rules = match scope {
-            None => token.claims.rules.clone(),
-            Some(_) if token.claims.rules != UserRules::default() => {
-                return refusal("the issuer gives permissions and limits to its users, so the JWT must have none");
-            }
-            Some(template) => scoped(template, &token, key, account)?,
+        let key = account_of(&token).to_owned();
+        let Some(account) = self.trust.account(&key) else {
+            let wanted = self.trust.resolver_for(&key).cloned().ok_or("the account is not known")?;
+            return Err(Objection::UnknownAccount(key, wanted));
         };
-        if !account.is_in_force(seconds) {
-            return refusal("the account has expired or is not yet valid");
-        }
+        let (rules, scope) = rules_in(account, &token, unix_seconds(now))?;
         if rules.bearer_token && account.refuses_bearers {
-            return refusal("the account does not take bearer tokens");
-        }
-        let kinds = claims::connection_types(&rules.allowed_connection_types)?;
-        if !kinds.is_empty() && !kinds.contains(&self.kind) {
-            return refusal("the user may not use this kind of connection");
-        }
-        if rules.proxy_required {
-            return refusal("the user has to come through a trusted proxy");
+            return Err("the account does not take bearer tokens".into());
         }
         if !rules.bearer_token && !holds_signature(&token.subject, &self.nonce, &self.signature) {
-            return refusal("the nonce is not signed by the user");
+            return Err("the nonce is not signed by the user".into());
         }
-        if account.has_revoked(&token.subject, token.issued_at) {
-            return refusal("the user was revoked");
-        }
-        if !schedule::is_among(self.ip, &rules.src)? {
-            return refusal("the user may not come from this address");
-        }
-        let until = schedule::allowed_until(&rules.times, &rules.times_location, now)?;
-        let permissions = permissions(&rules)?;
-        let limit = |number: i64| usize::try_from(number).ok();
-        let user = TokenUser {
-            jwt: if self.is_sentinel { String::new() } else { self.jwt },
-            account: key.clone(),
-            issued_at: token.issued_at,
-            is_bearer: rules.bearer_token,
-            scope: scope.clone(),
-            permissions,
-            limits: UserLimits { max_subscriptions: limit(rules.subs), max_payload: limit(rules.payload) },
-            expires: token.expires.and_then(moment).into_iter().chain(until).min(),
-            subject: token.subject,
-            name: token.name,
-            tags: token.tags,
-            issuer: token.issuer,
-        };
-        Ok(Grant::to_token_user(Arc::new(user), account))
+        let needs_callout = account.callout.as_ref().is_some_and(|service| !service.users.contains(&token.subject));
+        let jwt = if self.is_sentinel { String::new() } else { self.jwt };
+        let user = TokenUser { jwt, scope, ..TokenUser::new(token, key, &rules, (self.kind, self.ip), now)? };
+        let grant = Grant::to_token_user(Arc::new(user), account.number, account.default_permissions.as_ref());
+        if needs_callout { Err(Objection::NeedsCallout(grant)) } else { Ok(grant) }
     }
+}
+
+/// Public key of the account that a token claims to be of.
+pub(super) fn account_of(token: &Token<User>) -> &str {
+    Some(&token.claims.issuer_account).filter(|key| !key.is_empty()).unwrap_or(&token.issuer)
+}
+
+/// The rules of a token's user, and the template that they come from, if the account vouches for the user at `now`.
+///
+/// # Errors
+/// Why it does not.
+pub(super) fn rules_in(
+    account: &TrustedAccount,
+    token: &Token<User>,
+    now: i64,
+) -> Result<(UserRules, Option<Arc<UserRules>>), &'static str> {
+    let scope = account.signer(token).ok_or("the account does not know the issuer")?;
+    let rules = match scope {
+        None => token.claims.rules.clone(),
+        Some(_) if token.claims.rules != UserRules::default() => {
+            return Err("the issuer gives permissions and limits to its users, so the JWT must have none");
+        }
+        Some(template) => scoped(template, token, account_of(token), account)?,
+    };
+    if !account.is_in_force(now) {
+        return Err("the account has expired or is not yet valid");
+    }
+    if account.has_revoked(&token.subject, token.issued_at) {
+        return Err("the user was revoked");
+    }
+    Ok((rules, scope.clone()))
 }
 
 /// What a signing key's template gives to the user of a token.
@@ -150,9 +206,9 @@ fn scoped(
         name: &token.name,
         subject: &token.subject,
         tags: &token.tags,
-        account_name: &account.name,
+        account_name: &account.token.name,
         account_subject: account_key,
-        account_tags: &account.tags,
+        account_tags: &account.token.tags,
     };
     let mut rules = template.clone();
     let PermissionClaims { publish, subscribe, .. } = &mut rules.permissions;

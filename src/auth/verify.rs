@@ -9,15 +9,36 @@ use std::time::SystemTime;
 
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 
+use super::access_table::AccountNo;
+use super::callout::Callout;
 use super::grant::Grant;
-use super::user_token::Presented;
+use super::user_token::{Objection, Presented};
 use crate::config::Secret;
 
 /// A login that is not decided yet.
 #[derive(Debug)]
 pub struct Check {
     task: Task,
+    /// For the service of an auth callout, if it comes to that.
+    callout: Option<Box<Callout>>,
     presence: Presence,
+}
+
+/// The outcome of a [`Check`].
+pub type Decision = Result<Grant, Refusal>;
+
+/// Takes a [`Decision`] to the connection that waits for it.
+pub(crate) type Conclude = Box<dyn FnOnce(Decision) + Send>;
+
+/// Why a [`Check`] lets nobody in.
+#[derive(Clone, Debug)]
+pub enum Refusal {
+    /// The access table does not allow it. A later one is asked again.
+    ByTable,
+    /// The resolver has not found the account.
+    UnknownAccount,
+    /// The service in this account has not consented, for this reason.
+    ByCallout(AccountNo, String),
 }
 
 /// Whether a client still waits for the verdict about its login: what its shard tells those who compute it.
@@ -73,6 +94,8 @@ pub(super) enum Task {
     Proof(Grant, Proof),
     /// A token says what the client may be.
     Token(Box<Presented>),
+    /// Only a service can say it.
+    Callout,
 }
 
 /// Why somebody would be who he says.
@@ -87,7 +110,24 @@ pub(super) enum Proof {
 
 impl Check {
     pub(super) fn new(task: Task) -> Self {
-        Self { task, presence: Presence::default() }
+        Self { task, callout: None, presence: Presence::default() }
+    }
+
+    pub(super) fn of_callout(callout: Box<Callout>) -> Self {
+        Self::new(Task::Callout).or_ask(callout)
+    }
+
+    /// A service is asked if the proof does not hold, or if the account of the token has one.
+    pub(super) fn or_ask(self, callout: Box<Callout>) -> Self {
+        Self { callout: Some(callout), ..self }
+    }
+
+    /// What the client may be if its proof holds.
+    pub(super) fn grant(&self) -> Option<&Grant> {
+        match &self.task {
+            Task::Proof(grant, _) => Some(grant),
+            Task::Token(_) | Task::Callout => None,
+        }
     }
 
     /// To be told, and asked, whether the client still waits.
@@ -96,16 +136,39 @@ impl Check {
         &self.presence
     }
 
-    /// Computes the verdict: the grant, or `None`.
-    #[must_use]
-    pub(crate) fn decide(self) -> Option<Grant> {
-        match self.task {
-            Task::Proof(grant, proof) => proof.holds().then_some(grant),
-            Task::Token(presented) => {
-                let verdict = presented.decide(SystemTime::now());
-                verdict.inspect_err(|reason| tracing::debug!("A login with a JWT is refused: {reason}")).ok()
-            }
+    /// Computes the decision, and gives it to `conclude`: at once, or on another thread when the resolver or a service
+    /// has answered or had its time.
+    pub(crate) fn decide(self, conclude: impl FnOnce(Decision) + Send + 'static) {
+        let Self { task, callout, presence } = self;
+        let callout = match task {
+            Task::Proof(grant, proof) if proof.holds() => return conclude(Ok(grant)),
+            Task::Proof(..) | Task::Callout => callout,
+            Task::Token(presented) => match presented.decide(SystemTime::now()) {
+                Ok(grant) => return conclude(Ok(grant)),
+                Err(Objection::NeedsCallout(grant)) => callout.map(|callout| callout.behind(&grant)),
+                Err(Objection::UnknownAccount(key, wanted)) => {
+                    // The table that has the account is a later one.
+                    let refusal = |is_found| if is_found { Refusal::ByTable } else { Refusal::UnknownAccount };
+                    return wanted.add(&key, Some(Box::new(move |is_found| conclude(Err(refusal(is_found))))));
+                }
+                Err(Objection::Refused(reason)) => {
+                    tracing::debug!("A login with a JWT is refused: {reason}");
+                    None
+                }
+            },
+        };
+        match callout {
+            Some(callout) => callout.ask(presence, Box::new(conclude)),
+            None => conclude(Err(Refusal::ByTable)),
         }
+    }
+
+    /// The decision about a login that waits for nobody.
+    #[cfg(test)]
+    pub(crate) fn decide_now(self) -> Decision {
+        let (sender, decision) = crossbeam_channel::bounded(1);
+        self.decide(move |decision| _ = sender.send(decision));
+        decision.try_recv().expect("there is neither a resolver nor a service")
     }
 }
 

@@ -406,7 +406,8 @@ impl Options {
     pub(crate) fn auth_required(&self) -> bool {
         let has_shared = self.user.is_some() || self.auth_token.is_some();
         let access = &self.access;
-        has_shared || access.has_users() || access.has_only_system_account() || access.operators.are_asked()
+        let is_delegated = access.operators.are_asked() || access.callout.is_some();
+        has_shared || access.has_users() || access.has_only_system_account() || is_delegated
     }
 
     /// Gives options that are zero or empty, where that has no meaning of its own, their defaults, as the reference
@@ -528,6 +529,7 @@ impl Options {
             errors.push("Not allowed to enable JetStream on the system account".to_owned());
         }
         errors.extend(self.access.operators.errors(&self.access));
+        errors.extend(self.access.callout.iter().flat_map(|callout| callout.errors(&self.access)));
         if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 

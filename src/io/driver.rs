@@ -17,7 +17,7 @@ use super::net::logins::Logins;
 use super::net::sockets::{Link, ListenerNumber, Sockets};
 use super::net::tls::handshakes::{Handshakes, Opening, Outcome, Place};
 use super::net::upgrades::{Upgraded, Upgrades};
-use crate::auth::Grant;
+use crate::auth::Decision;
 use crate::base::clock::Clock;
 use crate::config::IoMethod;
 use crate::io::disk::log_directory::LogDirectory;
@@ -43,8 +43,8 @@ pub(crate) enum Order {
         slot: ConnSlot,
         /// Its id.
         cid: u64,
-        /// What it may be; `None` if the credentials do not fit.
-        grant: Option<Grant>,
+        /// What it may be.
+        decision: Decision,
     },
     /// Take over a connection that has become a WebSocket.
     AdoptWebSocket(Box<Upgraded>),
@@ -349,7 +349,7 @@ impl Driver {
                 let _ = answer.send(shard.leave_neighbours(sockets));
             }
             Order::Opened { place, source, outcome } => go_on(shard, sockets, place, source, outcome)?,
-            Order::LoginDecided { slot, cid, grant } => shard.login_decided(slot, cid, grant),
+            Order::LoginDecided { slot, cid, decision } => shard.login_decided(slot, cid, decision),
             Order::Snapshot(want, answer) => {
                 let _ = answer.send(shard.snapshot(sockets, &want));
             }

@@ -322,11 +322,12 @@ impl Accounts {
 
     /// The number of an account, if the configuration has it.
     pub(crate) fn number_of(&self, name: &str) -> Option<AccountNo> {
-        self.list.iter().position(|account| *account.name == *name).map(AccountNo::at)
+        self.access.as_ref()?.account_named(name.as_bytes())
     }
 
-    /// The number of an account that may have streams.
+    /// The number of an account that may have streams. Whoever asks has one of it, so the resolver is told to find it.
     pub(crate) fn with_streams(&self, name: &str) -> Option<AccountNo> {
+        self.access.as_ref()?.need(name.as_bytes());
         self.number_of(name).filter(|number| self.get(*number).is_some_and(|account| account.limits.is_some()))
     }
 }

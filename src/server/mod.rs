@@ -16,7 +16,8 @@
 //! them; when that queue is full lines are dropped and counted, and nobody waits ([`crate::host::logging`]).
 //!
 //! The *system account* has a thread too ([`crate::monitor::system`]). Shards hand it the requests to `$SYS.REQ`, and
-//! events if anybody listens; it makes the same documents as monitoring, and a shard publishes them.
+//! events if anybody listens; it makes the same documents as monitoring, and a shard publishes them. It also runs
+//! the resolver of accounts. One more thread asks the services of *auth callouts* (`control/callout.rs`).
 
 pub(crate) mod control;
 #[cfg(test)]
@@ -37,6 +38,8 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use tokio::sync::watch;
 
 use crate::auth::AccessTable;
+use crate::auth::accounts::trust::AccountTokens;
+use crate::auth::callout::request::ServerKeys;
 use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::io::driver::Order;
@@ -75,6 +78,7 @@ pub struct Server {
     /// Where clients connect: for each host of the options the addresses that it means, at least one.
     addresses: Vec<Vec<SocketAddr>>,
     started: Moment,
+    keys: Arc<ServerKeys>,
     info: Arc<ServerInfo>,
     /// What INFO says of it to clients of the WebSocket listener.
     websocket_info: Option<Arc<ServerInfo>>,
@@ -128,7 +132,16 @@ impl Server {
     pub(crate) fn reload(&mut self, options: &Options) -> usize {
         let (host, port) = advertised(options, self.address());
         self.info = Arc::new(ServerInfo { host, port, tls: notice(options), ..(*self.info).clone() });
-        self.access = Arc::new(self.access.successor(options));
+        self.work_by(options, self.access.successor(options))
+    }
+
+    /// Has these accounts of the resolver from now on, under the options that are in force.
+    pub(crate) fn set_accounts(&mut self, options: &Options, tokens: Arc<AccountTokens>) {
+        self.work_by(options, self.access.with_accounts(options, tokens));
+    }
+
+    fn work_by(&mut self, options: &Options, access: AccessTable) -> usize {
+        self.access = Arc::new(access);
         let config = Arc::new(self.config(options));
         let (answer, answers) = bounded(self.orders.len());
         let opening = self.handshakes.clone().zip(opening(options));

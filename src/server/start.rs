@@ -11,6 +11,7 @@ use glommio::{LocalExecutorBuilder, Placement};
 
 use super::{Server, advertised, first_address, load_tls, notice, opening};
 use crate::auth::AccessTable;
+use crate::auth::callout::request::ServerKeys;
 use crate::base::clock::{self, Moment};
 use crate::base::sys;
 use crate::config::listeners::websocket::WebsocketOptions;
@@ -141,7 +142,8 @@ impl Server {
         let certificates = Arc::new(Certificates::load(options).map_err(StartError::Tls)?);
         let for_servers = Listeners::bind(options).map_err(|(address, error)| StartError::Listen(address, error))?;
         let shared = Arc::new(ServerState::new(shards));
-        let info = Arc::new(server_info(options, first_address(&addresses)));
+        let keys = Arc::new(ServerKeys { signing: nkeys::KeyPair::new_server(), sealing: nkeys::XKey::new() });
+        let info = Arc::new(server_info(options, keys.signing.public_key(), first_address(&addresses)));
         let websocket_info = websocket.as_ref().map(|found| Arc::new(found.info(&info)));
         let websocket_addresses = websocket.as_ref().map(|found| found.addresses.clone()).unwrap_or_default();
         let bells = (0..shards).map(|_| Doorbell::new()).collect::<Result<Arc<[_]>, _>>();
@@ -188,6 +190,7 @@ impl Server {
             threads: Vec::with_capacity(shards),
             addresses,
             started: Moment::now(),
+            keys,
             info,
             websocket_info,
             access,
@@ -438,8 +441,7 @@ pub fn store_options(options: &Options) -> store::Options {
     store::Options { log, cache_bytes: options.cache_size.unwrap_or(defaults.cache_bytes), ..defaults }
 }
 
-fn server_info(options: &Options, address: SocketAddr) -> ServerInfo {
-    let server_id = nkeys::KeyPair::new_server().public_key();
+fn server_info(options: &Options, server_id: String, address: SocketAddr) -> ServerInfo {
     let (host, port) = advertised(options, address);
     ServerInfo {
         server_name: options.server_name.clone().unwrap_or_else(|| server_id.clone()),

@@ -107,7 +107,7 @@ use self::service::intake::Intake;
 use self::service::signals::Signals;
 use self::slots::{ConnSlot, Slots, SubSlot};
 use self::snapshot::{ConnSnapshot, Counters};
-use crate::auth::{AccessTable, Grant, Looks};
+use crate::auth::{AccessTable, Decision, Looks};
 use crate::base::server_id::digit;
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
@@ -383,7 +383,8 @@ pub struct Shard {
     /// Requests that may still turn out to have no responders.
     inquiries: Inquiries,
     /// Verdicts about logins, to be carried out: connection, its id, what it may be.
-    decided: Vec<(ConnSlot, u64, Option<Grant>)>,
+    decided: Vec<(ConnSlot, u64, Decision)>,
+    new_accounts: connection::new_accounts::NewAccounts,
     /// The service inside the shard; away while it is at work.
     service: Option<Box<Hosted>>,
     /// Nothing may leave, because the service has not been told everything that led to it.
@@ -457,6 +458,7 @@ impl Shard {
             awaited,
             inquiries: Inquiries::default(),
             decided: Vec::new(),
+            new_accounts: Default::default(),
             service: None,
             withholds: false,
             rng: fastrand::Rng::with_seed(seed),

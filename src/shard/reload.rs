@@ -22,6 +22,7 @@ impl Shard {
         self.now = io.now();
         self.tell_neighbours();
         let before = std::mem::replace(&mut self.config, config.clone()).access;
+        self.new_accounts.follow(self.now, &before, &config.access);
         self.awaited.forget_revoked(&before, &config.access);
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
@@ -87,7 +88,7 @@ impl Shard {
         let had_time = |account| before.account_expires(account) == self.config.access.account_expires(account);
         match self.config.access.review(&conn.basis, conn.account, conn.kind()) {
             Review::Stays(grant) => {
-                self.renew(slot, grant);
+                self.renew(slot, self.config.access.confined(grant));
                 if self.has_too_many_subs(slot) {
                     self.close(io, slot, CloseReason::MaximumSubscriptions);
                 }
@@ -104,7 +105,7 @@ impl Shard {
         let conn = &self.local.conns[slot];
         let claim = conn.basis.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", conn.label());
-        self.advise_refusal(slot, self.local.conns[slot].account);
+        self.advise_refusal(slot, self.local.conns[slot].account, None);
         self.close(io, slot, CloseReason::AuthorizationViolation);
     }
 

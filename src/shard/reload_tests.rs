@@ -121,7 +121,7 @@ fn a_verdict_of_the_old_access_table_does_not_count() {
             let (core, io) = &mut pair.0.shards[0];
             let (slot, cid, check) = io.undecided.pop().expect("something to be decided");
             assert!(io.undecided.is_empty());
-            core.login_decided(slot, cid, check.decide());
+            core.login_decided(slot, cid, check.decide_now());
             pair.0.settle();
         }
         let expected = if is_let_in { "PONG\r\n" } else { "-ERR 'Authorization Violation'\r\n" };

@@ -5,6 +5,7 @@
 //! connections bring, so other shards are not told of them, and whatever else is among the destinations is somebody who
 //! listens. An event is handed over only if there is such a one.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -45,6 +46,8 @@ pub(crate) struct Mailbox {
     pub(crate) imported: FairQueue<Mail>,
     /// What other servers say of themselves; apart, so that a flood of requests does not make them seem gone.
     pub(crate) reports: Queue<Mail>,
+    /// What other servers answer the resolver; apart, since a pack may fill a queue.
+    pub(crate) jwts: Queue<Mail>,
     pub(crate) events: Queue<ConnEvent>,
     /// Some account has gained or lost a connection. Holds one signal, with which later ones merge.
     pub(crate) counts_changed: Sender<()>,
@@ -59,7 +62,11 @@ pub(crate) enum Senders {
     Clients,
     /// Other servers, reporting on themselves.
     Servers,
+    /// The resolvers of other servers.
+    Resolvers,
     Anybody,
+    /// Anybody; of the servers in this queue group one gets the message.
+    AnybodyInGroup(&'static str),
 }
 
 /// A queue that is bounded in bytes. Nobody waits for room: what does not fit is dropped and counted.
@@ -92,13 +99,19 @@ pub(crate) struct ConnEvent {
     pub(crate) account: AccountNo,
     pub(crate) subject: Vec<u8>,
     pub(crate) conn: ConnSnapshot,
+    /// Why it has ended, where there is more to say than the snapshot does.
+    pub(crate) reason: Option<String>,
 }
 
-/// What the thread asks of a shard.
+/// What the thread, or the one for auth callouts, asks of a shard.
 #[derive(Debug)]
 pub(crate) enum Task {
     /// Subscribe, and use this mailbox from now on.
     Attach(Arc<Mailbox>),
+    /// Subscribe to this pattern for good, and leave the messages in this queue.
+    Listen(AccountNo, String, Arc<Queue<Mail>>),
+    /// Say whether anybody listens to this subject.
+    IsHeard(AccountNo, &'static str, Sender<bool>),
     /// Publish these messages; answered after a turn that has left nothing waiting for other shards.
     Publish(Outbox, Sender<()>),
     /// Close the clients and leafnodes with these ids, which are sorted; answered if any is here.
@@ -114,6 +127,8 @@ pub(super) struct Attached {
     shard: u16,
     /// The subscriptions, in the order of [`Mailbox::patterns`].
     slots: Vec<SubSlot>,
+    /// Those of [`Task::Listen`].
+    listeners: HashMap<SubSlot, Arc<Queue<Mail>>>,
     unconfirmed: Vec<Sender<()>>,
 }
 
@@ -157,23 +172,29 @@ impl Attached {
     /// Takes a message for the subscription in `slot`, if a connection of this shard has brought it.
     #[cold]
     pub(super) fn take(&self, slot: SubSlot, source: Source, message: &Message<'_>) -> bool {
+        let (headers, payload) = message.body()[..message.size()].split_at(message.header_bytes);
+        let parts = [message.destination(), message.reply(), headers, payload];
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        let mail = |pattern| {
+            let [subject, reply, headers, payload] = parts.map(<[u8]>::to_vec);
+            Mail { pattern, cid: source.cid, shard: self.shard, subject, reply, headers, payload }
+        };
+        // An answer that comes through an import is published by another shard than the one that it was brought to.
+        if let Some(queue) = self.listeners.get(&slot) {
+            return queue.push(bytes, || mail(0));
+        }
         let is_brought = source.shard == self.shard && source.purpose().is_none();
         let Some(pattern) = self.slots.iter().position(|known| *known == slot).filter(|_| is_brought) else {
             return false;
         };
-        let Mailbox { patterns, reports, requests, imported, .. } = &*self.mailbox;
-        let (headers, payload) = message.body()[..message.size()].split_at(message.header_bytes);
-        let parts = [message.destination(), message.reply(), headers, payload];
-        let bytes = parts.iter().map(|part| part.len()).sum();
-        let mail = || {
-            let [subject, reply, headers, payload] = parts.map(<[u8]>::to_vec);
-            Mail { pattern, cid: source.cid, shard: self.shard, subject, reply, headers, payload }
-        };
+        let Mailbox { patterns, reports, jwts, requests, imported, .. } = &*self.mailbox;
+        let mail = || mail(pattern);
         // Another server passes on the poll of an account as a request of its own.
         let polled = || (message.destination() == COUNT_SUBSCRIBERS.as_bytes()).then(|| named_account(payload));
         match importer(headers).or_else(polled) {
             Some(account) => imported.push(account, bytes, mail),
             None if patterns[pattern].1 == Senders::Servers => reports.push(bytes, mail),
+            None if patterns[pattern].1 == Senders::Resolvers => jwts.push(bytes, mail),
             None => requests.push(bytes, mail),
         }
     }
@@ -202,6 +223,17 @@ impl Shard {
         self.local.now = self.now;
         match task {
             Task::Attach(mailbox) => self.attach(mailbox),
+            Task::Listen(account, pattern, queue) => {
+                if let Some(system) = &mut self.local.system {
+                    let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
+                    self.accounts[account.index()].subscribe_here(pattern.as_bytes(), None, slot);
+                    system.listeners.insert(slot, queue);
+                }
+            }
+            Task::IsHeard(account, subject, answer) => {
+                self.look(io);
+                let _ = answer.send(self.is_heard(account, subject.as_bytes()));
+            }
             Task::Publish(outbox, done) => {
                 // Whoever has asked may have subscribed to the answer before, on a connection of another shard.
                 self.look(io);
@@ -251,12 +283,16 @@ impl Shard {
                 let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
                 match senders {
                     Senders::Clients => account.subscribe_untold(pattern.as_bytes(), slot),
-                    Senders::Servers | Senders::Anybody => account.subscribe_here(pattern.as_bytes(), None, slot),
+                    Senders::AnybodyInGroup(group) => {
+                        account.subscribe_here(pattern.as_bytes(), Some(group.as_bytes()), slot)
+                    }
+                    _ => account.subscribe_here(pattern.as_bytes(), None, slot),
                 }
                 slots.push(slot);
             }
         }
-        self.local.system = Some(Attached { mailbox, shard: self.id(), slots, unconfirmed: Vec::new() });
+        let (listeners, unconfirmed) = Default::default();
+        self.local.system = Some(Attached { mailbox, shard: self.id(), slots, listeners, unconfirmed });
     }
 
     /// The open clients and leafnodes among these sorted ids.
@@ -278,10 +314,10 @@ impl Shard {
         }
         let name = self.accounts[account.index()].name.clone();
         let verb = if end.is_some() { ".DISCONNECT" } else { ".CONNECT" };
-        self.advise(system, &["$SYS.ACCOUNT.", &name, verb], slot, account, end);
+        self.advise(system, &["$SYS.ACCOUNT.", &name, verb], slot, account, end, None);
         if end == Some(CloseReason::AuthorizationViolation) {
             let info = self.config.info.clone();
-            self.advise(system, &["$SYS.SERVER.", &info.server_id, ".CLIENT.AUTH.ERR"], slot, account, end);
+            self.advise(system, &["$SYS.SERVER.", &info.server_id, ".CLIENT.AUTH.ERR"], slot, account, end, None);
         }
         let subjects = counts_subjects(&name);
         if kind == ConnKind::Leafnode
@@ -291,14 +327,22 @@ impl Shard {
         }
     }
 
-    /// Tells `account` that a connection is refused for its credentials. A CONNECT that is refused belongs to the
-    /// default account.
-    pub(crate) fn advise_refusal(&mut self, slot: ConnSlot, account: AccountNo) {
-        self.advise(account, &[REFUSED], slot, account, Some(CloseReason::AuthorizationViolation));
+    /// Tells `account` that a connection is refused for its credentials, or for a `reason` of an auth callout. Another
+    /// CONNECT that is refused belongs to the default account.
+    pub(crate) fn advise_refusal(&mut self, slot: ConnSlot, account: AccountNo, reason: Option<String>) {
+        self.advise(account, &[REFUSED], slot, account, Some(CloseReason::AuthorizationViolation), reason);
     }
 
     /// Has an event about a connection of account `of` published in account `to`, if anybody listens.
-    fn advise(&mut self, to: AccountNo, subject: &[&str], slot: ConnSlot, of: AccountNo, end: Option<CloseReason>) {
+    fn advise(
+        &mut self,
+        to: AccountNo,
+        subject: &[&str],
+        slot: ConnSlot,
+        of: AccountNo,
+        end: Option<CloseReason>,
+        reason: Option<String>,
+    ) {
         let subject = joined(subject);
         if !self.is_heard(to, &subject) {
             return;
@@ -310,8 +354,8 @@ impl Shard {
         (conn.stop, conn.reason) = end.map(|reason| (Moment::now(), reason.monitor_text())).unzip();
         let jwt = conn.token_user.as_ref().map(|user| &user.jwt);
         let texts = [&conn.name, &conn.lang, &conn.version].into_iter().chain(&conn.authorized_user).chain(jwt);
-        let bytes = subject.len() + texts.map(String::len).sum::<usize>();
-        mailbox.events.push(bytes, || ConnEvent { account: to, subject: subject.to_vec(), conn });
+        let bytes = subject.len() + texts.chain(&reason).map(String::len).sum::<usize>();
+        mailbox.events.push(bytes, || ConnEvent { account: to, subject: subject.to_vec(), conn, reason });
     }
 
     /// Whether anybody but the thread itself would get a message, in the account or in one that imports it.

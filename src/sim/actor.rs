@@ -80,8 +80,8 @@ fn obey(here: usize, shard: &mut Shard, io: &mut SimIo) {
             world.event(0x400 + here as u64);
         });
     }
-    for (slot, cid, grant) in with(|world| std::mem::take(&mut world.places[here].decided)) {
-        shard.login_decided(slot, cid, grant);
+    for (slot, cid, decision) in with(|world| std::mem::take(&mut world.places[here].decided)) {
+        shard.login_decided(slot, cid, decision);
     }
 }
 

@@ -274,7 +274,7 @@ impl Run {
                 // Whatever came first, each takes its own time.
                 let chosen = world.rng.usize(..world.places[n].checks.len());
                 let (slot, cid, check) = world.places[n].checks.swap_remove(chosen);
-                world.places[n].decided.push((slot, cid, check.decide()));
+                world.places[n].decided.push((slot, cid, check.decide_now()));
             }),
             Who::Control => {
                 self.begin_reload();

@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
-use crate::auth::{Check, Grant};
+use crate::auth::{Check, Decision};
 use crate::shard::Config;
 use crate::shard::slots::ConnSlot;
 
@@ -65,7 +65,7 @@ pub(super) struct Place {
     /// Logins that are being judged elsewhere: slot, connection and what there is to compute.
     pub(super) checks: Vec<(ConnSlot, u64, Check)>,
     /// Those that have been, and the shard does not know yet.
-    pub(super) decided: Vec<(ConnSlot, u64, Option<Grant>)>,
+    pub(super) decided: Vec<(ConnSlot, u64, Decision)>,
     /// A configuration that the shard is to take.
     pub(super) reload: Option<Config>,
     /// Turns in a row during which nobody else did anything.

@@ -638,21 +638,27 @@ fn starts_are_refused() {
     }
 }
 
-/// What this version cannot do is said at the start, lest a server is open or closed in another way than it looks.
+/// Settings that cannot work together are refused at the start, lest a server is open or closed in another way than it
+/// looks.
 #[test]
-fn what_is_missing_is_not_passed_over() {
-    if skip_on_peer("what_is_missing_is_not_passed_over: nothing of it is missing there") {
+fn resolvers_and_callouts_that_cannot_work_are_refused() {
+    if skip_on_peer("resolvers_and_callouts_that_cannot_work_are_refused: it has other words for some") {
         return;
     }
     let world = World::new();
     let operator = format!("operator: \"{}\"\n", world.operator_jwt);
-    let callout = world.account(&json!({"authorization": {"auth_users": [world.user.public_key()]}}));
+    let preload = world.text(&[(&world.account, world.account(&json!({})))], "");
+    let callout = |keys| {
+        format!("authorization {{ auth_callout {{ issuer: {}, users: [a], {keys} }} }}", world.account.public_key())
+    };
     for (text, expected) in [
         (operator.clone(), "operators require an account resolver to be configured"),
-        (operator.clone() + "resolver: URL(\"http://127.0.0.1:1/\")\n", "the resolver must be MEMORY"),
-        (operator.clone() + "resolver { type: full, dir: \"./jwt\" }\n", "the resolver must be MEMORY"),
-        (operator + "resolver { type: cache, dir: \"./jwt\" }\n", "the resolver must be MEMORY"),
-        (world.text(&[(&world.account, callout.clone())], ""), "this version cannot enforce auth_callout"),
+        (operator + "resolver { type: full, dir: jwt }", "the system account needs to be specified"),
+        ("resolver { type: cache, dir: jwt }".to_owned(), "requires an operator or trusted keys"),
+        (preload.replace("MEMORY", "URL(\"http://127.0.0.1:1/\")"), "preloads only available for writeable"),
+        (preload + &callout(""), "operators do not allow authorization callouts"),
+        (callout("account: NONE"), "auth_callout account \"NONE\" not found"),
+        (callout("allowed_accounts: [NONE]"), "auth_callout allowed account \"NONE\" not found"),
     ] {
         let config = Config::new(&text);
         let finished = config.server().start_in_vain();
@@ -661,9 +667,4 @@ fn what_is_missing_is_not_passed_over() {
         assert_eq!(tested.code, Some(0));
         assert!(tested.stderr.contains("a start would be refused") && tested.stderr.contains(expected));
     }
-    let config = world.config(&json!({}));
-    let server = config.server().start();
-    let said = config.reload(&server, &world.text(&[(&world.account, callout)], ""));
-    assert!(said.contains("this version cannot enforce auth_callout"), "{said}");
-    log_in(&server, &world, &world.user_jwt(&json!({}))).fence();
 }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use async_nats::ConnectOptions;
 use data_encoding::BASE64URL_NOPAD;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 
+use crate::callouts::service::{Service, admission, refusal};
 use crate::nodes::Kind::{self, Leat, Reference};
 use crate::sites::{Site, tls};
 use crate::support::tls::{Authority, TlsStream, clear_line};
@@ -31,6 +33,8 @@ struct Credentials {
     authority: Authority,
     nkey: KeyPair,
     operator: jwt::World,
+    /// The account into which the service of an auth callout puts users, where there is an operator.
+    guests: KeyPair,
 }
 
 /// A server with all listeners.
@@ -42,7 +46,12 @@ struct Host<'a> {
 
 impl Credentials {
     fn new() -> Self {
-        Self { authority: Authority::new(), nkey: KeyPair::new_user(), operator: jwt::World::new() }
+        Self {
+            authority: Authority::new(),
+            nkey: KeyPair::new_user(),
+            operator: jwt::World::new(),
+            guests: KeyPair::new_account(),
+        }
     }
 
     /// An account for each kind of user.
@@ -98,7 +107,31 @@ impl Credentials {
     }
 
     fn verdicts(&self, kind: Kind, setup: Setup<'_>) -> Verdicts {
-        self.start(kind, setup).try_all(setup).0
+        let host = self.start(kind, setup);
+        let login = match setup.2 {
+            text if text.contains("auth_callout") => {
+                Some(ConnectOptions::with_user_and_password("plain".to_owned(), "x".to_owned()))
+            }
+            text if text.contains(&self.guests.public_key()) => {
+                let creds = jwt::creds(&self.operator.user_jwt(&json!({})), &self.operator.user);
+                Some(ConnectOptions::with_credentials(&creds).expect("they are well-formed"))
+            }
+            _ => None,
+        };
+        let _service = login.map(|login| self.service(&host, login, setup.2.contains("operator")));
+        host.try_all(setup).0
+    }
+
+    /// The service of an auth callout, which takes the password or token `x`, a signature, and a certificate.
+    fn service(&self, host: &Host<'_>, login: ConnectOptions, has_operator: bool) -> Service {
+        let own = self.operator.account.clone();
+        let signer = if has_operator { &self.guests } else { &own }.clone();
+        Service::start(&host.site.server, login, None, move |request| {
+            let (said, chains) = (&request["nats"]["connect_opts"], &request["nats"]["client_tls"]["verified_chains"]);
+            let is_signed = said["sig"].is_string() && request["nats"]["client_info"]["nonce"].is_string();
+            let is_good = said["pass"] == "x" || said["auth_token"] == "x" || is_signed || chains[0][0].is_string();
+            Some(if is_good { admission(&own, &signer, request, "GUEST") } else { refusal(&own, request) })
+        })
     }
 }
 
@@ -195,7 +228,22 @@ fn verdicts_are_those_of_the_reference() {
     let mqtt = format!("{accounts}jetstream {{ store_dir: store }}\nmqtt {{ listen: \"127.0.0.1:-1\"\n{mqtt} }}");
     let own = r#"authorization { users: [{user: "client@example.org", account: WEB}, {user: plain, password: x}] }"#;
     let signed = operator.text(&[(&operator.account, operator.account(&json!({})))], "");
+    let callout = |keys: &str| {
+        let issuer = operator.account.public_key();
+        let block = format!("issuer: {issuer}, account: PASS, auth_users: [plain], {keys}");
+        format!("{guests}\nauthorization {{ timeout: 10, auth_callout {{ {block} }} }}")
+    };
+    let (of_all, of_some) = (callout(""), callout("allowed_accounts: [BOTH]"));
+    let service = json!({"auth_users": [operator.user.public_key()], "allowed_accounts": ["*"]});
+    let delegating = [
+        (&operator.account, operator.account(&json!({"authorization": service}))),
+        (&credentials.guests, operator.account_of(&credentials.guests, &json!({}), &json!({}))),
+    ];
+    let delegating = operator.text(&delegating, &format!("system_account: {}", credentials.guests.public_key()));
     let setups = BTreeMap::from([
+        ("callout", Setup(["", "verify: true", ""], "", &of_all)),
+        ("callout for some accounts", Setup(["", "", ""], "", &of_some)),
+        ("callout of an operator", Setup(["", "", ""], "", &delegating)),
         ("nobody maps", Setup(["", "", ""], "", accounts)),
         ("clients map", Setup([MAP, "", ""], "", accounts)),
         ("clients map, guests", Setup([MAP, "", ""], "", &guests)),

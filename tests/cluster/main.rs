@@ -2,6 +2,7 @@
 
 #[path = "../support/c_programs.rs"]
 mod c_programs;
+mod callouts;
 mod certificate_policies;
 mod copies;
 mod failures;
@@ -22,6 +23,7 @@ mod nodes;
 mod python_scripts;
 mod readiness;
 mod replication;
+mod resolvers;
 mod rolling;
 mod routes;
 mod scripted;

@@ -3,3 +3,4 @@
 pub(crate) mod crossings;
 pub(crate) mod mapping;
 pub(crate) mod trust;
+pub(crate) mod wanted;

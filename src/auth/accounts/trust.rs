@@ -1,22 +1,36 @@
 //! Accounts that a trusted operator vouches for, and what is known of them beside that they are accounts.
 //!
-//! A [`Trust`] is made of the configuration at a moment: what is not in force then, or contradicts itself, is left out
-//! and said in the log. It names the moment at which another one has to be made ([`Trust::next_change`]).
+//! A [`Trust`] is made of the configuration at a moment: what is not in force then, or contradicts itself, is left out,
+//! with a warning for the log. It names the moment at which another one has to be made ([`Trust::next_change`]).
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use super::wanted::WantedAccounts;
 use crate::auth::AccountNo;
 use crate::auth::rights::permissions::Permissions;
 use crate::config::Secret;
 use crate::config::access::accounts::{Access, Account};
+use crate::config::access::authorization::AuthCallout;
 use crate::config::access::claims::{self, DecodedAccount};
 use crate::config::access::exports::{self, AcceptedImports, Export};
+use crate::config::access::operators::AccountToken;
 use crate::wire::jwt::Token;
 use crate::wire::jwt::claims::{Account as AccountClaims, Activation, SigningKey, UserRules};
 
 /// Stands for all users or accounts in a list of revocations.
 const EVERYBODY: &str = "*";
+
+/// The JWTs of accounts, by public key.
+pub(crate) type AccountTokens = BTreeMap<String, AccountToken>;
+
+/// The accounts of a resolver that finds them while the server runs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Resolved {
+    pub(crate) tokens: Arc<AccountTokens>,
+    /// The same for all tables of a server.
+    pub(crate) wanted: Arc<WantedAccounts>,
+}
 
 /// Whose users may log in.
 #[derive(Debug, Default)]
@@ -27,6 +41,10 @@ pub(crate) struct Trust {
     /// The user JWT of clients that have none.
     pub(crate) sentinel: Option<Secret>,
     next_change: Option<i64>,
+    /// Where other accounts can be asked for.
+    wanted: Option<Arc<WantedAccounts>>,
+    /// What was left out, and why.
+    pub(crate) warnings: BTreeSet<String>,
 }
 
 /// What the users of an account are judged by.
@@ -34,26 +52,27 @@ pub(crate) struct Trust {
 pub(crate) struct TrustedAccount {
     /// The account's number in the table.
     pub(crate) number: AccountNo,
-    /// Its name for people.
-    pub(crate) name: String,
-    /// Its tags.
-    pub(crate) tags: Vec<String>,
-    /// Seconds since 1970, both.
-    not_before: Option<i64>,
-    expires: Option<i64>,
+    /// Its JWT.
+    pub(crate) token: AccountToken,
     /// Keys that may sign users, the account's own among them, with what they give to their users.
     signers: HashMap<String, Option<Arc<UserRules>>>,
-    revocations: HashMap<String, i64>,
     /// Permissions of users that have none of their own.
     pub(crate) default_permissions: Option<Arc<Permissions>>,
     /// Users have to sign the nonce.
     pub(crate) refuses_bearers: bool,
+    /// A service decides about its users.
+    pub(crate) callout: Option<AuthCallout>,
 }
 
 impl Trust {
     /// The trust of a configuration at `now`, seconds since 1970, and the accounts that it speaks of. `number` gives
     /// the number of an account by its name.
-    pub(crate) fn new(access: &Access, now: i64, mut number: impl FnMut(&str) -> AccountNo) -> (Self, Vec<Account>) {
+    pub(crate) fn new(
+        access: &Access,
+        resolved: &Resolved,
+        now: i64,
+        mut number: impl FnMut(&str) -> AccountNo,
+    ) -> (Self, Vec<Account>) {
         let operators = &access.operators;
         let mut pinned: HashSet<String> = operators.pinned_accounts.iter().cloned().collect();
         if !pinned.is_empty() {
@@ -62,7 +81,13 @@ impl Trust {
         let mut trust = Self { pinned, sentinel: operators.default_sentinel.clone(), ..Self::default() };
         let issuers: HashSet<&str> = operators.keys().collect();
         let mut usable: Vec<(&Token<AccountClaims>, DecodedAccount)> = Vec::new();
-        for (key, token) in &operators.preload {
+        let tokens: Vec<_> = if operators.resolves_later() {
+            trust.wanted = Some(resolved.wanted.clone());
+            resolved.tokens.iter().collect()
+        } else {
+            operators.preload.iter().map(|(key, token)| (key, token)).collect()
+        };
+        for (key, token) in tokens {
             trust.note_change(token.next_change(now));
             let claimed = if token.subject != *key {
                 Err("it is listed under another key".to_owned())
@@ -72,10 +97,12 @@ impl Trust {
                 claims::account(token)
             };
             match claimed {
-                Err(what) => tracing::warn!("Account [{key}] cannot be used: {what}"),
+                Err(what) => _ = trust.warnings.insert(format!("Account [{key}] cannot be used: {what}")),
                 Ok(claimed) => {
                     if !token.is_in_force(now) {
-                        tracing::warn!("Account [{key}] is not in force: its JWT has expired or is not yet valid");
+                        let warning =
+                            format!("Account [{key}] is not in force: its JWT has expired or is not yet valid");
+                        trust.warnings.insert(warning);
                     }
                     trust.accounts.insert(key.clone(), TrustedAccount::new(token, &claimed.account, number(key)));
                     // Once it has expired, others cannot import from it either.
@@ -111,7 +138,9 @@ impl Trust {
                     None => imports.push(import.clone()),
                     Some(refusal) => {
                         let (name, subject, other) = (&account.name, &import.subject, &import.account);
-                        tracing::warn!("Account [{name}] does not get \"{subject}\" of account [{other}]: {refusal}");
+                        let warning =
+                            format!("Account [{name}] does not get \"{subject}\" of account [{other}]: {refusal}");
+                        self.warnings.insert(warning);
                     }
                 }
             }
@@ -145,8 +174,16 @@ impl Trust {
 
     /// The account of this key, if its users may log in as far as the configuration is concerned.
     pub(crate) fn account(&self, key: &str) -> Option<&TrustedAccount> {
-        let account = self.accounts.get(key)?;
-        (self.pinned.is_empty() || self.pinned.contains(key)).then_some(account)
+        self.accounts.get(key).filter(|_| self.is_pinned(key))
+    }
+
+    fn is_pinned(&self, key: &str) -> bool {
+        self.pinned.is_empty() || self.pinned.contains(key)
+    }
+
+    /// Where an account can be asked for that is not known, if there is such a place and the account could be used.
+    pub(crate) fn resolver_for(&self, key: &str) -> Option<&Arc<WantedAccounts>> {
+        self.wanted.as_ref().filter(|_| self.is_pinned(key) && !self.accounts.contains_key(key))
     }
 
     /// The account of this key, whether or not its users may log in.
@@ -161,7 +198,7 @@ impl Trust {
 }
 
 impl TrustedAccount {
-    fn new(token: &Token<AccountClaims>, account: &Account, number: AccountNo) -> Self {
+    fn new(token: &AccountToken, account: &Account, number: AccountNo) -> Self {
         let mut signers: HashMap<String, Option<Arc<UserRules>>> = HashMap::new();
         for key in &token.claims.signing_keys {
             match key {
@@ -172,14 +209,19 @@ impl TrustedAccount {
             };
         }
         signers.insert(token.subject.clone(), None);
+        let authorization = &token.claims.authorization;
+        let callout = (!authorization.auth_users.is_empty()).then(|| AuthCallout {
+            issuer: token.subject.clone(),
+            account: Some(token.subject.clone()),
+            users: authorization.auth_users.clone(),
+            xkey: Some(authorization.xkey.clone()).filter(|key| !key.is_empty()),
+            allowed_accounts: authorization.allowed_accounts.clone(),
+        });
         Self {
             number,
-            name: token.name.clone(),
-            tags: token.tags.clone(),
-            not_before: token.not_before,
-            expires: token.expires,
+            token: token.clone(),
             signers,
-            revocations: token.claims.revocations.clone(),
+            callout,
             default_permissions: account.default_permissions.as_ref().map(|rules| Arc::new(Permissions::new(rules))),
             refuses_bearers: token.claims.limits.disallow_bearer,
         }
@@ -187,17 +229,12 @@ impl TrustedAccount {
 
     /// Whether its users may log in at `now`, seconds since 1970.
     pub(crate) fn is_in_force(&self, now: i64) -> bool {
-        !self.has_expired(now) && self.not_before.is_none_or(|begin| begin <= now)
-    }
-
-    /// Seconds since 1970.
-    pub(crate) fn expires(&self) -> Option<i64> {
-        self.expires
+        self.token.is_in_force(now)
     }
 
     /// Whether its users have to go at `now`, seconds since 1970.
     pub(crate) fn has_expired(&self, now: i64) -> bool {
-        self.expires.is_some_and(|expires| expires <= now)
+        self.token.expires.is_some_and(|expires| expires <= now)
     }
 
     /// What the signer of a token gives to users; `None` if the account does not know it.
@@ -212,7 +249,7 @@ impl TrustedAccount {
 
     /// Whether what the account has said of this user until now was taken back.
     pub(crate) fn has_revoked(&self, user: &str, issued_at: i64) -> bool {
-        revokes(&self.revocations, user, issued_at)
+        revokes(&self.token.claims.revocations, user, issued_at)
     }
 }
 

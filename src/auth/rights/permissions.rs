@@ -64,6 +64,15 @@ impl Permissions {
         Self { id, publish, subscribe: Directed::new(&config.subscribe), responses: config.responses }
     }
 
+    /// The same rules, or none, with one more subject that may not be published to.
+    pub(crate) fn denying_publish(rules: Option<&Self>, subject: &str) -> Self {
+        let [mut publish, subscribe] = rules.map(Self::listed).unwrap_or_default();
+        if !publish.deny.iter().any(|rule| rule.subject == subject) {
+            publish.deny.push(config::SubjectRule { subject: subject.to_owned(), queue: None });
+        }
+        Self::new(&config::Permissions { publish, subscribe, responses: rules.and_then(|rules| rules.responses) })
+    }
+
     /// What tells these rules from all others.
     #[must_use]
     pub(crate) fn id(&self) -> PermissionsId {

@@ -358,12 +358,7 @@ impl Access {
     /// Security settings that this version does not enforce, so that it must not start.
     pub(crate) fn unenforced(&self) -> Vec<&'static str> {
         let every_user = || self.accounts.iter().flat_map(|account| &account.users).chain(&self.users);
-        [
-            (self.callout.is_some(), "auth_callout"),
-            (self.proxy_required || every_user().any(|user| user.proxy_required), "proxy_required"),
-        ]
-        .into_iter()
-        .filter_map(|(present, what)| present.then_some(what))
-        .collect()
+        let needs_proxy = self.proxy_required || every_user().any(|user| user.proxy_required);
+        Vec::from_iter(needs_proxy.then_some("proxy_required"))
     }
 }

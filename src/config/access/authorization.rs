@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use nkeys::KeyPairType;
 
+use crate::config::access::accounts::Access;
 use crate::config::access::permissions::{self, Permissions};
 use crate::config::grammar::{Map, Node, Position, Value};
 use crate::config::keys::read;
@@ -74,8 +75,19 @@ pub(crate) struct AuthCallout {
     pub(crate) users: Vec<String>,
     /// Public curve key for encryption.
     pub(crate) xkey: Option<String>,
-    /// Accounts that the service may place users in; all if empty.
+    /// In the file: the accounts whose configured users the service decides about; all if empty. In a JWT: other
+    /// accounts that it may put users into.
     pub(crate) allowed_accounts: Vec<String>,
+}
+
+impl AuthCallout {
+    /// Errors about accounts that the file does not have.
+    pub(crate) fn errors(&self, access: &Access) -> impl Iterator<Item = String> {
+        let named = self.account.iter().map(|name| ("account", name));
+        let named = named.chain(self.allowed_accounts.iter().map(|name| ("allowed account", name)));
+        let missing = named.filter(|(_, name)| !access.may_have_account(name));
+        missing.map(|(what, name)| format!("auth_callout {what} {name:?} not found in configured accounts"))
+    }
 }
 
 /// The `authorization` block before its parts are distributed over the options.
@@ -174,6 +186,9 @@ pub(crate) const KEYS: &[Key<AuthorizationBlock>] = &[
             if callout.issuer.is_empty() {
                 reader.error(item.at, "Authorization callouts require an issuer to be specified");
             }
+            if callout.users.is_empty() {
+                reader.error(item.at, "Authorization callouts require authorized users to be specified");
+            }
             block.callout = Some(callout);
         },
         || rows(CALLOUT),
@@ -210,6 +225,8 @@ const CALLOUT: &[Key<AuthCallout>] = &[
         },
     ),
     Key::text(&["xkey", "key"], "\"X…\"", "Public curve key that encrypts requests", |callout, text| {
+        nkeys::XKey::from_public_key(text)
+            .map_err(|_| format!("Expected callout xkey to be a valid public xkey, got {text:?}"))?;
         callout.xkey = Some(text.to_owned());
         Ok(())
     }),
@@ -217,7 +234,7 @@ const CALLOUT: &[Key<AuthCallout>] = &[
         &["allowed_accounts"],
         "array of strings",
         "[ APP ]",
-        "Accounts the service may name",
+        "If given, configured users of other accounts log in without the service",
         |callout, item, _| {
             callout.allowed_accounts = read::array_of_texts(item.node)?;
             Ok(())

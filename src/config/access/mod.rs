@@ -8,3 +8,4 @@ pub(crate) mod exports;
 pub(crate) mod mappings;
 pub(crate) mod operators;
 pub(crate) mod permissions;
+pub(crate) mod resolver;

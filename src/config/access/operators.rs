@@ -1,18 +1,23 @@
-//! Operators, the accounts they vouch for, and where the JWTs of accounts come from.
+//! Operators, and the accounts they vouch for.
 //!
 //! Tokens are read and their signatures checked here; whom they let in is decided by [`crate::auth`].
 
+use std::sync::Arc;
+
 use nkeys::KeyPairType;
 
-use crate::base::text::without_mark;
 use crate::base::version::COMPATIBLE_WITH;
 use crate::config::Secret;
 use crate::config::access::accounts::Access;
-use crate::config::grammar::Value;
+use crate::config::access::resolver::{self, Resolver};
+use crate::config::keys::Item;
 use crate::config::keys::read;
-use crate::config::keys::{Item, Key, KeyReader};
 use crate::wire::jwt::claims::{Account, Operator, User};
-use crate::wire::jwt::{Token, is_key};
+use crate::wire::jwt::{self, Token, is_key};
+use crate::wire::tls::TlsOptions;
+
+/// The JWT of an account.
+pub(crate) type AccountToken = Arc<Token<Account>>;
 
 /// Operators and accounts. Without operators and trusted keys, tokens of clients do not count.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,66 +26,22 @@ pub(crate) struct Operators {
     pub(crate) operators: Vec<Token<Operator>>,
     /// Public operator nkeys, instead of operators.
     pub(crate) trusted_keys: Vec<String>,
-    /// Source of accounts.
+    /// Source of accounts, as the file names it; see [`Operators::resolver`].
     pub(crate) resolver: Option<Resolver>,
+    /// TLS to a resolver with a URL.
+    pub(crate) resolver_tls: Option<TlsOptions>,
     /// Accounts, each with the key under which it is listed.
-    pub(crate) preload: Vec<(String, Token<Account>)>,
+    pub(crate) preload: Vec<(String, AccountToken)>,
     /// The only accounts whose users may log in, by public nkey; all if empty.
     pub(crate) pinned_accounts: Vec<String>,
     /// The user JWT of clients that have none.
     pub(crate) default_sentinel: Option<Secret>,
 }
 
-/// Source of the JWTs of accounts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resolver {
-    /// The configuration.
-    Memory,
-    /// A web server.
-    Url,
-    /// A directory, and other servers.
-    Directory,
-}
-
-const RESOLVER: &[Key<()>] = &[
-    Key::text(&["type"], "full", "full or cache", |(), _| Ok(())),
-    Key::text(&["dir"], "\"/var/lib/leat/jwt\"", "Directory of the JWTs", |(), _| Ok(())),
-    Key::boolean(&["allow_delete"], "false", "JWTs may be deleted by request", |(), _| ()),
-    Key::boolean(&["hard_delete"], "false", "Deleted JWTs are not renamed but removed", |(), _| ()),
-    Key::duration(&["interval"], "\"1m\"", "Time between comparisons with other servers", |(), _| ()),
-    Key::duration(&["timeout"], "\"1900ms\"", "How long to wait for an answer", |(), _| ()),
-    Key::duration(&["ttl"], "\"1h\"", "How long a JWT is kept in a cache", |(), _| ()),
-    Key::integer(&["limit"], "1000", "JWTs that are kept", |(), _| Ok(())),
-];
-
-/// Reads `resolver`.
-pub(crate) fn resolver(item: &Item<'_>, reader: &mut KeyReader) -> Result<Resolver, String> {
-    const WRONG: &str =
-        "error parsing account resolver, should be MEM, URL(\"url\"), or a map with dir and type full or cache";
-    match &item.node.value {
-        Value::Text(text) => match text.trim().to_ascii_uppercase().as_str() {
-            "MEM" | "MEMORY" => Ok(Resolver::Memory),
-            url if url.starts_with("URL(") && url.ends_with(')') => Ok(Resolver::Url),
-            _ => Err(WRONG.to_owned()),
-        },
-        Value::Map(map) => {
-            reader.keys(map, RESOLVER, &mut ());
-            let kind = map.entries().find(|(key, _)| key.eq_ignore_ascii_case("type"));
-            let kind = kind.and_then(|(_, entry)| read::text(&entry.node).ok()).unwrap_or_default();
-            match kind.to_ascii_lowercase().as_str() {
-                "full" | "cache" => Ok(Resolver::Directory),
-                "mem" | "memory" => Ok(Resolver::Memory),
-                _ => Err(WRONG.to_owned()),
-            }
-        }
-        other => Err(format!("expected {} to be a string or a map, got {}", item.key, other.kind())),
-    }
-}
-
 /// Reads `resolver_preload`: public account nkeys and their JWTs.
-pub(crate) fn preload(item: &Item<'_>) -> Result<Vec<(String, Token<Account>)>, String> {
+pub(crate) fn preload(item: &Item<'_>) -> Result<Vec<(String, AccountToken)>, String> {
     let read = |(key, text): (String, String)| match Token::decode(&text) {
-        Ok(token) => Ok((key, token)),
+        Ok(token) => Ok((key, Arc::new(token))),
         Err(error) => Err(format!("invalid account JWT for \"{}\": {error}", key.escape_debug())),
     };
     read::map_of_texts(item.node)?.into_iter().map(read).collect()
@@ -97,13 +58,11 @@ pub(crate) fn operators(item: &Item<'_>) -> Result<Vec<Token<Operator>>, String>
 
 fn read_operator(text: &str) -> Result<Token<Operator>, String> {
     let content;
-    let jwt = if looks_like_jwt(text) {
+    let jwt = if jwt::looks_like_token(text) {
         text
     } else {
-        let bytes = std::fs::read(text).map_err(|error| format!("open {}: {error}", text.escape_debug()))?;
-        let bytes = without_mark(&bytes).map_err(|what| format!("{}: {what}", text.escape_debug()))?;
-        content = String::from_utf8_lossy(bytes).into_owned();
-        let found = content.split_ascii_whitespace().find(|word| looks_like_jwt(word));
+        content = std::fs::read(text).map_err(|error| format!("open {}: {error}", text.escape_debug()))?;
+        let found = jwt::in_file(&content).map_err(|what| format!("{}: {what}", text.escape_debug()))?;
         found.ok_or_else(|| format!("there is none in {}", text.escape_debug()))?
     };
     Token::decode(jwt).map_err(|error| error.to_string())
@@ -117,13 +76,6 @@ pub(crate) fn trusted_keys(item: &Item<'_>) -> Result<Vec<String>, String> {
             .map_err(|_| format!("trust key \"{key}\" required to be a valid public operator nkey"))
     };
     texts.iter().flat_map(|text| text.split_ascii_whitespace()).map(check).collect()
-}
-
-fn looks_like_jwt(text: &str) -> bool {
-    let is_part = |part: &str| {
-        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
-    };
-    text.starts_with("ey") && text.split('.').count() == 3 && text.split('.').all(is_part)
 }
 
 impl Operators {
@@ -147,25 +99,51 @@ impl Operators {
         Some(only.claims.system_account.as_str()).filter(|key| !key.is_empty())
     }
 
-    /// Warning about settings that are allowed but unwise.
-    pub(crate) fn advice(&self, access: &Access) -> Option<String> {
-        let lacks = !self.operators.is_empty() && access.system_account().is_none();
-        lacks.then(|| "Trusted Operators should utilize a System Account".to_owned())
+    /// Source of accounts: what the file names, or else the account server of a single operator.
+    pub(crate) fn resolver(&self) -> Option<Resolver> {
+        self.resolver.clone().or_else(|| match self.operators.as_slice() {
+            [only] => resolver::url(&only.claims.account_server_url).ok(),
+            _ => None,
+        })
+    }
+
+    /// Whether accounts are found while the server runs.
+    pub(crate) fn resolves_later(&self) -> bool {
+        self.resolver().is_some_and(|resolver| resolver != Resolver::Memory)
+    }
+
+    /// Warnings about settings that are allowed but unwise.
+    pub(crate) fn advice(&self, access: &Access) -> impl Iterator<Item = String> {
+        let has_tls = matches!(self.resolver(), Some(Resolver::Url(url)) if url.expose().starts_with("https"));
+        let lacks_system_account = !self.operators.is_empty() && access.system_account().is_none();
+        let all = [
+            (lacks_system_account, "Trusted Operators should utilize a System Account"),
+            (self.resolver_tls.is_some() && !has_tls, "resolver_tls has no effect: the resolver is no https URL"),
+        ];
+        all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+    }
+
+    fn resolver_error(&self, access: &Access) -> Option<&'static str> {
+        match self.resolver()? {
+            Resolver::Memory => None,
+            _ if !self.are_asked() => Some("the account resolver requires an operator or trusted keys"),
+            Resolver::Url(_) if !self.preload.is_empty() => {
+                Some("resolver preloads only available for writeable resolver types MEM/DIR/CACHE_DIR")
+            }
+            Resolver::Directory(_) if access.system_account().is_none() || access.no_system_account => Some(
+                "using nats based account resolver - the system account needs to be specified in configuration or the \
+                 operator jwt",
+            ),
+            Resolver::Url(_) | Resolver::Directory(_) => None,
+        }
     }
 
     /// Errors for which a server must not start. Where the reference has words for them, they are its own.
     pub(crate) fn errors(&self, access: &Access) -> Vec<String> {
-        let mut errors = Vec::new();
-        if matches!(self.resolver, Some(Resolver::Url | Resolver::Directory)) {
-            errors
-                .push("this version resolves accounts from resolver_preload only: the resolver must be MEMORY".into());
+        let mut errors = Vec::from_iter(self.resolver_error(access).map(str::to_owned));
+        if self.are_asked() && access.callout.is_some() {
+            errors.push("operators do not allow authorization callouts to be configured directly".into());
         }
-        let callouts = self.preload.iter().filter(|(_, token)| !token.claims.authorization.auth_users.is_empty());
-        errors.extend(callouts.map(|(key, _)| {
-            format!(
-                "this version cannot enforce auth_callout, and does not start without it: account {key} asks for it"
-            )
-        }));
         if self.operators.is_empty() {
             if self.default_sentinel.is_some() {
                 errors.push("default sentinel requires operators and accounts".into());
@@ -179,7 +157,7 @@ impl Operators {
             }
             _ => {}
         }
-        if self.resolver.is_none() {
+        if self.resolver().is_none() {
             errors.push("operators require an account resolver to be configured".into());
         }
         if !access.accounts.is_empty() {
@@ -215,6 +193,7 @@ impl Operators {
             return Some("system_account in config and operator JWT must be identical".into());
         }
         match self.preload.iter().find(|(key, _)| key == name) {
+            None if self.resolves_later() && is_key(name, &KeyPairType::Account) => None,
             None => Some("error resolving system account: account missing".into()),
             Some((_, token)) if token.subject != name || !self.keys().any(|key| key == token.issuer) => {
                 Some("error resolving system account: account validation failed".into())

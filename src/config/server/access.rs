@@ -1,6 +1,6 @@
 //! Who may connect, and how.
 
-use crate::config::access::{accounts, authorization, mappings, operators};
+use crate::config::access::{accounts, authorization, mappings, operators, resolver};
 use crate::config::grammar::Value;
 use crate::config::keys::{Comparison, Item, Key, compare, flag, read, rows, switch};
 use crate::config::listeners::tls::TlsPeers;
@@ -141,9 +141,9 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["resolver", "account_resolver", "accounts_resolver"],
         "MEMORY, URL(…), or map",
         "MEMORY",
-        "Where the JWTs of accounts come from; in this version it must be MEMORY",
+        "Where the JWTs of accounts come from",
         |options, item, reader| {
-            options.access.operators.resolver = Some(operators::resolver(item, reader)?);
+            options.access.operators.resolver = Some(resolver::resolver(item, reader)?);
             Ok(())
         },
     )
@@ -151,6 +151,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         differ: |old, new| old.access.operators.resolver != new.access.operators.resolver,
         show: |options| format!("{:?}", options.access.operators.resolver),
     })
+    .entries(resolver::resolver_rows)
     .field("AccountResolver"),
     Key::<Options>::other(
         &["resolver_preload"],
@@ -169,11 +170,17 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .live(),
     Key::<Options>::block(
         &["resolver_tls"],
-        "TLS to the resolver",
-        |_, item, map, reader| drop(tls::options(item, map, TlsPeers::Clients, reader)),
+        "TLS to a resolver with an https URL, as the top level tls",
+        |options, item, map, reader| {
+            options.access.operators.resolver_tls = Some(tls::options(item, map, TlsPeers::Clients, reader));
+        },
         Vec::new,
     )
-    .of("resolving accounts over TLS"),
+    .compared(Comparison {
+        differ: |old, new| old.access.operators.resolver_tls != new.access.operators.resolver_tls,
+        show: |_| String::new(),
+    })
+    .live(),
     Key::<Options>::other(
         &["resolver_pinned_accounts"],
         "string or array of strings",

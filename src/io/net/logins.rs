@@ -96,15 +96,17 @@ impl Logins {
     }
 }
 
-fn decide(logins: &Queue, orders: &[Sender<Order>], bells: &[Doorbell]) {
+fn decide(logins: &Queue, orders: &Arc<[Sender<Order>]>, bells: &Arc<[Doorbell]>) {
     host::lower_priority(NICENESS);
     while let Some(Login { shard, slot, cid, check }) = logins.next() {
         check.presence().set_begun();
-        let order = Order::LoginDecided { slot, cid, grant: check.decide() };
-        // A shard that has ended has closed its connections.
-        if orders[usize::from(shard)].send(order).is_ok() {
-            bells[usize::from(shard)].ring();
-        }
+        let (orders, bells) = (orders.clone(), bells.clone());
+        check.decide(move |decision| {
+            // A shard that has ended has closed its connections.
+            if orders[usize::from(shard)].send(Order::LoginDecided { slot, cid, decision }).is_ok() {
+                bells[usize::from(shard)].ring();
+            }
+        });
     }
 }
 
@@ -122,7 +124,7 @@ mod tests {
         let hash = Secret::new("$2b$04$abcdefghijklmnopqrstuv");
         let access = AccessTable::new(&Options { auth_token: Some(hash), ..Options::default() });
         let ip = std::net::Ipv4Addr::LOCALHOST.into();
-        let client = Client { kind: ConnectionType::Standard, nonce: "", certificate: None, ip };
+        let client = Client { id: 1, kind: ConnectionType::Standard, nonce: "", tls: None, ip };
         let connect = Connect { auth_token: Some("x".into()), ..Connect::default() };
         let (sender, logins) = unbounded();
         let queue = Queue::new(logins);

@@ -123,7 +123,7 @@ impl<'a> AccountDetail<'a> {
         let found = facts.access.present().find(|(_, account)| *account.name == *name);
         let (number, account) = found.ok_or_else(|| format!("Account {name} does not exist"))?;
         let sum = accstatz::sums(shards).remove(&number).unwrap_or_default();
-        let token = facts.options.access.operators.preload.iter().find(|(key, _)| key == name).map(|(_, token)| token);
+        let token = facts.access.token(name);
         let written = || account.written.iter();
         let imports: Vec<_> = written().flat_map(|written| &written.imports).map(import).collect();
         let indexes = shards.iter().flat_map(|shard| &shard.indexes).filter(|index| index.account == name);

@@ -86,15 +86,15 @@ pub(super) struct ConnDocument<'a> {
     head: Head,
     client: Client<'a>,
     #[serde(flatten)]
-    end: Option<End>,
+    end: Option<End<'a>>,
 }
 
 #[derive(Serialize)]
-struct End {
+struct End<'a> {
     /// By the client.
     sent: Amount,
     received: Amount,
-    reason: &'static str,
+    reason: &'a str,
 }
 
 #[derive(Serialize)]
@@ -129,7 +129,7 @@ struct Client<'a> {
 }
 
 impl<'a> ConnDocument<'a> {
-    pub(super) fn new(server: Origin, conn: &'a ConnSnapshot) -> Self {
+    pub(super) fn new(server: Origin, conn: &'a ConnSnapshot, reason: Option<&'a str>) -> Self {
         let user = conn.token_user.as_deref();
         let client = Client {
             start: timestamp(conn.start.label),
@@ -154,7 +154,7 @@ impl<'a> ConnDocument<'a> {
             client_type: conn.client_type(),
         };
         let (sent, received) = (Amount::received(conn.flow()), Amount::sent(conn.flow()));
-        let end = conn.reason.map(|reason| End { sent, received, reason });
+        let end = reason.or(conn.reason).map(|reason| End { sent, received, reason });
         Self {
             head: Head::new(if end.is_some() { "client_disconnect" } else { "client_connect" }, server),
             client,

@@ -4,7 +4,10 @@
 //! numbers. Shards leave requests and events in its [`Mailbox`]; it asks them for values as monitoring does, and has
 //! a shard publish what it has to say. It waits until that is done, which bounds what is on its way. It sets
 //! no timer while the system account has neither clients nor other servers, and exports no stream.
+//!
+//! The [`Resolver`] lives on this thread too (`claims`).
 
+mod claims;
 mod documents;
 mod options;
 mod reports;
@@ -20,13 +23,16 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, TryRecvError, bounded};
 use serde::Serialize;
 
+use self::claims::HeldAnswers;
 use self::documents::{ConnDocument, Origin};
 use self::reports::Schedule;
 use self::servers::Servers;
 use self::subjects::Topic;
 use self::subscribers::Polls;
 use crate::auth::AccountNo;
+use crate::auth::accounts::trust::AccountTokens;
 use crate::monitor::{Facts, Reporter};
+use crate::resolver::Resolver;
 use crate::shard::fair_queue::FairQueue;
 use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::shard::system::{ConnEvent, Mailbox, QUEUE_BYTES_MAX, Queue, Task};
@@ -50,6 +56,8 @@ pub(crate) trait Broker: Send + 'static {
     fn wake(&self, shard: usize);
     /// Has the configuration read again, and waits for the outcome.
     fn reload(&self) -> Result<(), String>;
+    /// Puts the accounts of the resolver in force, and waits for that; `false` if the server is shutting down.
+    fn set_accounts(&self, tokens: Arc<AccountTokens>) -> bool;
 }
 
 /// What the control thread has to say.
@@ -57,6 +65,8 @@ pub(crate) trait Broker: Send + 'static {
 pub(crate) enum Announcement {
     /// Another configuration is in force.
     Reloaded,
+    /// The JWT of an account has begun or ceased to be in force.
+    AccountsChanged,
     /// Clients are being sent away: other servers shall not count them any more.
     LameDuck,
     /// The last one.
@@ -71,9 +81,9 @@ pub(crate) struct SystemThread {
 
 impl SystemThread {
     /// Starts the thread. When this returns, every shard has its subscriptions.
-    pub(crate) fn start(reporter: Arc<Reporter>, broker: impl Broker) -> io::Result<Self> {
+    pub(crate) fn start(reporter: Arc<Reporter>, broker: impl Broker, resolver: Option<Resolver>) -> io::Result<Self> {
         let facts = Arc::new(reporter.source.facts());
-        let (patterns, topics) = subjects::subscriptions(&facts.server_id);
+        let (patterns, topics) = subjects::subscriptions(&facts.server_id, resolver.as_ref());
         let [(counts_changed, counts), (audience_changed, audience)] = [bounded(1), bounded(1)];
         let mailbox = Arc::new(Mailbox {
             account: facts.access.system_account(),
@@ -81,6 +91,7 @@ impl SystemThread {
             requests: Queue::default(),
             imported: FairQueue::new(2 * QUEUE_BYTES_MAX),
             reports: Queue::default(),
+            jwts: Queue::default(),
             events: Queue::default(),
             counts_changed,
             audience_changed,
@@ -96,6 +107,8 @@ impl SystemThread {
             servers: Servers::default(),
             schedule: Schedule::default(),
             polls: Polls::default(),
+            resolver,
+            held: HeldAnswers::default(),
             warned_at: None,
         };
         system.ask_shards(|_: Sender<()>| Task::Attach(system.mailbox.clone()));
@@ -111,7 +124,8 @@ impl SystemThread {
     pub(crate) fn announce(&self, announcement: Announcement) {
         let (done, published) = bounded(1);
         // The thread may be the one that waits for a reload.
-        if self.announcements.try_send((announcement, done)).is_ok() && announcement != Announcement::Reloaded {
+        let is_leaving = matches!(announcement, Announcement::LameDuck | Announcement::Shutdown);
+        if self.announcements.try_send((announcement, done)).is_ok() && is_leaving {
             let _ = published.recv_timeout(ANSWER_TIME);
         }
     }
@@ -139,6 +153,8 @@ struct System {
     servers: Servers,
     schedule: Schedule,
     polls: Polls,
+    resolver: Option<Resolver>,
+    held: HeldAnswers,
     warned_at: Option<Instant>,
 }
 
@@ -150,12 +166,15 @@ impl System {
         loop {
             self.wait(&signals);
             self.facts = Arc::new(self.reporter.source.facts());
-            for ConnEvent { account, subject, conn } in std::iter::from_fn(|| mailbox.events.pop()).take(BATCH_MAX) {
-                let document = documents::text(&ConnDocument::new(self.origin(), &conn));
+            for ConnEvent { account, subject, conn, reason } in
+                std::iter::from_fn(|| mailbox.events.pop()).take(BATCH_MAX)
+            {
+                let document = documents::text(&ConnDocument::new(self.origin(), &conn, reason.as_deref()));
                 self.post(Letter::publication(account, &subject), b"", &document);
             }
             match signals.announced.try_recv() {
-                Ok((Announcement::Reloaded, _)) => self.review_audience(),
+                Ok((Announcement::Reloaded, _)) => self.follow_reload(),
+                Ok((Announcement::AccountsChanged, _)) => self.review_audience(),
                 Ok((Announcement::LameDuck, _done)) => self.take_leave("LAMEDUCK"),
                 Ok((Announcement::Shutdown, _done)) => {
                     // Said once, however often it is announced.
@@ -174,6 +193,7 @@ impl System {
             for mail in reports.chain(request) {
                 self.handle(&mail);
             }
+            self.resolve();
             if self.schedule.takes_changes() {
                 self.report_changes(&signals);
             }
@@ -184,6 +204,15 @@ impl System {
         }
     }
 
+    fn follow_reload(&mut self) {
+        // Those of this round may have been read before the announcement was made.
+        self.facts = Arc::new(self.reporter.source.facts());
+        if let Some(Err(error)) = self.resolver.as_mut().map(|resolver| resolver.reload(&self.facts.options)) {
+            tracing::error!("Failed to reload the resolver: {error}");
+        }
+        self.review_audience();
+    }
+
     /// Sleeps until there is something to do.
     fn wait(&self, signals: &Signals) {
         let mut select = Select::new();
@@ -191,12 +220,15 @@ impl System {
         select.recv(self.mailbox.requests.waiting());
         select.recv(self.mailbox.imported.ready());
         select.recv(self.mailbox.reports.waiting());
+        select.recv(self.mailbox.jwts.waiting());
         select.recv(self.mailbox.events.waiting());
+        self.resolver.iter().for_each(|resolver| resolver.watch(&mut select));
         if self.schedule.takes_changes() {
             select.recv(&signals.counts);
             select.recv(&signals.audience);
         }
-        match self.schedule.deadline().into_iter().chain(self.polls.deadline()).min() {
+        let resolver = self.resolver.as_ref().and_then(Resolver::deadline);
+        match [self.schedule.deadline(), self.polls.deadline(), resolver].into_iter().flatten().min() {
             Some(deadline) => _ = select.ready_deadline(deadline),
             None => _ = select.ready(),
         }

@@ -249,6 +249,9 @@ impl System {
         }
         if self.servers.hear(&id, Instant::now()) {
             self.schedule.has_to_ask = true;
+            if let Some(resolver) = &mut self.resolver {
+                resolver.meet_server(Instant::now());
+            }
             self.schedule.hurry();
         }
         if let Some(account) = acc.and_then(|name| self.account_named(&name)) {

@@ -78,6 +78,7 @@ impl System {
             Topic::Report => self.hear_report(&mail.payload),
             Topic::Leave => self.servers.forget(&token(&mail.subject, 2), &self.facts.access),
             Topic::PollAnswer => self.polls.hear(mail),
+            Topic::Claims(what) => self.handle_claims(what, mail),
             // Without a reply subject this one asks for the event.
             Topic::Service(Service::Statistics) => self.serve(Service::Statistics, mail),
             _ if mail.reply.is_empty() => {}
@@ -200,7 +201,7 @@ fn queues(mailbox: &Mailbox, body: &Body) -> Result<Outcome, String> {
     let (with_empty, filter): (bool, String) = (body.get("all")?, body.get("filter")?);
     let all = [
         ("System requests", mailbox.requests.waiting().len() + mailbox.imported.count()),
-        ("System reports", mailbox.reports.waiting().len()),
+        ("System reports", mailbox.reports.waiting().len() + mailbox.jwts.waiting().len()),
         ("System events", mailbox.events.waiting().len()),
     ];
     let chosen = all.into_iter().filter(|(name, pending)| (with_empty || *pending > 0) && name.contains(&filter));

@@ -1,6 +1,8 @@
 //! The subjects that a server listens to in the system account.
 
+use super::claims::{self, Claims};
 use super::options::{self, PageOptions};
+use crate::resolver::Resolver;
 use crate::shard::system::{COUNT_SUBSCRIBERS, Senders, counts_subjects};
 
 /// What a subscription is for.
@@ -22,6 +24,8 @@ pub(super) enum Topic {
     Report,
     /// Another server is going.
     Leave,
+    /// Something for the resolver.
+    Claims(Claims),
 }
 
 /// What can be asked with options and filters.
@@ -86,7 +90,7 @@ pub(super) fn poll_inbox(id: &str, poll: impl std::fmt::Display) -> String {
 }
 
 /// The patterns of the server with this id, and what each is for.
-pub(super) fn subscriptions(id: &str) -> (Vec<(String, Senders)>, Vec<Topic>) {
+pub(super) fn subscriptions(id: &str, resolver: Option<&Resolver>) -> (Vec<(String, Senders)>, Vec<Topic>) {
     let mut all = vec![
         ("$SYS.REQ.SERVER.PING".to_owned(), Topic::Service(Service::Statistics)),
         ("$SYS.REQ.SERVER.PING.IDZ".to_owned(), Topic::Identity),
@@ -112,6 +116,7 @@ pub(super) fn subscriptions(id: &str) -> (Vec<(String, Senders)>, Vec<Topic>) {
             services.iter().map(|(name, what)| (format!("$SYS.REQ.{kind}.{whom}.{name}"), Topic::Service(*what))),
         );
     }
+    all.extend(resolver.into_iter().flat_map(|resolver| claims::subscriptions(resolver, id)));
     all.into_iter().map(|(pattern, topic)| ((pattern, topic.senders()), topic)).unzip()
 }
 
@@ -120,6 +125,7 @@ impl Topic {
         match self {
             Self::Service(Service::User) | Self::Subscribers => Senders::Clients,
             Self::PollAnswer | Self::Report | Self::Leave => Senders::Servers,
+            Self::Claims(claims) => claims.senders(),
             Self::Service(_) | Self::Identity | Self::AccountConnections | Self::SubscribersHere => Senders::Anybody,
         }
     }

@@ -12,6 +12,7 @@
 //! that hears of one it does not know yet makes room for it. Clients are looked at one by one: each remembers why it is
 //! what it is ([`crate::auth::Basis`]), and nobody has to log in again.
 
+mod callout;
 mod ft_group;
 pub(crate) mod lame_duck;
 pub(crate) mod reload;
@@ -39,12 +40,14 @@ use crate::io::disk::log_directory::space_for_store;
 use crate::io::net::listen;
 use crate::monitor::system::{Announcement, SystemThread};
 use crate::monitor::{self, Facts, MonitorServer, Readiness, Reporter, Source};
+use crate::resolver::Resolver;
 use crate::server::{MonitorHandle, Server};
 use crate::shard::ServerState;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::topology::{Outer, Overview};
 use crate::wire::info::ServerInfo;
 use crate::wire::tls::{Context, Current, HandshakeFirst};
+use callout::CalloutThread;
 use ft_group::Role;
 use signals::ControlEvent;
 use system::{ReloadRequest, Steering};
@@ -148,12 +151,20 @@ fn start(
     options.machine.disk = super::store_directory(&options).and_then(|path| space_for_store(&path, &options.data_dirs));
     let server = if role.is_standby() { Server::start_as_standby(&options) } else { Server::start(&options) };
     let mut server = server.map_err(|error| error.to_string())?;
+    let resolver = Resolver::open(&options, server.access.wanted().clone());
+    let mut resolver = resolver.map_err(|error| format!("Could not start resolver: {error}"))?;
+    if let Some(resolver) = &mut resolver {
+        resolver.apply_changes(true, |tokens| {
+            server.set_accounts(&options, tokens);
+            true
+        });
+    }
     let options = Arc::new(options);
     let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started().label)));
     let monitoring_tls = monitoring.as_ref().and_then(|monitoring| monitoring.tls.clone());
     let monitoring_at = monitoring.as_ref().map(|found| (found.scheme, found.listens_on.clone()));
     let addresses = client_addresses(&options, &server);
-    let reporter = Arc::new(Reporter::new(Arc::new(BrokerSource {
+    let source = Arc::new(BrokerSource {
         shared: server.shared().clone(),
         shards: server.monitor(),
         is_connected: server.outer.as_ref().map(Outer::is_connected),
@@ -163,10 +174,14 @@ fn start(
         more_addresses: addresses.iter().skip(1).cloned().collect(),
         monitoring_port: monitoring.as_ref().map_or(0, |monitoring| monitoring.listens_on[0].port()),
         websocket_port: server.websocket_addresses().first().map(SocketAddr::port),
-    })));
+    });
+    let reporter = Arc::new(Reporter::new(source.clone()));
     let (asking, reloads) = bounded(0);
-    let system = SystemThread::start(reporter.clone(), Steering { shards: server.monitor(), reloads: asking });
+    let steering = Steering { shards: server.monitor(), reloads: asking };
+    let system = SystemThread::start(reporter.clone(), steering.clone(), resolver);
     let system = system.map_err(|error| format!("Error starting the thread of the system account: {error}"))?;
+    let callouts = CalloutThread::start(source, steering, server.keys.clone());
+    let callouts = callouts.map_err(|error| format!("Error starting the thread for auth callouts: {error}"))?;
     server.open().map_err(|error| error.to_string())?;
     let monitor = monitoring.map(|monitoring| monitoring.serve(reporter)).transpose()?;
     for address in &addresses {
@@ -199,7 +214,20 @@ fn start(
     if options.streaming.is_some() && !role.is_standby() {
         tracing::info!("STREAM: Streaming Server is ready");
     }
-    Ok(Running { server, role, options, in_force, monitor, monitoring_tls, system, reloads, events, urls, ports_file })
+    Ok(Running {
+        server,
+        role,
+        options,
+        in_force,
+        monitor,
+        monitoring_tls,
+        system,
+        callouts,
+        reloads,
+        events,
+        urls,
+        ports_file,
+    })
 }
 
 /// Where clients connect: hosts as they are configured, with the ports that have become of theirs.
@@ -301,6 +329,7 @@ struct Running {
     /// Its TLS, if it has any.
     monitoring_tls: Option<Current>,
     system: SystemThread,
+    callouts: CalloutThread,
     reloads: Receiver<ReloadRequest>,
     events: Receiver<ControlEvent>,
     urls: Urls,
@@ -374,8 +403,8 @@ impl Running {
             if left == Some(Duration::ZERO) {
                 tracing::debug!("The JWT of an account begins or ceases to be in force");
                 self.server.reload(&self.options);
-                self.in_force.lock().unwrap_or_else(PoisonError::into_inner).access = self.server.access.clone();
-                self.system.announce(Announcement::Reloaded);
+                self.show_accounts();
+                self.system.announce(Announcement::AccountsChanged);
                 continue;
             }
             select! {
@@ -385,12 +414,23 @@ impl Running {
                     self.take_over(lease.map_err(|error| error.to_string())??, plan_import)?;
                 }
                 recv(self.reloads) -> request => match request {
-                    Ok(outcome) => _ = outcome.send(self.reload(logging, read_again)),
+                    Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(logging, read_again)),
+                    Ok(ReloadRequest::Accounts(tokens, done)) => {
+                        self.server.set_accounts(&self.options, tokens);
+                        self.show_accounts();
+                        let _ = done.send(());
+                    }
                     Err(_) => self.reloads = never(),
                 },
                 recv(left.map_or_else(never, |left| after(left.min(CLOCK_TRUST)))) -> _ => {}
             }
         }
+    }
+
+    /// Lets the other threads see the access table that the shards have got.
+    fn show_accounts(&self) {
+        self.in_force.lock().unwrap_or_else(PoisonError::into_inner).access = self.server.access.clone();
+        self.callouts.follow_table();
     }
 }
 

@@ -60,6 +60,7 @@ impl Running {
         self.options = Arc::new(options);
         let now = InForce::now(&self.options, &self.server, SystemTime::now());
         *self.in_force.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        self.callouts.follow_table();
         self.system.announce(Announcement::Reloaded);
         Ok(())
     }

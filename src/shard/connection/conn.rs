@@ -29,7 +29,7 @@ use smallvec::SmallVec;
 use super::admission::Reservation;
 use super::outbound::Outbound;
 use super::pacing::Lag;
-use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence};
+use crate::auth::{AccountNo, Basis, Grant, PermissionsId, Permits, Presence};
 use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::authorization::ConnectionType;
@@ -99,6 +99,8 @@ pub(crate) struct Undecided {
     pub(crate) version: u64,
     /// For those who judge it.
     pub(crate) presence: Presence,
+    /// What it has been granted, while it waits for other servers.
+    pub(crate) held: Option<Box<Grant>>,
 }
 
 /// Fields of CONNECT that only monitoring and logs need.

@@ -9,9 +9,10 @@ use std::time::SystemTime;
 
 use super::conn::{ClientIdentity, ClientOptions, Input, Stage, Undecided};
 use super::input::RULED_READ_BYTES;
+use super::new_accounts;
 use super::timers::Timer;
 use crate::auth::AccountNo;
-use crate::auth::{Client, Grant, LoginVerdict, Permits};
+use crate::auth::{Client, Decision, Grant, LoginVerdict, Permits, Refusal};
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::rules::{Rule, broken};
@@ -69,7 +70,7 @@ impl Shard {
         let is_known =
             conn.stage == Stage::Open && conn.pings.started && !connect.has_credentials() && connect.jwt.is_none();
         if connect.asks_for_account {
-            return self.deny(io, slot, connect);
+            return self.deny(io, slot, connect, Refusal::ByTable);
         }
         if is_known {
             return self.log_in(io, slot, connect, None);
@@ -80,11 +81,10 @@ impl Shard {
     fn judge<I: Io>(&mut self, io: &mut I, slot: ConnSlot, connect: Connect) {
         let conn = &mut self.local.conns[slot];
         let nonce = conn.nonce.as_deref().unwrap_or_default();
-        let certificate = conn.tls.as_ref().and_then(|tls| tls.peer_names.as_ref());
-        let client = Client { kind: conn.kind(), nonce, certificate, ip: conn.peer.ip() };
+        let client = Client { id: conn.cid, kind: conn.kind(), nonce, tls: conn.tls.as_deref(), ip: conn.peer.ip() };
         match self.config.access.check(&connect, &client) {
             LoginVerdict::Granted(grant) => self.log_in(io, slot, connect, Some(grant)),
-            LoginVerdict::Denied => self.deny(io, slot, connect),
+            LoginVerdict::Denied => self.deny(io, slot, connect, Refusal::ByTable),
             LoginVerdict::Undecided(check) => {
                 conn.stage = Stage::Undecided;
                 let (connect, version) = (Box::new(connect), self.config.access.version());
@@ -93,33 +93,36 @@ impl Shard {
                 if io.has_ended(slot) {
                     presence.set_leaving();
                 }
-                conn.undecided = Some(Undecided { connect, version, presence });
+                conn.undecided = Some(Undecided { connect, version, presence, held: None });
                 io.decide(slot, conn.cid, check);
             }
         }
     }
 
     /// The verdict about an undecided login, to be carried out in the next turn.
-    pub(crate) fn login_decided(&mut self, slot: ConnSlot, cid: u64, grant: Option<Grant>) {
-        self.decided.push((slot, cid, grant));
+    pub(crate) fn login_decided(&mut self, slot: ConnSlot, cid: u64, decision: Decision) {
+        self.decided.push((slot, cid, decision));
     }
 
     /// Carries verdicts out, and goes on with what was received meanwhile.
     pub(crate) fn finish_logins<I: Io>(&mut self, io: &mut I) {
-        for (slot, cid, grant) in std::mem::take(&mut self.decided) {
+        for (slot, cid, decision) in std::mem::take(&mut self.decided) {
             let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid) else { continue };
-            let (Stage::Undecided, None, Some(Undecided { connect, version, .. })) =
+            let (Stage::Undecided, None, Some(Undecided { connect, version, presence, .. })) =
                 (conn.stage, conn.closing, conn.undecided.take())
             else {
                 continue;
             };
-            match grant {
-                // By an access table that is not in force any more.
-                _ if version != self.config.access.version() && !broken(Rule::OldVerdicts) => {
-                    self.judge(io, slot, *connect)
+            let version = if broken(Rule::OldVerdicts) { self.config.access.version() } else { version };
+            match self.config.access.confirm(decision, version, conn.kind()) {
+                None => self.judge(io, slot, *connect),
+                Some(Ok(grant)) if self.awaits_other_servers(&grant) => {
+                    let (version, held) = (self.config.access.version(), Some(Box::new(grant)));
+                    self.local.conns[slot].undecided = Some(Undecided { connect, version, presence, held });
+                    self.timers.set(self.now + new_accounts::LOOK_GAP, (slot, cid, Timer::HeldLogin));
                 }
-                Some(grant) => self.log_in(io, slot, *connect, Some(grant)),
-                None => self.deny(io, slot, *connect),
+                Some(Ok(grant)) => self.log_in(io, slot, *connect, Some(grant)),
+                Some(Err(refusal)) => self.deny(io, slot, *connect, refusal),
             }
             let Some(conn) = self.local.conns.get_mut(slot) else { continue };
             if conn.stage == Stage::Undecided {
@@ -138,11 +141,23 @@ impl Shard {
         }
     }
 
-    fn deny<I: Io>(&mut self, io: &mut I, slot: ConnSlot, connect: Connect) {
+    /// Looks again whether a login that is granted has to wait.
+    pub(crate) fn resume_login<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        let conn = &mut self.local.conns[slot];
+        if let Some(grant) = conn.undecided.as_mut().and_then(|undecided| undecided.held.take()) {
+            self.decided.push((slot, conn.cid, Ok(*grant)));
+            self.finish_logins(io);
+        }
+    }
+
+    fn deny<I: Io>(&mut self, io: &mut I, slot: ConnSlot, connect: Connect, refusal: Refusal) {
         let claim = connect.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", self.local.conns[slot].label());
         self.identify(slot, connect);
-        self.advise_refusal(slot, AccountNo::DEFAULT);
+        match refusal {
+            Refusal::ByCallout(account, reason) => self.advise_refusal(slot, account, Some(reason)),
+            Refusal::ByTable | Refusal::UnknownAccount => self.advise_refusal(slot, AccountNo::DEFAULT, None),
+        }
         self.close(io, slot, CloseReason::AuthorizationViolation);
     }
 
@@ -216,6 +231,7 @@ impl Shard {
     /// Makes a connection without subscriptions one of the account's. `false` if the account is full, and it is closed.
     fn admit<I: Io>(&mut self, io: &mut I, slot: ConnSlot, grant: Grant) -> bool {
         let access = Arc::clone(&self.config.access);
+        let grant = access.confined(grant);
         let conn = &mut self.local.conns[slot];
         if std::mem::take(&mut conn.has_entered) {
             access.account(conn.account).leave();

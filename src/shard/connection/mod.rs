@@ -23,6 +23,7 @@ pub(crate) mod conn;
 pub(crate) mod input;
 pub(crate) mod life;
 pub(crate) mod login;
+pub(crate) mod new_accounts;
 pub(crate) mod outbound;
 pub(crate) mod pacing;
 pub(crate) mod permission;

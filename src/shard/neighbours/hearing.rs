@@ -165,6 +165,7 @@ impl Shard {
         let is_new = !neighbour.heard.accounts.contains_key(name);
         let interest = neighbour.heard.account(name, &neighbour.card);
         if is_new {
+            self.config.access.need(name);
             interest.number = self.config.access.account_named(name);
         }
         interest
@@ -227,6 +228,7 @@ impl Shard {
             heard.account(facts.name.as_bytes(), &card);
         }
         for (name, interest) in heard.accounts.iter_mut().filter(|(_, interest)| interest.number.is_none()) {
+            self.config.access.need(name);
             interest.number = self.config.access.account_named(name);
             let Some(number) = interest.number else { continue };
             for (origin, of_origin) in &mut interest.origins {

@@ -490,7 +490,10 @@ impl Local {
             let sub = &self.subs[*slot];
             let permits =
                 self.conns.get_mut(sub.conn).and_then(|conn| conn.permits.as_mut()).filter(|_| sub.is_filtered);
-            (publisher.echo || publisher.here != Some(sub.conn))
+            // The thread of the system account does not hear itself.
+            let is_own = sub.conn == ConnSlot::SYSTEM && publisher.origin.purpose().is_some();
+            !is_own
+                && (publisher.echo || publisher.here != Some(sub.conn))
                 && permits.is_none_or(|permits| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks))
         };
         queue.sibling_weight > 0 || queue.local.iter().any(takes)

@@ -5,14 +5,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::peer::{Flows, Joined, Peer};
 use super::seats::{Occupant, Seat};
 use super::{Connect, KIND, LOOP, Leafnodes, SAME_CLUSTER, TOO_OLD, own_cluster};
-use crate::auth::{self, Client, Grant, LoginVerdict, Review};
+use crate::auth::{self, Check, Client, Decision, Grant, LoginVerdict, Refusal, Review};
 use crate::config::access::authorization::ConnectionType;
 use crate::config::access::permissions::SubjectRules;
 use crate::config::compression::{Compression, Mode};
@@ -169,8 +169,7 @@ impl Hub {
         let connect = timeout(options.link.auth_timeout(), read_connect(greeting, &first, offer)).await;
         let (connect, compression) = connect.map_err(|_| CloseReason::AuthenticationTimeout)??;
         check_kind(&connect)?;
-        let login =
-            timeout_at(greeting.deadline, self.log_in(&greeting.connection, &connect, kind, &first.nonce)).await;
+        let login = timeout_at(greeting.deadline, self.log_in(greeting, &connect, kind, &first.nonce)).await;
         let grant = login.map_err(|_| CloseReason::AuthenticationTimeout)??;
         check_server(&connect, &told.cluster, options.min_version)?;
 
@@ -194,7 +193,7 @@ impl Hub {
 
     async fn log_in(
         &self,
-        connection: &Connection,
+        greeting: &Greeting,
         said: &Connect,
         kind: ConnectionType,
         nonce: &str,
@@ -202,28 +201,36 @@ impl Hub {
         let [user, pass, auth_token, nkey, jwt, sig] =
             [&said.user, &said.pass, &said.auth_token, &said.nkey, &said.jwt, &said.sig]
                 .map(|text| text.clone().filter(|text| !text.is_empty()));
-        let mut connect = connect::Connect { user, pass, auth_token, nkey, jwt, sig, ..Default::default() };
-        let certificate = connection.tls().and_then(|tls| tls.peer_names.as_ref());
-        let leafnode = Client { kind, nonce, certificate, ip: connection.peer().ip() };
-        let grant = loop {
+        let (name, version) = (said.name.clone(), said.version.clone());
+        let mut connect =
+            connect::Connect { user, pass, auth_token, nkey, jwt, sig, name, version, ..Default::default() };
+        let (tls, ip) = (greeting.connection.tls().map(|tls| &**tls), greeting.connection.peer().ip());
+        let leafnode = Client { id: greeting.id, kind, nonce, tls, ip };
+        let decision = loop {
             let access = self.node().settings().access.clone();
-            let grant = match access.check_leafnode(&connect, &leafnode) {
-                LoginVerdict::Granted(grant) => Some(grant),
-                LoginVerdict::Denied => None,
-                LoginVerdict::Undecided(check) => self.node().compute(|| check.decide()).await.flatten(),
+            let decision = match access.check_leafnode(&connect, &leafnode) {
+                LoginVerdict::Granted(grant) => Ok(grant),
+                LoginVerdict::Denied => Err(Refusal::ByTable),
+                LoginVerdict::Undecided(check) => self.decide(check).await,
             };
-            // A verdict of a table that has been replaced meanwhile does not count.
-            if access.version() == self.node().settings().access.version() {
-                break grant;
+            let in_force = self.node().settings().access.clone();
+            if let Some(decision) = in_force.confirm(decision, access.version(), kind) {
+                break decision.map(|grant| in_force.confined(grant));
             }
         };
-        grant.ok_or_else(|| {
+        decision.map_err(|_| {
             // A token comes as the name of the user, too.
             connect.user.take_if(|_| connect.auth_token.is_some());
             let claim = connect.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
             Failure::logged("Authentication Failure", format!("authentication error{claim}"))
                 .telling("Authorization Violation")
         })
+    }
+
+    async fn decide(&self, check: Check) -> Decision {
+        let (sender, decision) = oneshot::channel();
+        self.node().compute(|| check.decide(|decision| _ = sender.send(decision))).await;
+        decision.await.unwrap_or(Err(Refusal::ByTable))
     }
 
     /// Keeps a leafnode informed, until it goes or has to.

@@ -118,6 +118,28 @@ pub(crate) enum SigningKey {
 pub(crate) struct Authorization {
     /// Users that log in without the service. If there are none, there is no service.
     pub(crate) auth_users: Vec<String>,
+    /// Other accounts that the service may put users into, or `*`.
+    pub(crate) allowed_accounts: Vec<String>,
+    /// Public curve key for which requests are sealed.
+    pub(crate) xkey: String,
+}
+
+/// What that service answers.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct AuthorizationResponse {
+    /// The user that the client is to be.
+    pub(crate) jwt: String,
+    /// Why it is refused.
+    pub(crate) error: String,
+}
+
+/// An operator wants accounts to be deleted.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub(crate) struct Deletion {
+    /// An array of their public keys, in a request that is well-formed.
+    #[serde(default)]
+    pub(crate) accounts: serde_json::Value,
 }
 
 /// Whether an import or export is of messages or of answers.
@@ -309,6 +331,18 @@ impl Claims for Activation {
     const KIND: &'static str = "activation";
     const SUBJECT: KeyPairType = KeyPairType::Account;
     const ISSUERS: &'static [KeyPairType] = &[KeyPairType::Account];
+}
+
+impl Claims for AuthorizationResponse {
+    const KIND: &'static str = "authorization_response";
+    const SUBJECT: KeyPairType = KeyPairType::User;
+    const ISSUERS: &'static [KeyPairType] = &[KeyPairType::Account];
+}
+
+impl Claims for Deletion {
+    const KIND: &'static str = "";
+    const SUBJECT: KeyPairType = KeyPairType::Operator;
+    const ISSUERS: &'static [KeyPairType] = &[KeyPairType::Operator];
 }
 
 /// A list, or one text with commas, as older issuers write it.

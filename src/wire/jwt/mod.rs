@@ -13,12 +13,14 @@ mod template;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use data_encoding::BASE64URL_NOPAD;
+use data_encoding::{BASE32_NOPAD, BASE64URL_NOPAD};
 use nkeys::{KeyPair, KeyPairType};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use sha2::{Digest as _, Sha512_256};
 
+use crate::base::text::without_mark;
 use claims::User;
 pub(crate) use template::{Values, expand};
 
@@ -29,7 +31,7 @@ const VERSIONS: [i64; 2] = [2, 1];
 
 /// Claims of one kind, `nats` in the document of a token.
 pub(crate) trait Claims: DeserializeOwned {
-    /// What `type` says.
+    /// What `type` says; empty if it may say anything.
     const KIND: &'static str;
     /// Whose key the subject is.
     const SUBJECT: KeyPairType;
@@ -44,6 +46,8 @@ pub(crate) struct Token<C> {
     pub(crate) issuer: String,
     /// Public key of whom the token is about.
     pub(crate) subject: String,
+    /// Whom it is meant for, if it says so.
+    pub(crate) audience: String,
     /// A name for people.
     pub(crate) name: String,
     /// Labels such as `team:blue`.
@@ -71,6 +75,7 @@ struct Header {
 struct Document {
     iss: String,
     sub: String,
+    aud: String,
     name: String,
     iat: i64,
     nbf: i64,
@@ -179,8 +184,8 @@ impl<C: Claims> Token<C> {
             return Err(TokenError::Version);
         }
         document.migrate();
-        let Document { iss, sub, name, iat, nbf, exp, mut nats, .. } = document;
-        if nats.get("type").and_then(Value::as_str) != Some(C::KIND) {
+        let Document { iss, sub, aud, name, iat, nbf, exp, mut nats, .. } = document;
+        if !C::KIND.is_empty() && nats.get("type").and_then(Value::as_str) != Some(C::KIND) {
             return Err(TokenError::Kind(C::KIND));
         }
         let tags = nats.remove("tags").map(serde_json::from_value).transpose().map_err(unreadable)?;
@@ -188,6 +193,7 @@ impl<C: Claims> Token<C> {
             text: text.to_owned(),
             issuer: iss,
             subject: sub,
+            audience: aud,
             name,
             tags: tags.unwrap_or_default(),
             issued_at: iat,
@@ -218,6 +224,34 @@ impl<C: Claims> Token<C> {
     pub(crate) fn next_change(&self, now: i64) -> Option<i64> {
         [self.not_before, self.expires].into_iter().flatten().filter(|at| *at > now).min()
     }
+}
+
+/// A token with these claims, an object, which `issuer` signs now.
+pub(crate) fn encode(issuer: &KeyPair, mut claims: Value) -> String {
+    claims["iss"] = issuer.public_key().into();
+    claims["iat"] = unix_seconds(SystemTime::now()).into();
+    claims["jti"] = BASE32_NOPAD.encode(&Sha512_256::digest(claims.to_string())).into();
+    let parts = [r#"{"typ":"JWT","alg":"ed25519-nkey"}"#, &claims.to_string()];
+    let signed = parts.map(|part| BASE64URL_NOPAD.encode(part.as_bytes())).join(".");
+    let signature = issuer.sign(signed.as_bytes()).expect("the issuer's pair has its seed");
+    format!("{signed}.{}", BASE64URL_NOPAD.encode(&signature))
+}
+
+/// The token in a file as tools and people write it: between decorations, with any ends of lines.
+///
+/// # Errors
+/// The file is UTF-16 text.
+pub(crate) fn in_file(content: &[u8]) -> Result<Option<&str>, &'static str> {
+    let words = without_mark(content)?.split(u8::is_ascii_whitespace);
+    Ok(words.filter_map(|word| str::from_utf8(word).ok()).find(|word| looks_like_token(word)))
+}
+
+/// Whether a text has the form of a token.
+pub(crate) fn looks_like_token(text: &str) -> bool {
+    let is_part = |part: &str| {
+        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+    };
+    text.starts_with("ey") && text.split('.').count() == 3 && text.split('.').all(is_part)
 }
 
 /// Seconds since 1970.

@@ -9,7 +9,7 @@ use super::context::suite_name;
 use super::names::Subject;
 
 /// Facts of a connection with TLS.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TlsFacts {
     /// As `/connz` shows it: `1.3`.
     pub(crate) version: &'static str,
@@ -21,6 +21,8 @@ pub(crate) struct TlsFacts {
     pub(crate) peer_certificates: Vec<PeerCertificate>,
     /// Names in the client's own certificate, if it has presented one.
     pub(crate) peer_names: Option<PeerNames>,
+    /// That certificate itself.
+    pub(crate) peer_der: Option<Box<[u8]>>,
 }
 
 /// A certificate that a client has presented, as `/connz` shows it.
@@ -70,6 +72,7 @@ impl TlsFacts {
             first,
             peer_certificates: certificates.iter().map(describe).collect(),
             peer_names: certificates.first().map(names),
+            peer_der: presented.first().map(|der| der.as_ref().into()),
         }
     }
 }

@@ -243,6 +243,9 @@ fn check_unchanged(directory: &Path, label: &str) -> Result<(), String> {
 }
 
 fn tell_of_unserved_accounts(streams: &[Found], options: &Options) {
+    if options.access.operators.resolves_later() {
+        return;
+    }
     let access = AccessTable::new(options);
     for Found { account, .. } in streams.chunk_by(|one, other| one.account == other.account).map(|same| &same[0]) {
         if !access.accounts().iter().any(|facts| *facts.name == **account && facts.storage.is_some()) {

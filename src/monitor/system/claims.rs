@@ -1,0 +1,223 @@
+//! The resolver in the system account: requests to `$SYS.REQ.CLAIMS`, and what it asks other servers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::System;
+use super::subjects::{Topic, token};
+use crate::config::access::resolver::Kind;
+use crate::resolver::{Question, Rejection, Resolver};
+use crate::shard::system::{Mail, Senders};
+use crate::wire::jwt::Token;
+use crate::wire::jwt::claims::{Account, Deletion};
+
+const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
+/// For so long the answers of other servers are stored between two requests, and answers to pushes are held back while
+/// further requests wait.
+const GATHER_TIME: Duration = Duration::from_millis(50);
+
+/// What a subscription of the resolver is for.
+#[derive(Clone, Copy)]
+pub(super) enum Claims {
+    /// A push; the account is named by the token of the subject at this index, if there is one.
+    Update(Option<usize>),
+    List,
+    Delete,
+    Lookup,
+    Pack,
+    LookupAnswer,
+    PackAnswer,
+}
+
+/// Answers that say that an account has changed, and so wait until that is true.
+#[derive(Default)]
+pub(super) struct HeldAnswers {
+    /// Reply subject and document.
+    answers: Vec<(Vec<u8>, Value)>,
+    since: Option<Instant>,
+}
+
+/// The subjects that a resolver of the server with this id listens to.
+pub(super) fn subscriptions(resolver: &Resolver, id: &str) -> impl Iterator<Item = (String, Topic)> {
+    let (has_directory, is_full) = (resolver.kind().is_some(), matches!(resolver.kind(), Some(Kind::Full { .. })));
+    let all = [
+        (true, "$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE".to_owned(), Claims::Update(Some(3))),
+        (true, "$SYS.ACCOUNT.*.CLAIMS.UPDATE".to_owned(), Claims::Update(Some(2))),
+        (has_directory, "$SYS.REQ.CLAIMS.UPDATE".to_owned(), Claims::Update(None)),
+        (has_directory, "$SYS.REQ.CLAIMS.LIST".to_owned(), Claims::List),
+        (has_directory, "$SYS.REQ.CLAIMS.DELETE".to_owned(), Claims::Delete),
+        (has_directory, lookup_inbox(id, "*"), Claims::LookupAnswer),
+        (is_full, lookup_subject("*"), Claims::Lookup),
+        (is_full, PACK.to_owned(), Claims::Pack),
+        (is_full, pack_inbox(id), Claims::PackAnswer),
+    ];
+    all.into_iter().filter(|(applies, ..)| *applies).map(|(_, pattern, what)| (pattern, Topic::Claims(what)))
+}
+
+fn lookup_subject(key: &str) -> String {
+    format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP")
+}
+
+fn lookup_inbox(id: &str, key: &str) -> String {
+    format!("$SYS._INBOX.{id}.LOOKUP.{key}")
+}
+
+fn pack_inbox(id: &str) -> String {
+    format!("$SYS._INBOX.{id}.CLAIMS.PACK")
+}
+
+impl Claims {
+    pub(super) fn senders(self) -> Senders {
+        match self {
+            Self::LookupAnswer | Self::PackAnswer => Senders::Resolvers,
+            Self::Pack => Senders::AnybodyInGroup("responder"),
+            Self::Update(_) | Self::List | Self::Delete | Self::Lookup => Senders::Anybody,
+        }
+    }
+}
+
+impl System {
+    /// Acts on a message for the resolver.
+    pub(super) fn handle_claims(&mut self, what: Claims, mail: &Mail) {
+        let resolver = self.resolver.as_mut().expect("only a resolver has these subscriptions");
+        let text = String::from_utf8_lossy(&mail.payload);
+        match what {
+            Claims::Update(index) => {
+                let named = index.map(|index| token(&mail.subject, index));
+                let (answer, changes_account) = update(resolver, named, text.trim());
+                self.answer_change(&mail.reply, answer, changes_account);
+            }
+            Claims::Delete => {
+                let answer = delete(resolver, text.trim());
+                self.answer_change(&mail.reply, answer, true);
+            }
+            Claims::LookupAnswer => resolver.hear_lookup(&token(&mail.subject, 4), &mail.payload, self.servers.count()),
+            Claims::PackAnswer => resolver.hear_pack(&mail.payload),
+            _ if mail.reply.is_empty() => {}
+            Claims::List => {
+                let keys = json!({"data": Vec::from_iter(resolver.unexpired().map(|token| &token.subject))});
+                self.answer_change(&mail.reply, keys, false);
+            }
+            Claims::Lookup => {
+                let found = resolver.get(&token(&mail.subject, 3)).cloned();
+                self.send(&mail.reply, b"", b"", found.as_ref().map_or("", |token| token.text()).as_bytes());
+            }
+            Claims::Pack => {
+                let differs = mail.payload != resolver.hash();
+                for token in Vec::from_iter(resolver.unexpired().filter(|_| differs).cloned()) {
+                    self.send(&mail.reply, b"", b"", format!("{}|{}", token.subject, token.text()).as_bytes());
+                }
+                self.send(&mail.reply, b"", b"", b"");
+            }
+        }
+    }
+
+    fn answer_change(&mut self, reply: &[u8], mut answer: Value, is_held: bool) {
+        if is_held {
+            self.held.answers.push((reply.to_vec(), answer));
+            self.held.since.get_or_insert_with(Instant::now);
+        } else if !reply.is_empty() {
+            answer["server"] = json!(self.origin());
+            self.publish(reply, &answer);
+        }
+    }
+
+    /// Lets the resolver do what is due, and puts its accounts in force.
+    pub(super) fn resolve(&mut self) {
+        let (mailbox, begin) = (self.mailbox.clone(), Instant::now());
+        while let Some(mail) = mailbox.jwts.pop() {
+            self.handle(&mail);
+            if begin.elapsed() > GATHER_TIME {
+                break;
+            }
+        }
+        let Some(resolver) = &mut self.resolver else { return };
+        let questions = resolver.turn(self.servers.count() > 0);
+        let is_due = |since: &mut Instant| mailbox.requests.waiting().is_empty() || since.elapsed() > GATHER_TIME;
+        let (is_awaited, mut has_changed) = (self.held.since.take_if(is_due).is_some(), false);
+        resolver.apply_changes(is_awaited, |tokens| {
+            has_changed = self.broker.set_accounts(tokens);
+            has_changed
+        });
+        if has_changed {
+            self.facts = Arc::new(self.reporter.source.facts());
+            self.review_audience();
+        }
+        if is_awaited {
+            // The shard of each request has to have told the others of the subscription to its answer.
+            self.await_turns();
+            for (reply, answer) in std::mem::take(&mut self.held.answers) {
+                self.answer_change(&reply, answer, false);
+            }
+        }
+        let id = self.facts.server_id.clone();
+        for question in questions {
+            match question {
+                Question::Lookup(key) => {
+                    self.send(lookup_subject(&key).as_bytes(), lookup_inbox(&id, &key).as_bytes(), b"", b"");
+                }
+                Question::Pack(hash) => self.send(PACK.as_bytes(), pack_inbox(&id).as_bytes(), b"", &hash),
+            }
+        }
+    }
+}
+
+/// The answer to a push, and whether it has changed an account that was there before. Logins to a new one wait by
+/// themselves until it is in force.
+fn update(resolver: &mut Resolver, named: Option<String>, jwt: &str) -> (Value, bool) {
+    let cache = if matches!(resolver.kind(), Some(Kind::Cache { .. })) { " cache" } else { "" };
+    let failed = format!("jwt update{cache} resulted in error");
+    let token = match (Token::<Account>::decode(jwt), named) {
+        (Err(error), _) => return (failure(Some("n/a"), &failed, &error), false),
+        (Ok(token), Some(named)) if token.subject != named => {
+            return (failure(Some(&named), &failed, &"subject does not match jwt content"), false);
+        }
+        (Ok(token), _) => Arc::new(token),
+    };
+    let key = token.subject.clone();
+    let was_there = resolver.get(&key).is_some();
+    let answer = match resolver.push(token) {
+        Ok(true) => success(Some(&key), &format!("jwt updated{cache}")),
+        Ok(false) => success(Some(&key), &format!("jwt update{cache} skipped")),
+        Err(rejection @ Rejection::Invalid(_)) => failure(Some(&key), "jwt validation failed", &rejection),
+        Err(rejection) => failure(Some(&key), &failed, &rejection),
+    };
+    (answer, was_there)
+}
+
+fn delete(resolver: &mut Resolver, jwt: &str) -> Value {
+    let failed = |by: &str| format!("delete accounts request by {by} failed");
+    let request = match Token::<Deletion>::decode(jwt) {
+        Ok(request) => request,
+        Err(error) => return failure(None, &failed(""), &error),
+    };
+    match resolver.delete(&request) {
+        Err(reason) => failure(None, &failed(&request.subject), &reason),
+        Ok((named, errors)) => match errors.first() {
+            None => success(None, &format!("deleted {named} accounts")),
+            Some(error) => {
+                failure(None, &format!("deleted {} accounts, failed for {}", named - errors.len(), errors.len()), error)
+            }
+        },
+    }
+}
+
+fn success(account: Option<&str>, message: &str) -> Value {
+    tracing::debug!("{message}{}", account.map(|key| format!(" - {key}")).unwrap_or_default());
+    json!({"data": about(account, json!({"code": 200, "message": message}))})
+}
+
+fn failure(account: Option<&str>, what: &str, why: &dyn std::fmt::Display) -> Value {
+    let line = format!("{what}{} - {why}", account.map(|key| format!(" - {key}")).unwrap_or_default());
+    tracing::error!("{}", line.escape_debug());
+    json!({"error": about(account, json!({"code": 500, "description": format!("{what} - {why}")}))})
+}
+
+fn about(account: Option<&str>, mut document: Value) -> Value {
+    if let Some(key) = account {
+        document["account"] = key.into();
+    }
+    document
+}

@@ -1,0 +1,147 @@
+//! The accounts that are being looked up, or will be: who waits for each, and until when.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+use crate::auth::accounts::wanted::Waiter;
+
+/// Accounts that are looked up for logins at a time. Anybody can name one, so further logins are refused at once.
+const FOR_LOGINS_MAX: usize = 4096;
+/// Accounts that are looked up for any reason.
+const LOOKUPS_MAX: usize = 1 << 16;
+/// The pause after an attempt that has failed doubles from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// A login that waits for its account, or for one from which that imports.
+pub(super) struct Login {
+    pub(super) account: String,
+    pub(super) waiter: Waiter,
+}
+
+#[derive(Default)]
+struct Lookup {
+    /// It goes on until the account is found.
+    is_needed: bool,
+    /// Servers that have answered that they do not have it; `None` between attempts.
+    misses: Option<usize>,
+    /// The pause before this attempt; zero for the first.
+    pause: Duration,
+    /// The end of the attempt, or the beginning of the next.
+    due: Option<Instant>,
+    logins: Vec<Login>,
+}
+
+/// What is due.
+pub(super) enum Due {
+    Attempt(String),
+    Timeout(String),
+}
+
+/// By public key.
+#[derive(Default)]
+pub(super) struct Lookups {
+    all: HashMap<String, Lookup>,
+    timers: BTreeSet<(Instant, String)>,
+    /// Those that are not needed.
+    for_logins: usize,
+}
+
+impl Lookups {
+    /// Has an account looked up at `at`, and again until it is found, unless that is under way.
+    pub(super) fn need(&mut self, key: &str, at: Instant) {
+        if let Some(lookup) = self.all.get_mut(key) {
+            self.for_logins -= usize::from(!std::mem::replace(&mut lookup.is_needed, true));
+        } else if self.all.len() < LOOKUPS_MAX {
+            self.all.insert(key.to_owned(), Lookup { is_needed: true, ..Lookup::default() });
+            self.schedule(key, Some(at));
+        }
+    }
+
+    /// Has a login wait for an attempt to find an account, which begins at once if none is under way.
+    ///
+    /// # Errors
+    /// There are too many.
+    pub(super) fn join(&mut self, key: &str, login: Login, now: Instant) -> Result<(), Login> {
+        if !self.all.contains_key(key) {
+            if self.for_logins >= FOR_LOGINS_MAX {
+                return Err(login);
+            }
+            self.for_logins += 1;
+        }
+        let lookup = self.all.entry(key.to_owned()).or_default();
+        lookup.logins.push(login);
+        if lookup.misses.is_none() {
+            self.schedule(key, Some(now));
+        }
+        Ok(())
+    }
+
+    /// Whether an account is being looked up, and no attempt has failed yet.
+    pub(super) fn is_first_attempt(&self, key: &str) -> bool {
+        self.all.get(key).is_some_and(|lookup| lookup.pause.is_zero())
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.all.contains_key(key)
+    }
+
+    /// Has all lookups begin anew, also those under way: there is somebody new to ask.
+    pub(super) fn restart(&mut self, now: Instant) {
+        for key in Vec::from_iter(self.all.keys().cloned()) {
+            let lookup = self.all.get_mut(&key).expect("the key was just listed");
+            (lookup.misses, lookup.pause) = (None, lookup.pause.min(PAUSE_MIN));
+            self.schedule(&key, Some(now));
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// The next thing that is due. An attempt counts as begun, and may take `timeout`; one whose time is over has to be
+    /// ended by the caller.
+    pub(super) fn next_due(&mut self, now: Instant, timeout: Duration) -> Option<Due> {
+        let key = self.timers.first().filter(|(at, _)| *at <= now)?.1.clone();
+        let lookup = self.all.get_mut(&key).expect("a timer goes with its lookup");
+        if lookup.misses.is_some() {
+            return Some(Due::Timeout(key));
+        }
+        lookup.misses = Some(0);
+        self.schedule(&key, Some(now + timeout));
+        Some(Due::Attempt(key))
+    }
+
+    /// Adds so many servers that do not have an account, and gives their number; `None` if no attempt is under way.
+    pub(super) fn count_misses(&mut self, key: &str, more: usize) -> Option<usize> {
+        let misses = self.all.get_mut(key)?.misses.as_mut()?;
+        *misses += more;
+        Some(*misses)
+    }
+
+    /// An attempt has failed. Gives those who have waited for it. Without `retries`, only [`Lookups::restart`] or a login
+    /// brings another one.
+    pub(super) fn fail(&mut self, key: &str, now: Instant, retries: bool) -> Vec<Login> {
+        let Some(lookup) = self.all.get_mut(key).filter(|lookup| lookup.is_needed) else { return self.end(key) };
+        (lookup.misses, lookup.pause) = (None, (lookup.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX));
+        let (logins, next) = (std::mem::take(&mut lookup.logins), now + lookup.pause);
+        self.schedule(key, retries.then_some(next));
+        logins
+    }
+
+    /// An account is no longer looked up. Gives those who have waited for it.
+    pub(super) fn end(&mut self, key: &str) -> Vec<Login> {
+        self.schedule(key, None);
+        let Some(lookup) = self.all.remove(key) else { return Vec::new() };
+        self.for_logins -= usize::from(!lookup.is_needed);
+        lookup.logins
+    }
+
+    fn schedule(&mut self, key: &str, due: Option<Instant>) {
+        let Some(lookup) = self.all.get_mut(key) else { return };
+        if let Some(before) = std::mem::replace(&mut lookup.due, due) {
+            self.timers.remove(&(before, key.to_owned()));
+        }
+        self.timers.extend(due.map(|due| (due, key.to_owned())));
+    }
+}

@@ -1,0 +1,413 @@
+//! The resolver: finds and keeps the JWTs of accounts while the server runs.
+//!
+//! | Resolver | Has | Learns of changes by |
+//! |---|---|---|
+//! | full | all accounts, in a directory | pushes; *packs*, in which another server lists what it has |
+//! | cache | those in use, in a directory | pushes; lookups at the full resolvers of other servers |
+//! | URL | those in use, in memory | pushes; lookups at a web server |
+//!
+//! An account is *in use* if a client logs in to it, it has streams, another server has subscriptions in it, or such an
+//! account imports from it. Those who notice that leave the key in [`crate::auth::accounts::wanted`].
+//!
+//! A [`Resolver`] lives on the thread of the system account, which brings it requests and answers and publishes its
+//! questions ([`crate::monitor::system`]). What it has takes effect as a new access table, as after a reload; so the
+//! streams of an account that is missing rest, and are served again when it is found.
+
+mod lookups;
+mod store;
+mod url;
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use crossbeam_channel::Select;
+use nkeys::KeyPairType;
+
+use self::lookups::{Due, Login, Lookups};
+use self::store::{Origin, Store};
+use self::url::Fetcher;
+use crate::auth::accounts::trust::AccountTokens;
+use crate::auth::accounts::wanted::WantedAccounts;
+use crate::config::Options;
+use crate::config::access::operators::AccountToken;
+use crate::config::access::resolver::{self as config, Deletion, Kind};
+use crate::wire::jwt::{self, Token, is_key, unix_seconds};
+
+pub(crate) use store::{Hash, Rejection};
+
+/// A full resolver asks for a pack this soon after news, and then at gaps that double up to its interval.
+const PACK_GAP_MIN: Duration = Duration::from_millis(250);
+/// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. An access
+/// table costs as much as it has accounts, so thousands of new ones must not get one each.
+const REST_FACTOR: u32 = 9;
+
+/// What other servers are to be asked.
+#[derive(Debug)]
+pub(crate) enum Question {
+    /// For the JWT of this account.
+    Lookup(String),
+    /// For all that they have, unless that has this hash.
+    Pack(Hash),
+}
+
+/// A resolver that is not `MEMORY`.
+pub(crate) struct Resolver {
+    store: Store,
+    /// Without it, other servers are asked.
+    fetcher: Option<Fetcher>,
+    /// The last request to the web server has failed, and the log has said so.
+    is_unreachable: bool,
+    timeout: Duration,
+    system_account: Option<String>,
+    wanted: Arc<WantedAccounts>,
+    lookups: Lookups,
+    /// Logins whose accounts are here, and not yet in force.
+    found: Vec<Login>,
+    /// When the next pack is asked for, and the gap before that.
+    next_pack: Option<(Instant, Duration)>,
+    /// Until then, changes for which nobody waits are gathered.
+    rests_until: Instant,
+    /// Accounts of packs that were rejected, of which the log has told.
+    rejected: HashSet<String>,
+}
+
+impl Resolver {
+    /// The resolver of these options with what its directory has; `None` if accounts are only those of the options.
+    ///
+    /// # Errors
+    /// Why the server cannot start.
+    pub(crate) fn open(options: &Options, wanted: Arc<WantedAccounts>) -> Result<Option<Self>, String> {
+        let (directory, fetcher) = match options.access.operators.resolver() {
+            None | Some(config::Resolver::Memory) => return Ok(None),
+            Some(config::Resolver::Directory(directory)) => (Some(directory), None),
+            Some(config::Resolver::Url(url)) => (None, Some(Fetcher::start(url).map_err(|error| error.to_string())?)),
+        };
+        if let Some(directory) = &directory {
+            let which = if matches!(directory.kind, Kind::Full { .. }) { "all" } else { "some" };
+            tracing::info!("Managing {which} jwt in exclusive directory {}", directory.path.display());
+        }
+        let mut resolver = Self {
+            timeout: directory.as_ref().map_or(config::TIMEOUT, |directory| directory.timeout),
+            store: Store::new(directory, options.access.operators.keys().map(str::to_owned).collect()),
+            fetcher,
+            is_unreachable: false,
+            system_account: options.access.system_account().map(str::to_owned),
+            wanted,
+            lookups: Lookups::default(),
+            found: Vec::new(),
+            next_pack: None,
+            rests_until: Instant::now(),
+            rejected: HashSet::new(),
+        };
+        resolver.reload(options)?;
+        Ok(Some(resolver))
+    }
+
+    /// Reads directory, `resolver_preload` and certificates again, and has other servers or the web server asked anew.
+    ///
+    /// # Errors
+    /// The directory or the certificates cannot be read. What the resolver had stays.
+    pub(crate) fn reload(&mut self, options: &Options) -> Result<(), String> {
+        let (operators, now) = (&options.access.operators, Instant::now());
+        if let Some(fetcher) = &mut self.fetcher {
+            fetcher.load_tls(operators.resolver_tls.as_ref()).map_err(|error| format!("resolver_tls: {error}"))?;
+        }
+        self.store.read_directory().map_err(|error| format!("the directory of the JWTs cannot be used: {error}"))?;
+        for (key, token) in &operators.preload {
+            match (token.subject == *key).then(|| self.store.put(token.clone(), Origin::Copy)) {
+                Some(Ok(_) | Err(Rejection::Outdated)) => {}
+                Some(Err(rejection)) => tracing::warn!("Account [{key}] of resolver_preload: {rejection}"),
+                None => tracing::warn!("Account [{key}] cannot be used: it is listed under another key"),
+            }
+        }
+        let of_remotes = options.leafnodes.remotes.iter().map(|remote| &remote.account);
+        for key in of_remotes.chain(&self.system_account) {
+            self.wanted.add(key, None);
+        }
+        for token in Vec::from_iter(self.store.all().cloned()) {
+            self.keep(&token, now);
+        }
+        self.catch_up(now);
+        Ok(())
+    }
+
+    /// `None` for a URL.
+    pub(crate) fn kind(&self) -> Option<Kind> {
+        self.store.kind()
+    }
+
+    fn is_full(&self) -> bool {
+        matches!(self.kind(), Some(Kind::Full { .. }))
+    }
+
+    /// The JWT of an account.
+    pub(crate) fn get(&self, key: &str) -> Option<&AccountToken> {
+        self.store.get(key)
+    }
+
+    /// The JWTs that other servers are told of: those that have not expired.
+    pub(crate) fn unexpired(&self) -> impl Iterator<Item = &AccountToken> {
+        let now = unix_seconds(SystemTime::now());
+        self.store.all().filter(move |token| token.expires.is_none_or(|expires| now < expires))
+    }
+
+    /// Of all JWTs.
+    pub(crate) fn hash(&self) -> Hash {
+        self.store.hash()
+    }
+
+    /// Another server is heard for the first time, or again.
+    pub(crate) fn meet_server(&mut self, now: Instant) {
+        if self.fetcher.is_none() {
+            self.catch_up(now);
+        }
+    }
+
+    /// Asks for what pushes that were missed have changed.
+    fn catch_up(&mut self, now: Instant) {
+        if self.is_full() {
+            self.next_pack = Some((now, PACK_GAP_MIN / 2));
+        } else {
+            self.store.all().for_each(|token| self.lookups.need(&token.subject, now));
+        }
+        self.lookups.restart(now);
+    }
+
+    /// Takes a JWT that somebody has sent in order to change an account. Gives `false` if it is not in use here.
+    ///
+    /// # Errors
+    /// See [`Rejection`].
+    pub(crate) fn push(&mut self, token: AccountToken) -> Result<bool, Rejection> {
+        if !self.is_full() && self.get(&token.subject).is_none() && !self.lookups.has(&token.subject) {
+            return Ok(false);
+        }
+        self.put(token, Origin::Push).map(|_| true)
+    }
+
+    /// Carries out an operator's request to delete accounts. Gives how many it has named, and why files are left.
+    ///
+    /// # Errors
+    /// Why it does not count.
+    pub(crate) fn delete(
+        &mut self,
+        request: &Token<jwt::claims::Deletion>,
+    ) -> Result<(usize, Vec<io::Error>), &'static str> {
+        let keys = request.claims.accounts.as_array().and_then(|keys| {
+            keys.iter().map(|key| key.as_str().filter(|key| is_key(key, &KeyPairType::Account))).collect()
+        });
+        let keys: Vec<&str> = match keys {
+            _ if matches!(self.kind(), Some(Kind::Full { deletion: Deletion::Refused, .. })) => {
+                Err("delete must be enabled in server config")
+            }
+            _ if request.subject != request.issuer => Err("not self signed"),
+            _ if !self.store.trusts(&request.issuer) => Err("not trusted"),
+            _ if !request.is_in_force(unix_seconds(SystemTime::now())) => Err("expired or not yet valid"),
+            keys => keys.ok_or("malformed request"),
+        }?;
+        if self.system_account.as_deref().is_some_and(|system| keys.contains(&system)) {
+            return Err("not allowed to delete system account");
+        }
+        Ok((keys.len(), keys.iter().filter_map(|key| self.remove(key).err()).collect()))
+    }
+
+    fn remove(&mut self, key: &str) -> io::Result<()> {
+        let outcome = self.store.delete(key);
+        let logins = self.lookups.end(key);
+        self.settle(logins, Instant::now());
+        outcome
+    }
+
+    /// Another server has answered a lookup; with nothing if it does not have the account. There are `servers` others.
+    pub(crate) fn hear_lookup(&mut self, key: &str, answer: &[u8], servers: usize) {
+        // A later answer may be newer than the first.
+        if !self.lookups.has(key) && self.get(key).is_none() {
+            return;
+        }
+        let has_it = !answer.is_empty() && self.take_copy(key, answer).is_some();
+        if !has_it && self.lookups.count_misses(key, 1).is_some_and(|misses| misses >= servers) {
+            self.fail(key, Instant::now());
+        }
+    }
+
+    /// Another server has sent a part of a pack: lines of `key|JWT`.
+    pub(crate) fn hear_pack(&mut self, part: &[u8]) {
+        for (key, jwt) in String::from_utf8_lossy(part).lines().filter_map(|line| line.split_once('|')) {
+            // What did not fit into the queue of the system account comes with the next pack.
+            if self.take_copy(key, jwt.as_bytes()) == Some(true) {
+                self.next_pack = Some((Instant::now() + PACK_GAP_MIN, PACK_GAP_MIN));
+            }
+        }
+    }
+
+    /// Gives whether the account has changed; `None` if the JWT is of no use.
+    fn take_copy(&mut self, key: &str, jwt: &[u8]) -> Option<bool> {
+        let text = String::from_utf8_lossy(jwt);
+        let token = self.store.same(key, &text).map_or_else(|| store::decode(key, &text), Ok);
+        let reason = match token.map(|token| self.put(token, Origin::Copy)) {
+            Ok(Ok(is_changed)) => return Some(is_changed),
+            Ok(Err(Rejection::Outdated)) => return Some(false),
+            Ok(Err(rejection)) => rejection.to_string(),
+            Err(what) => what,
+        };
+        // Each pack brings it again.
+        const REJECTED_MAX: usize = 1024;
+        if self.rejected.len() < REJECTED_MAX && is_key(key, &KeyPairType::Account) && self.rejected.insert(key.into())
+        {
+            tracing::warn!("The resolver was given a JWT of account [{key}]: {reason}");
+        }
+        None
+    }
+
+    fn put(&mut self, token: AccountToken, origin: Origin) -> Result<bool, Rejection> {
+        let outcome = self.store.put(token.clone(), origin);
+        if matches!(outcome, Ok(_) | Err(Rejection::Outdated | Rejection::Unsaved(_))) {
+            let in_force = self.get(&token.subject).cloned().expect("it was taken, or a later one is there");
+            self.keep(&in_force, Instant::now());
+        }
+        outcome
+    }
+
+    /// An account is here: its lookup ends, and those of the accounts from which it imports begin.
+    fn keep(&mut self, token: &AccountToken, now: Instant) {
+        let logins = self.lookups.end(&token.subject);
+        if let Some(at) = self.store.stale_at(&token.subject) {
+            // An answer that is outdated does not renew the JWT, and must not be asked for again at once.
+            self.lookups.need(&token.subject, at.max(now + self.store.ttl().unwrap_or_default() / 2));
+        }
+        for import in token.claims.imports.iter().filter(|import| self.store.get(&import.account).is_none()) {
+            self.lookups.need(&import.account, now);
+        }
+        self.settle(logins, now);
+    }
+
+    /// An attempt has found nothing.
+    fn fail(&mut self, key: &str, now: Instant) {
+        let is_denied = self.lookups.count_misses(key, 0).is_some_and(|misses| misses > 0);
+        let is_stale = self.store.stale_at(key).is_some_and(|at| at <= now);
+        if is_denied && is_stale && self.system_account.as_deref() != Some(key) {
+            tracing::info!("Account [{key}] has reached its ttl, and no other server has it");
+            return self
+                .remove(key)
+                .unwrap_or_else(|error| tracing::warn!("The file of account [{key}] is left: {error}"));
+        }
+        // A full resolver gets what it lacks with a pack, and nobody can tell more of an account that is here.
+        let retries = !self.is_full() && !(is_denied && self.get(key).is_some() && self.store.ttl().is_none());
+        let logins = self.lookups.fail(key, now, retries);
+        self.settle(logins, now);
+    }
+
+    /// Refuses the logins whose accounts are not here. The others wait for one attempt at each account that theirs imports
+    /// from, lest their first requests find no service, and then until all is in force.
+    fn settle(&mut self, logins: Vec<Login>, now: Instant) {
+        for login in logins {
+            if self.get(&login.account).is_none() {
+                (login.waiter)(false);
+            } else if let Some(exporter) = self.awaited_exporter(&login.account) {
+                self.rests_until = self.rests_until.max(now + self.timeout);
+                self.found.extend(self.lookups.join(&exporter, login, now).err());
+            } else {
+                self.found.push(login);
+            }
+        }
+    }
+
+    fn awaited_exporter(&self, account: &str) -> Option<String> {
+        let (mut seen, mut open) = (HashSet::from([account]), vec![account]);
+        while let Some(key) = open.pop() {
+            match self.get(key) {
+                Some(token) => {
+                    let exporters = token.claims.imports.iter().map(|import| import.account.as_str());
+                    open.extend(exporters.filter(|exporter| seen.insert(exporter)));
+                }
+                None if self.lookups.is_first_attempt(key) => return Some(key.to_owned()),
+                None => {}
+            }
+        }
+        None
+    }
+
+    /// Adds what wakes the resolver beside its [`Resolver::deadline`].
+    pub(crate) fn watch<'a>(&'a self, select: &mut Select<'a>) {
+        select.recv(self.wanted.news());
+        if let Some(fetcher) = &self.fetcher {
+            select.recv(&fetcher.fetched);
+        }
+    }
+
+    /// When [`Resolver::turn`] or [`Resolver::apply_changes`] has something to do.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let changes = self.store.is_changed().then_some(self.rests_until);
+        [self.lookups.deadline(), self.next_pack.map(|(at, _)| at), changes].into_iter().flatten().min()
+    }
+
+    /// Does what is due. `has_servers`: others are heard in the system account.
+    pub(crate) fn turn(&mut self, has_servers: bool) -> Vec<Question> {
+        let now = Instant::now();
+        self.take_wants(now);
+        self.take_fetched(now);
+        let mut questions = Vec::new();
+        while let Some(due) = self.lookups.next_due(now, self.timeout) {
+            match (due, &self.fetcher) {
+                (Due::Attempt(key), Some(fetcher)) => fetcher.fetch(&key, now + self.timeout),
+                (Due::Attempt(key), None) => questions.push(Question::Lookup(key)),
+                (Due::Timeout(key), _) => self.fail(&key, now),
+            }
+        }
+        if let Some((_, gap)) = self.next_pack.take_if(|(at, _)| *at <= now)
+            && let Some(Kind::Full { interval, .. }) = self.kind().filter(|_| has_servers)
+        {
+            let gap = (gap * 2).min(interval);
+            self.next_pack = Some((now + gap, gap));
+            questions.push(Question::Pack(self.hash()));
+        }
+        questions
+    }
+
+    fn take_wants(&mut self, now: Instant) {
+        for (key, want) in self.wanted.take() {
+            let logins = want.waiters.into_iter().map(|waiter| Login { account: key.clone(), waiter });
+            if self.get(&key).is_some() {
+                self.settle(logins.collect(), now);
+                continue;
+            }
+            if want.is_needed {
+                self.lookups.need(&key, now);
+            }
+            logins
+                .filter_map(|login| self.lookups.join(&key, login, now).err())
+                .for_each(|login| (login.waiter)(false));
+        }
+    }
+
+    fn take_fetched(&mut self, now: Instant) {
+        let Some(fetcher) = &self.fetcher else { return };
+        let (url, all) = (fetcher.shown(), Vec::from_iter(fetcher.fetched.try_iter()));
+        for (key, outcome) in all {
+            let was_unreachable = std::mem::replace(&mut self.is_unreachable, outcome.is_err());
+            match outcome {
+                Ok(jwt) => self.hear_lookup(&key, &jwt.unwrap_or_default(), 1),
+                Err(error) => {
+                    if !was_unreachable {
+                        tracing::warn!("The resolver could not fetch <\"{url}{key}\">: {error}");
+                    }
+                    self.fail(&key, now);
+                }
+            }
+        }
+    }
+
+    /// Has `install` put the accounts in force if they have changed, and either somebody waits or enough has gathered.
+    /// Then lets the logins go on.
+    pub(crate) fn apply_changes(&mut self, is_awaited: bool, install: impl FnOnce(Arc<AccountTokens>) -> bool) {
+        let (begin, mut is_in_force) = (Instant::now(), true);
+        if self.store.is_changed() && (is_awaited || !self.found.is_empty() || begin >= self.rests_until) {
+            is_in_force = install(self.store.take_tokens());
+            self.rests_until = Instant::now() + begin.elapsed() * REST_FACTOR;
+        }
+        for Login { account, waiter } in std::mem::take(&mut self.found) {
+            waiter(is_in_force && self.get(&account).is_some());
+        }
+    }
+}

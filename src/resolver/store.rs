@@ -1,0 +1,308 @@
+//! The JWTs that a resolver has, in memory and, unless it has a URL, in its directory.
+//!
+//! The directory is nats-server's: `<public key>.jwt` holds a JWT, and `<public key>.jwt.deleted` one that was deleted.
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::auth::accounts::trust::AccountTokens;
+use crate::config::access::claims;
+use crate::config::access::operators::AccountToken;
+use crate::config::access::resolver::{Deletion, Directory, Kind};
+use crate::io::disk::regular_file;
+use crate::wire::jwt::{self, TOKEN_BYTES_MAX, Token};
+
+const SUFFIX: &str = ".jwt";
+const DELETED: &str = ".jwt.deleted";
+/// JWTs of an account's last second that are remembered as replaced.
+const SUPERSEDED_MAX: usize = 64;
+
+/// SHA-256 of a JWT, or the exclusive or of those of several.
+pub(crate) type Hash = [u8; 32];
+
+/// How a JWT has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// Somebody has sent it in order to change the account.
+    Push,
+    /// Another server or the configuration has it, and may be behind.
+    Copy,
+    /// It was read from the directory.
+    File,
+}
+
+/// Why a JWT is not taken, or not kept.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    /// Its claims contradict themselves.
+    Invalid(String),
+    Untrusted,
+    Outdated,
+    Deleted,
+    Full,
+    /// It is in force, and will be forgotten at a restart.
+    Unsaved(String),
+}
+
+impl std::fmt::Display for Rejection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Invalid(what) => write!(f, "validation errors: [{what}]"),
+            Self::Untrusted => f.write_str("no trusted operator has signed it"),
+            Self::Outdated => f.write_str("a JWT that was issued later is in force"),
+            Self::Deleted => f.write_str("the account was deleted here; push it to bring it back"),
+            Self::Full => f.write_str("jwt store is full"),
+            Self::Unsaved(error) => write!(f, "it is in force, but could not be stored: {error}"),
+        }
+    }
+}
+
+struct Entry {
+    token: AccountToken,
+    hash: Hash,
+    /// Earlier JWTs with the same `iat`, which counts seconds.
+    superseded: Vec<Hash>,
+    /// When it has last come from elsewhere.
+    confirmed_at: Instant,
+    is_saved: bool,
+}
+
+/// All JWTs here are signed by a trusted operator.
+pub(super) struct Store {
+    directory: Option<Directory>,
+    issuers: HashSet<String>,
+    entries: BTreeMap<String, Entry>,
+    /// Of all entries.
+    hash: Hash,
+    /// `iat` of the JWTs that a full resolver has deleted: servers that have missed that go on offering them.
+    deleted: HashMap<String, i64>,
+    /// The files of a cache, in the order in which they were made.
+    files: VecDeque<String>,
+    is_changed: bool,
+}
+
+impl Store {
+    /// One without accounts; see [`Store::read_directory`].
+    pub(super) fn new(directory: Option<Directory>, issuers: HashSet<String>) -> Self {
+        let (entries, deleted, files) = Default::default();
+        Self { directory, issuers, entries, hash: Hash::default(), deleted, files, is_changed: false }
+    }
+
+    pub(super) fn kind(&self) -> Option<Kind> {
+        Some(self.directory.as_ref()?.kind)
+    }
+
+    /// The age at which a JWT is looked up again.
+    pub(super) fn ttl(&self) -> Option<Duration> {
+        if let Some(Kind::Cache { ttl }) = self.kind() { ttl } else { None }
+    }
+
+    pub(super) fn trusts(&self, issuer: &str) -> bool {
+        self.issuers.contains(issuer)
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&AccountToken> {
+        Some(&self.entries.get(key)?.token)
+    }
+
+    /// In the order of their keys.
+    pub(super) fn all(&self) -> impl Iterator<Item = &AccountToken> {
+        self.entries.values().map(|entry| &entry.token)
+    }
+
+    pub(super) fn hash(&self) -> Hash {
+        self.hash
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// What it has now, which counts as unchanged from here on.
+    pub(super) fn take_tokens(&mut self) -> Arc<AccountTokens> {
+        self.is_changed = false;
+        Arc::new(self.entries.iter().map(|(key, entry)| (key.clone(), entry.token.clone())).collect())
+    }
+
+    /// When the JWT of an account reaches its `ttl`.
+    pub(super) fn stale_at(&self, key: &str) -> Option<Instant> {
+        Some(self.entries.get(key)?.confirmed_at + self.ttl()?)
+    }
+
+    /// Takes the JWTs that the directory has, and makes it if it is missing. A file that cannot be used gets a warning.
+    ///
+    /// # Errors
+    /// The directory cannot be made or listed.
+    pub(super) fn read_directory(&mut self) -> io::Result<()> {
+        let Some(Directory { path, kind, .. }) = self.directory.clone() else { return Ok(()) };
+        DirBuilder::new().recursive(true).mode(0o750).create(&path)?;
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&path)? {
+            let entry = entry?;
+            let written = entry.metadata().and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
+            names.extend(entry.file_name().into_string().map(|name| (written, name)));
+        }
+        names.sort_unstable();
+        self.files.clear();
+        for (_, name) in names {
+            let outcome = match (name.strip_suffix(SUFFIX), name.strip_suffix(DELETED)) {
+                (Some(key), _) => self.read_file(&path.join(&name), key),
+                (_, Some(key)) if matches!(kind, Kind::Full { .. }) => {
+                    read_token(&path.join(&name), key).map(|token| self.bury(&token))
+                }
+                _ => Ok(()),
+            };
+            if let Err(what) = outcome {
+                tracing::warn!("The resolver leaves out {:?}: {what}", path.join(name));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_file(&mut self, path: &Path, key: &str) -> Result<(), String> {
+        self.put(read_token(path, key)?, Origin::File).map_err(|rejection| rejection.to_string())?;
+        self.note_file(key);
+        Ok(())
+    }
+
+    /// The JWT of this key, if it is this very text. That spares checking the signatures of a whole pack.
+    pub(super) fn same(&self, key: &str, text: &str) -> Option<AccountToken> {
+        self.get(key).filter(|token| token.text() == text).cloned()
+    }
+
+    /// Takes a JWT unless a later one is here, and gives whether the account has changed. The file is flushed on return.
+    ///
+    /// # Errors
+    /// See [`Rejection`].
+    pub(super) fn put(&mut self, token: AccountToken, origin: Origin) -> Result<bool, Rejection> {
+        let (key, hash) = (token.subject.clone(), Hash::from(Sha256::digest(token.text())));
+        let is_new = self.entries.get(&key).is_none_or(|entry| entry.hash != hash);
+        if is_new {
+            self.admit(&token, &hash, origin)?;
+            let mut superseded = Vec::new();
+            if let Some(old) = self.remove_entry(&key).filter(|old| old.token.issued_at == token.issued_at) {
+                superseded.extend([old.hash].into_iter().chain(old.superseded).take(SUPERSEDED_MAX));
+            }
+            self.toggle(&hash);
+            let entry = Entry { token, hash, superseded, confirmed_at: Instant::now(), is_saved: false };
+            self.entries.insert(key.clone(), entry);
+        }
+        let entry = self.entries.get_mut(&key).expect("it was there, or has just been put there");
+        match origin {
+            Origin::File => entry.is_saved = true,
+            Origin::Push | Origin::Copy => entry.confirmed_at = Instant::now(),
+        }
+        self.save(&key).map(|()| is_new).map_err(|error| Rejection::Unsaved(error.to_string()))
+    }
+
+    fn admit(&self, token: &AccountToken, hash: &Hash, origin: Origin) -> Result<(), Rejection> {
+        if !self.trusts(&token.issuer) {
+            return Err(Rejection::Untrusted);
+        }
+        match (self.entries.get(&token.subject), &self.directory) {
+            (Some(known), _) if known.token.issued_at > token.issued_at => return Err(Rejection::Outdated),
+            // Within one second pushes count in their order. A copy must not undo one.
+            (Some(known), _) if known.token.issued_at == token.issued_at && origin == Origin::Copy => {
+                let revokes_less = token.claims.revocations.len() < known.token.claims.revocations.len();
+                if revokes_less || known.superseded.contains(hash) {
+                    return Err(Rejection::Outdated);
+                }
+            }
+            (Some(_), _) => {}
+            (None, _) if origin == Origin::Copy && self.deleted.get(&token.subject) >= Some(&token.issued_at) => {
+                return Err(Rejection::Deleted);
+            }
+            (None, Some(Directory { kind: Kind::Full { .. }, limit, .. })) if self.entries.len() >= *limit => {
+                return Err(Rejection::Full);
+            }
+            (None, _) => {}
+        }
+        claims::account(token).map(drop).map_err(Rejection::Invalid)
+    }
+
+    fn save(&mut self, key: &str) -> io::Result<()> {
+        let entry = self.entries.get_mut(key).filter(|entry| !entry.is_saved);
+        let Some((entry, directory)) = entry.zip(self.directory.as_ref()) else { return Ok(()) };
+        regular_file::replace(&directory.path, &format!("{key}{SUFFIX}"), entry.token.text().as_bytes())?;
+        entry.is_saved = true;
+        self.files.retain(|known| known != key);
+        self.note_file(key);
+        Ok(())
+    }
+
+    /// A cache has written or found a file. Beyond its limit the oldest one goes; the account stays in force.
+    fn note_file(&mut self, key: &str) {
+        let Some(Directory { path, kind: Kind::Cache { .. }, limit, .. }) = &self.directory else { return };
+        self.files.push_back(key.to_owned());
+        for oldest in self.files.drain(..self.files.len().saturating_sub(*limit)) {
+            let file = path.join(format!("{oldest}{SUFFIX}"));
+            if let Err(error) = fs::remove_file(&file) {
+                tracing::warn!("The resolver cannot remove {file:?}: {error}");
+            }
+        }
+    }
+
+    /// Deletes an account, if it is here.
+    ///
+    /// # Errors
+    /// Its file is left, so that it will be back after a restart.
+    pub(super) fn delete(&mut self, key: &str) -> io::Result<()> {
+        let entry = self.remove_entry(key);
+        self.files.retain(|known| known != key);
+        let Some(Directory { path, kind, .. }) = self.directory.clone() else { return Ok(()) };
+        if let (Some(entry), Kind::Full { .. }) = (entry, kind) {
+            self.bury(&entry.token);
+        }
+        let file = path.join(format!("{key}{SUFFIX}"));
+        let outcome = match kind {
+            Kind::Full { deletion: Deletion::Rename, .. } => fs::rename(file, path.join(format!("{key}{DELETED}"))),
+            _ => fs::remove_file(file),
+        };
+        match outcome {
+            Ok(()) => regular_file::flush_directory(&path),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn bury(&mut self, token: &AccountToken) {
+        let issued_at = self.deleted.entry(token.subject.clone()).or_insert(token.issued_at);
+        *issued_at = token.issued_at.max(*issued_at);
+    }
+
+    fn remove_entry(&mut self, key: &str) -> Option<Entry> {
+        let entry = self.entries.remove(key)?;
+        self.toggle(&entry.hash);
+        Some(entry)
+    }
+
+    /// A JWT has come or gone.
+    fn toggle(&mut self, hash: &Hash) {
+        self.hash.iter_mut().zip(hash).for_each(|(sum, byte)| *sum ^= byte);
+        self.is_changed = true;
+    }
+}
+
+/// The JWT of the account `key`, from a text that is said to be one.
+///
+/// # Errors
+/// It is not.
+pub(super) fn decode(key: &str, text: &str) -> Result<AccountToken, String> {
+    match Token::decode(text.trim()) {
+        Ok(token) if token.subject == key => Ok(Arc::new(token)),
+        Ok(_) => Err("subject does not match jwt content".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn read_token(path: &Path, key: &str) -> Result<AccountToken, String> {
+    let content = regular_file::read(path, 2 * TOKEN_BYTES_MAX).map_err(|error| error.to_string())?.unwrap_or_default();
+    decode(key, jwt::in_file(&content)?.ok_or("there is no JWT in it")?)
+}

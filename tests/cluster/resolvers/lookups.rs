@@ -1,0 +1,169 @@
+//! Resolvers that have only the accounts in use: the cache, which asks other servers, and the one with a URL.
+
+use std::collections::HashMap;
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex};
+
+use nkeys::KeyPair;
+use serde_json::json;
+
+use super::{Realm, stored};
+use crate::logins::read_through;
+use crate::nodes::Kind::{Leat, Reference};
+use crate::sites::{Site, cluster, in_each_role, talk};
+use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::{PATIENCE, side_by_side, wait_until};
+
+/// A web server that has JWTs below `/jwt/`, for the user `u` with the password `p`.
+struct AccountServer {
+    address: SocketAddr,
+    /// By key. It answers with 503 while there is none at all.
+    jwts: Arc<Mutex<HashMap<String, String>>>,
+}
+
+impl AccountServer {
+    fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let server = Self { address: listener.local_addr().expect("it is bound"), jwts: Arc::default() };
+        let jwts = server.jwts.clone();
+        std::thread::spawn(move || {
+            for mut socket in listener.incoming().map_while(Result::ok) {
+                let Some(head) = read_through(&mut socket, "\r\n\r\n") else { continue };
+                let (key, jwts) =
+                    (head.split([' ', '/']).nth(3).unwrap_or_default(), jwts.lock().expect("nobody has panicked"));
+                let (status, body) = match jwts.get(key) {
+                    _ if !head.contains("Basic dTpw") => (401, ""),
+                    _ if jwts.is_empty() => (503, ""),
+                    Some(jwt) => (200, jwt.as_str()),
+                    None => (if key.is_empty() { 200 } else { 404 }, ""),
+                };
+                let head = format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
+                let _ = write!(socket, "{head}\r\n\r\n{body}");
+            }
+        });
+        server
+    }
+
+    fn put(&self, key: &KeyPair, jwt: &str) {
+        self.jwts.lock().expect("nobody has panicked").insert(key.public_key(), jwt.to_owned());
+    }
+
+    fn text(&self, realm: &Realm, more: &str) -> String {
+        realm.text_with(&format!("resolver: URL(\"http://u:p@{}/jwt\")\n{more}", self.address))
+    }
+}
+
+#[test]
+fn a_cache_looks_up_what_its_clients_need() {
+    in_each_role(|of_full, of_cache| {
+        let (realm, [importer, exporter, unused]) = (Realm::new(), std::array::from_fn(|_| KeyPair::new_account()));
+        let full = Site::start(of_full, &realm.text("type: full", &cluster("", &[])));
+        let admin = &mut realm.admin(&full.server);
+        let import = json!({"subject": "news", "type": "stream", "account": exporter.public_key()});
+        realm.push(admin, &realm.account(&exporter, &json!({"exports": [{"subject": "news", "type": "stream"}]})));
+        realm.push(admin, &realm.account(&importer, &json!({"imports": [import]})));
+        realm.push(admin, &realm.account(&unused, &json!({})));
+        let cache = Site::start(of_cache, &realm.text("type: cache", &cluster("", &[full.route])));
+        talk(&mut realm.admin(&full.server).client, &mut realm.admin(&cache.server).client);
+
+        let mut client = realm.log_in(&cache.server, &importer);
+        assert!(stored(&cache.server, &exporter, ".jwt").is_some(), "it has come before the client was let in");
+        client.subscribe("news", "1");
+        realm.log_in(&cache.server, &exporter).publish("news", "x");
+        assert_eq!(client.next_msg().text(), "x");
+        realm.expect_refused(&cache.server, &KeyPair::new_account());
+        assert_eq!(stored(&cache.server, &unused, ".jwt"), None);
+        realm.push(admin, &realm.revoking(&importer));
+        client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
+    });
+}
+
+#[test]
+fn a_cache_serves_alone_and_learns_what_it_has_missed() {
+    let (realm, accounts) = (Realm::new(), Vec::from_iter((0..3).map(|_| KeyPair::new_account())));
+    let mut full = Site::start(Leat(1), &realm.text("type: full", &cluster("", &[])));
+    accounts.iter().for_each(|it| realm.push(&mut realm.admin(&full.server), &realm.account(it, &json!({}))));
+    let mut cache =
+        Site::start(Leat(2), &realm.text("type: cache, limit: 2, timeout: \"10s\"", &cluster("", &[full.route])));
+    accounts.iter().for_each(|account| drop(realm.log_in(&cache.server, account)));
+    assert_eq!(std::fs::read_dir(cache.server.dir().join("jwt")).unwrap().count(), 2);
+    cache.server.kill();
+    realm.push(&mut realm.admin(&full.server), &realm.revoking(&accounts[2]));
+    full.server.kill();
+
+    cache.server.restart_same_port();
+    let mut client = realm.log_in(&cache.server, &accounts[2]);
+    full.server.restart_same_port();
+    client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
+}
+
+#[test]
+fn accounts_are_fetched_from_a_url_and_updated_by_request() {
+    side_by_side([Leat(2), Reference], |kind| {
+        let (realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
+        web.put(&realm.world.account, &realm.system_jwt);
+        let site = Site::start(kind, &web.text(&realm, ""));
+        realm.expect_refused(&site.server, &account);
+        web.put(&account, &realm.account(&account, &json!({})));
+        let mut client = realm.log_in(&site.server, &account);
+        let subject = format!("$SYS.REQ.ACCOUNT.{}.CLAIMS.UPDATE", account.public_key());
+        let answer = realm.admin(&site.server).insist(&subject, &[], &realm.revoking(&account));
+        assert_eq!(answer["data"]["message"], "jwt updated");
+        client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
+    });
+}
+
+#[test]
+fn a_replicated_stream_waits_for_its_account() {
+    let (realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
+    web.put(&realm.world.account, &realm.system_jwt);
+    web.put(&account, &realm.storing(&account));
+    let mut cluster = Cluster::start_with(&[2, 1, 1], |_, settings| settings.top = web.text(&realm, ""));
+    // Only this server has a client of the account.
+    let mut caller = Caller::new(realm.log_in(&cluster[0], &account));
+    caller.expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
+    assert_eq!(caller.store("S", "one"), 1);
+
+    let jwts = std::mem::take(&mut *web.jwts.lock().unwrap());
+    (0..3).for_each(|number| cluster.kill(number));
+    (0..3).for_each(|number| cluster.restart(number));
+    cluster[0].await_stderr("503 Service Unavailable");
+    assert!(!cluster[0].stderr().contains("u:p"));
+    realm.expect_refused(&cluster[0], &account);
+    *web.jwts.lock().unwrap() = jwts;
+    wait_until("all serve the stream, though no client asks", ELECTION, || {
+        (0..3).all(|number| cluster[number].get_json("/jsz")["messages"] == 1)
+    });
+    assert_eq!(Caller::new(realm.log_in(&cluster[1], &account)).store("S", "two"), 2);
+}
+
+#[test]
+fn the_first_request_of_a_new_account_reaches_the_leader() {
+    let (realm, web) = (Realm::new(), AccountServer::start());
+    web.put(&realm.world.account, &realm.system_jwt);
+    let cluster = Cluster::start_with(&[2, 1, 1], |_, settings| settings.top = web.text(&realm, ""));
+    for number in 0..3 {
+        let account = KeyPair::new_account();
+        web.put(&account, &realm.storing(&account));
+        let mut caller = Caller::new(realm.log_in(&cluster[number], &account));
+        let answer = caller.attempt("$JS.API.STREAM.CREATE.S", &[], r#"{"name": "S", "num_replicas": 3}"#, PATIENCE);
+        assert_eq!(answer.expect("it is answered")["error"], json!(null));
+    }
+}
+
+#[test]
+fn a_reload_fetches_the_accounts_again() {
+    let (realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
+    web.put(&account, &realm.account(&account, &json!({})));
+    let site = Site::start(Leat(1), &web.text(&realm, ""));
+    let mut client = realm.log_in(&site.server, &account);
+    web.put(&account, &realm.revoking(&account));
+    site.reload(&web.text(&realm, ""));
+    client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
+    wait_until("the system account is still looked for", PATIENCE, || {
+        web.put(&realm.world.account, &realm.system_jwt);
+        site.server.get_json(&format!("/accountz?acc={}", realm.world.account.public_key()))["account_detail"]["jwt"]
+            .is_string()
+    });
+}

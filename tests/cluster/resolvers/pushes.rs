@@ -1,0 +1,172 @@
+//! The full resolver: what is pushed is in force when it is answered, reaches all servers, and stays.
+
+use std::fs;
+
+use nkeys::KeyPair;
+use serde_json::{Value, json};
+
+use super::{Realm, UPDATE, stored};
+use crate::nodes::Kind::{Leat, Reference};
+use crate::sites::{Site, cluster, in_each_role, talk};
+use crate::support::cluster::Caller;
+use crate::support::jwt::{self, World};
+use crate::support::{PATIENCE, side_by_side, wait_until};
+
+const FULL: &str = "type: full, allow_delete: true, timeout: \"200ms\", interval: \"300ms\"";
+const DELETE: &str = "$SYS.REQ.CLAIMS.DELETE";
+
+/// The answer without the server's description of itself.
+fn ask(admin: &mut Caller, subject: &str, body: &str) -> Value {
+    let mut answer = admin.insist(subject, &[], body);
+    assert!(answer["server"].take()["id"].is_string());
+    answer
+}
+
+/// The parts of a pack, up to the empty one.
+fn pack(admin: &mut Caller, hash: &[u8]) -> Vec<String> {
+    admin.client.subscribe("pack", "pack");
+    admin.client.send([format!("PUB $SYS.REQ.CLAIMS.PACK pack {}\r\n", hash.len()).as_bytes(), hash, b"\r\n"].concat());
+    let parts = std::iter::repeat_with(|| admin.client.next_msg().text().to_owned());
+    let mut parts = Vec::from_iter(parts.take_while(|part| !part.is_empty()));
+    parts.sort_unstable();
+    parts
+}
+
+#[test]
+fn answers_and_files_are_those_of_the_reference() {
+    use sha2::{Digest as _, Sha256};
+
+    let (realm, [account, other]) = (Realm::new(), std::array::from_fn(|_| KeyPair::new_account()));
+    let (first, revoking) = (realm.account(&account, &json!({})), realm.revoking(&account));
+    let (stranger, of_other) = (Realm::new().deletion(&account), realm.account(&other, &json!({})));
+    let of = |key: &KeyPair, verb| format!("$SYS.REQ.ACCOUNT.{}.CLAIMS.{verb}", key.public_key());
+    let seen = side_by_side([Leat(2), Reference], |kind| {
+        let site = Site::start(kind, &realm.text(FULL, ""));
+        let (server, admin) = (&site.server, &mut realm.admin(&site.server));
+        realm.expect_refused(server, &account);
+        let mut seen = vec![ask(admin, UPDATE, &first), ask(admin, &of(&account, "UPDATE"), &of_other)];
+        assert_eq!(stored(server, &account, ".jwt").as_ref(), Some(&first));
+        let mut client = realm.log_in(server, &account);
+        let mut list = ask(admin, "$SYS.REQ.CLAIMS.LIST", "");
+        list["data"].as_array_mut().unwrap().sort_by_key(Value::to_string);
+        let hashes = [&first, &realm.system_jwt].map(Sha256::digest);
+        let hash = Vec::from_iter(hashes[0].iter().zip(hashes[1]).map(|(one, other)| one ^ other));
+        seen.extend([list, json!(pack(admin, b"")), json!(pack(admin, &hash))]);
+        for key in [&account, &other] {
+            seen.push(json!(admin.reply_to(&of(key, "LOOKUP"), &[], "", PATIENCE).unwrap().text()));
+        }
+
+        seen.push(ask(admin, &of(&account, "UPDATE"), &revoking));
+        client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
+        realm.expect_refused(server, &account);
+        seen.push(ask(admin, UPDATE, &of_other));
+        let mut client = realm.log_in(server, &other);
+        for request in [&stranger, &realm.deletion(&realm.world.account), &realm.deletion(&other)] {
+            seen.push(ask(admin, DELETE, request));
+        }
+        client.expect_then_close("-ERR 'Account Authentication Expired'\r\n");
+        assert_eq!(
+            [".jwt", ".jwt.deleted"].map(|suffix| stored(server, &other, suffix)),
+            [None, Some(of_other.clone())]
+        );
+        seen
+    });
+    assert_eq!(seen[0], seen[1]);
+}
+
+#[test]
+fn what_would_undo_or_forge_an_account_is_refused() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let site = Site::start(Leat(1), &realm.text("type: full, limit: 2", ""));
+    let admin = &mut realm.admin(&site.server);
+    let (before, revoking) = (realm.account(&account, &json!({})), realm.revoking(&account));
+    realm.push(admin, &revoking);
+    for (subject, body, reason) in [
+        (UPDATE, before, "a JWT that was issued later is in force"),
+        (UPDATE, World::new().account_of(&account, &json!({}), &json!({})), "no trusted operator has signed it"),
+        (UPDATE, realm.account(&account, &json!({"signing_keys": ["x"]})), "jwt validation failed"),
+        (UPDATE, realm.account(&KeyPair::new_account(), &json!({})), "jwt store is full"),
+        (UPDATE, String::new(), "cannot be read"),
+        (DELETE, realm.deletion(&account), "delete must be enabled in server config"),
+    ] {
+        let answer = ask(admin, subject, &body);
+        assert!(answer["error"]["description"].as_str().is_some_and(|it| it.contains(reason)), "{reason}: {answer}");
+    }
+    assert_eq!(stored(&site.server, &account, ".jwt"), Some(revoking));
+    realm.expect_refused(&site.server, &account);
+}
+
+#[test]
+fn accounts_and_their_streams_outlast_kills_deletion_and_a_damaged_file() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let (text, jwt) = (realm.text(FULL, "jetstream { store_dir: store }"), realm.storing(&account));
+    let mut site = Site::start(Leat(2), &text);
+    let store = |site: &Site, text| Caller::new(realm.log_in(&site.server, &account)).store("S", text);
+    realm.push(&mut realm.admin(&site.server), &jwt);
+    Caller::new(realm.log_in(&site.server, &account)).expect("STREAM.CREATE.S", &json!({"name": "S"}));
+    assert_eq!(store(&site, "one"), 1);
+    site.server.restart_same_port();
+    assert_eq!(store(&site, "two"), 2);
+
+    ask(&mut realm.admin(&site.server), DELETE, &realm.deletion(&account));
+    site.server.restart_same_port();
+    realm.expect_refused(&site.server, &account);
+    realm.push(&mut realm.admin(&site.server), &jwt);
+    assert_eq!(store(&site, "three"), 3);
+
+    let file = site.server.dir().join(format!("jwt/{}.jwt", account.public_key()));
+    fs::write(&file, &jwt[..jwt.len() / 2]).unwrap();
+    site.server.restart_same_port();
+    site.server.await_stderr("The resolver leaves out");
+    realm.expect_refused(&site.server, &account);
+    // As an editor saves it.
+    fs::write(&file, format!("\u{feff}{jwt}\r\n")).unwrap();
+    site.reload(&text);
+    wait_until("the file is read", PATIENCE, || realm.try_log_in(&site.server, &account).is_ok());
+    assert_eq!(store(&site, "four"), 4);
+}
+
+#[test]
+fn a_server_that_comes_later_gets_all_and_takes_part_in_pushes() {
+    in_each_role(|early, late| {
+        let (realm, accounts) = (Realm::new(), Vec::from_iter((0..20).map(|_| KeyPair::new_account())));
+        let first = Site::start(early, &realm.text(FULL, &cluster("", &[])));
+        let admin = &mut realm.admin(&first.server);
+        accounts.iter().for_each(|account| realm.push(admin, &realm.account(account, &json!({}))));
+        let second = Site::start(late, &realm.text(FULL, &cluster("", &[first.route])));
+        wait_until("it has all files", PATIENCE, || {
+            accounts.iter().all(|account| stored(&second.server, account, ".jwt").is_some())
+        });
+        let mut clients = [&first, &second].map(|site| realm.log_in(&site.server, &accounts[0]));
+        let [one, other] = &mut clients;
+        talk(one, other);
+        realm.push(admin, &realm.revoking(&accounts[0]));
+        clients.iter_mut().for_each(|client| client.expect_then_close("-ERR 'User Authentication Revoked'\r\n"));
+    });
+}
+
+#[test]
+fn a_server_that_was_down_undoes_nothing() {
+    let (realm, [revoked, deleted]) = (Realm::new(), std::array::from_fn(|_| KeyPair::new_account()));
+    let first = Site::start(Leat(1), &realm.text(FULL, &cluster("", &[])));
+    let mut second = Site::start(Leat(2), &realm.text(FULL, &cluster("", &[first.route])));
+    let admin = &mut realm.admin(&first.server);
+    // Both versions are of the same second.
+    let at_once = |claims: Value| realm.world.account_of(&revoked, &claims, &json!({"iat": 1}));
+    realm.push(admin, &at_once(json!({})));
+    realm.push(admin, &realm.account(&deleted, &json!({})));
+    wait_until("it has both", PATIENCE, || {
+        [&revoked, &deleted].iter().all(|it| stored(&second.server, it, ".jwt").is_some())
+    });
+    second.server.kill();
+    let revoking = at_once(json!({"revocations": {"*": jwt::now() + 1000}}));
+    realm.push(admin, &revoking);
+    ask(admin, DELETE, &realm.deletion(&deleted));
+
+    second.server.restart_same_port();
+    wait_until("it has the revocation", PATIENCE, || {
+        stored(&second.server, &revoked, ".jwt").as_ref() == Some(&revoking)
+    });
+    first.server.await_stderr("the account was deleted here");
+    [&revoked, &deleted].into_iter().for_each(|account| realm.expect_refused(&first.server, account));
+}
