@@ -12,7 +12,7 @@ macro_rules! pages {
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
-                     [migrate]: crate::cli::manual::migrate\n[tuning]: crate::cli::manual::tuning\n\
+                     [logins]: crate::cli::manual::logins\n[migrate]: crate::cli::manual::migrate\n[tuning]: crate::cli::manual::tuning\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
                      [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n\
@@ -38,8 +38,10 @@ struct Page {
 pages! {
     /// what is served, and differences from nats-server and nats-streaming-server
     compatibility
-    /// the configuration file, reload, addresses, operators
+    /// the configuration file, reload, addresses
     configuration
+    /// operators, resolvers of accounts, auth callout
+    logins
     /// requirements, cores, signals, monitoring, limits
     operating
     /// which core or disk is the limit, and what each flag does
