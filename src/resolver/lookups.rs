@@ -58,6 +58,14 @@ impl Lookups {
         }
     }
 
+    /// As [`Lookups::need`], but an attempt that is planned for later, or for never, begins now.
+    pub(super) fn refresh(&mut self, key: &str, now: Instant) {
+        self.need(key, now);
+        if self.all.get(key).is_some_and(|lookup| lookup.misses.is_none()) {
+            self.schedule(key, Some(now));
+        }
+    }
+
     /// Has a login wait for an attempt to find an account, which begins at once if none is under way.
     ///
     /// # Errors

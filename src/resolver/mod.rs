@@ -33,12 +33,13 @@ use crate::auth::accounts::wanted::WantedAccounts;
 use crate::config::Options;
 use crate::config::access::operators::AccountToken;
 use crate::config::access::resolver::{self as config, Deletion, Kind};
+use crate::wire::jwt::claims::{Account, AccountLimits};
 use crate::wire::jwt::{self, Token, is_key, unix_seconds};
 
 pub(crate) use store::{Hash, Rejection};
 
 /// A full resolver asks for a pack this soon after news, and then at gaps that double up to its interval.
-const PACK_GAP_MIN: Duration = Duration::from_millis(250);
+const SYNC_GAP_MIN: Duration = Duration::from_millis(250);
 /// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. An access
 /// table costs as much as it has accounts, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
@@ -61,12 +62,14 @@ pub(crate) struct Resolver {
     is_unreachable: bool,
     timeout: Duration,
     system_account: Option<String>,
+    /// Stands in for the JWT of the system account in a new directory, so that its users can push the first ones.
+    bootstrap: Option<AccountToken>,
     wanted: Arc<WantedAccounts>,
     lookups: Lookups,
     /// Logins whose accounts are here, and not yet in force.
     found: Vec<Login>,
-    /// When the next pack is asked for, and the gap before that.
-    next_pack: Option<(Instant, Duration)>,
+    /// When other servers are next asked about all accounts, and the gap before that.
+    next_sync: Option<(Instant, Duration)>,
     /// Until then, changes for which nobody waits are gathered.
     rests_until: Instant,
     /// Accounts of packs that were rejected, of which the log has told.
@@ -94,14 +97,24 @@ impl Resolver {
             fetcher,
             is_unreachable: false,
             system_account: options.access.system_account().map(str::to_owned),
+            bootstrap: None,
             wanted,
             lookups: Lookups::default(),
             found: Vec::new(),
-            next_pack: None,
+            next_sync: None,
             rests_until: Instant::now(),
             rejected: HashSet::new(),
         };
         resolver.reload(options)?;
+        let system = options.access.system_account();
+        let system =
+            system.filter(|key| resolver.is_full() && resolver.get(key).is_none() && !resolver.store.has_file(key));
+        if let Some((key, operator)) = system.zip(options.access.operators.keys().next()) {
+            tracing::info!("Using bootstrapping system account");
+            let limits = AccountLimits { subs: -1, payload: -1, conn: -1, leaf: -1, ..AccountLimits::default() };
+            resolver.bootstrap =
+                Some(Arc::new(Token::provisional(operator, key, Account { limits, ..Account::default() })));
+        }
         Ok(Some(resolver))
     }
 
@@ -115,11 +128,11 @@ impl Resolver {
             fetcher.load_tls(operators.resolver_tls.as_ref()).map_err(|error| format!("resolver_tls: {error}"))?;
         }
         self.store.read_directory().map_err(|error| format!("the directory of the JWTs cannot be used: {error}"))?;
-        for (key, token) in &operators.preload {
-            match (token.subject == *key).then(|| self.store.put(token.clone(), Origin::Copy)) {
-                Some(Ok(_) | Err(Rejection::Outdated)) => {}
-                Some(Err(rejection)) => tracing::warn!("Account [{key}] of resolver_preload: {rejection}"),
-                None => tracing::warn!("Account [{key}] cannot be used: it is listed under another key"),
+        // A JWT says itself whose it is, and some tools list it under a placeholder.
+        for (_, token) in &operators.preload {
+            match self.store.put(token.clone(), Origin::Copy) {
+                Ok(_) | Err(Rejection::Outdated) => {}
+                Err(rejection) => tracing::warn!("Account [{}] of resolver_preload: {rejection}", token.subject),
             }
         }
         let of_remotes = options.leafnodes.remotes.iter().map(|remote| &remote.account);
@@ -147,10 +160,10 @@ impl Resolver {
         self.store.get(key)
     }
 
-    /// The JWTs that other servers are told of: those that have not expired.
-    pub(crate) fn unexpired(&self) -> impl Iterator<Item = &AccountToken> {
+    /// The JWTs of all accounts. Tools are not told of those that have expired; servers are, or they would keep earlier ones.
+    pub(crate) fn all(&self, with_expired: bool) -> impl Iterator<Item = &AccountToken> {
         let now = unix_seconds(SystemTime::now());
-        self.store.all().filter(move |token| token.expires.is_none_or(|expires| now < expires))
+        self.store.all().filter(move |token| with_expired || token.expires.is_none_or(|expires| now < expires))
     }
 
     /// Of all JWTs.
@@ -158,21 +171,19 @@ impl Resolver {
         self.store.hash()
     }
 
-    /// Another server is heard for the first time, or again.
-    pub(crate) fn meet_server(&mut self, now: Instant) {
-        if self.fetcher.is_none() {
-            self.catch_up(now);
-        }
-    }
-
-    /// Asks for what pushes that were missed have changed.
-    fn catch_up(&mut self, now: Instant) {
-        if self.is_full() {
-            self.next_pack = Some((now, PACK_GAP_MIN / 2));
-        } else {
-            self.store.all().for_each(|token| self.lookups.need(&token.subject, now));
+    /// Asks for what pushes that were missed have changed: this server has started, or has met another one.
+    pub(crate) fn catch_up(&mut self, now: Instant) {
+        self.next_sync = Some((now, SYNC_GAP_MIN / 2));
+        if !self.is_full() {
+            self.refresh(now);
+            self.next_sync = self.kind().map(|_| (now + config::INTERVAL, config::INTERVAL));
         }
         self.lookups.restart(now);
+    }
+
+    /// Has all accounts looked up again that are here.
+    fn refresh(&mut self, now: Instant) {
+        self.store.all().for_each(|token| self.lookups.refresh(&token.subject, now));
     }
 
     /// Takes a JWT that somebody has sent in order to change an account. Gives `false` if it is not in use here.
@@ -236,7 +247,7 @@ impl Resolver {
         for (key, jwt) in String::from_utf8_lossy(part).lines().filter_map(|line| line.split_once('|')) {
             // What did not fit into the queue of the system account comes with the next pack.
             if self.take_copy(key, jwt.as_bytes()) == Some(true) {
-                self.next_pack = Some((Instant::now() + PACK_GAP_MIN, PACK_GAP_MIN));
+                self.next_sync = Some((Instant::now() + SYNC_GAP_MIN, SYNC_GAP_MIN));
             }
         }
     }
@@ -293,8 +304,8 @@ impl Resolver {
                 .unwrap_or_else(|error| tracing::warn!("The file of account [{key}] is left: {error}"));
         }
         // A full resolver gets what it lacks with a pack, and nobody can tell more of an account that is here.
-        let retries = !self.is_full() && !(is_denied && self.get(key).is_some() && self.store.ttl().is_none());
-        let logins = self.lookups.fail(key, now, retries);
+        let is_settled = self.is_full() || (is_denied && self.get(key).is_some() && self.store.ttl().is_none());
+        let logins = self.lookups.fail(key, now, !is_settled);
         self.settle(logins, now);
     }
 
@@ -339,7 +350,7 @@ impl Resolver {
     /// When [`Resolver::turn`] or [`Resolver::apply_changes`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let changes = self.store.is_changed().then_some(self.rests_until);
-        [self.lookups.deadline(), self.next_pack.map(|(at, _)| at), changes].into_iter().flatten().min()
+        [self.lookups.deadline(), self.next_sync.map(|(at, _)| at), changes].into_iter().flatten().min()
     }
 
     /// Does what is due. `has_servers`: others are heard in the system account.
@@ -355,12 +366,16 @@ impl Resolver {
                 (Due::Timeout(key), _) => self.fail(&key, now),
             }
         }
-        if let Some((_, gap)) = self.next_pack.take_if(|(at, _)| *at <= now)
-            && let Some(Kind::Full { interval, .. }) = self.kind().filter(|_| has_servers)
-        {
-            let gap = (gap * 2).min(interval);
-            self.next_pack = Some((now + gap, gap));
-            questions.push(Question::Pack(self.hash()));
+        if let Some((_, gap)) = self.next_sync.take_if(|(at, _)| *at <= now).filter(|_| has_servers) {
+            let gap = if let Some(Kind::Full { interval, .. }) = self.kind() {
+                questions.push(Question::Pack(self.hash()));
+                (gap * 2).min(interval)
+            } else {
+                // A link further away may have been down during a push.
+                self.refresh(now);
+                gap
+            };
+            self.next_sync = Some((now + gap, gap));
         }
         questions
     }
@@ -403,7 +418,11 @@ impl Resolver {
     pub(crate) fn apply_changes(&mut self, is_awaited: bool, install: impl FnOnce(Arc<AccountTokens>) -> bool) {
         let (begin, mut is_in_force) = (Instant::now(), true);
         if self.store.is_changed() && (is_awaited || !self.found.is_empty() || begin >= self.rests_until) {
-            is_in_force = install(self.store.take_tokens());
+            let mut tokens = self.store.take_tokens();
+            if let Some(bootstrap) = &self.bootstrap {
+                tokens.entry(bootstrap.subject.clone()).or_insert_with(|| bootstrap.clone());
+            }
+            is_in_force = install(Arc::new(tokens));
             self.rests_until = Instant::now() + begin.elapsed() * REST_FACTOR;
         }
         for Login { account, waiter } in std::mem::take(&mut self.found) {

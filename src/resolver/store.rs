@@ -2,6 +2,7 @@
 //!
 //! The directory is nats-server's: `<public key>.jwt` holds a JWT, and `<public key>.jwt.deleted` one that was deleted.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -15,9 +16,9 @@ use sha2::{Digest as _, Sha256};
 use crate::auth::accounts::trust::AccountTokens;
 use crate::config::access::claims;
 use crate::config::access::operators::AccountToken;
-use crate::config::access::resolver::{Deletion, Directory, Kind};
+use crate::config::access::resolver::{Deletion, Directory, INTERVAL, Kind};
 use crate::io::disk::regular_file;
-use crate::wire::jwt::{self, TOKEN_BYTES_MAX, Token};
+use crate::wire::jwt::{self, TOKEN_BYTES_MAX, Token, unix_seconds};
 
 const SUFFIX: &str = ".jwt";
 const DELETED: &str = ".jwt.deleted";
@@ -44,7 +45,10 @@ pub(crate) enum Rejection {
     /// Its claims contradict themselves.
     Invalid(String),
     Untrusted,
+    /// The account is here, with a later JWT.
     Outdated,
+    /// The account was deleted with a later JWT.
+    Superseded,
     Deleted,
     Full,
     /// It is in force, and will be forgotten at a restart.
@@ -57,6 +61,7 @@ impl std::fmt::Display for Rejection {
             Self::Invalid(what) => write!(f, "validation errors: [{what}]"),
             Self::Untrusted => f.write_str("no trusted operator has signed it"),
             Self::Outdated => f.write_str("a JWT that was issued later is in force"),
+            Self::Superseded => f.write_str("the account was deleted with a JWT that was issued later"),
             Self::Deleted => f.write_str("the account was deleted here; push it to bring it back"),
             Self::Full => f.write_str("jwt store is full"),
             Self::Unsaved(error) => write!(f, "it is in force, but could not be stored: {error}"),
@@ -69,9 +74,35 @@ struct Entry {
     hash: Hash,
     /// Earlier JWTs with the same `iat`, which counts seconds.
     superseded: Vec<Hash>,
+    /// Since when another server offers one of those.
+    disputed_since: Option<Instant>,
     /// When it has last come from elsewhere.
     confirmed_at: Instant,
     is_saved: bool,
+}
+
+impl Entry {
+    /// Whether another server's JWT of the same second replaces this one.
+    ///
+    /// Pushes count in the order in which they come, and a server that has missed the last must not undo it. But two that
+    /// race may come in different orders: so more revocations always win, and if the other server sticks to its JWT for
+    /// longer than it needs to fetch this one, the hashes decide.
+    fn yields_to(&mut self, other: &AccountToken, hash: &Hash, kind: Option<Kind>) -> bool {
+        let revoked = |token: &AccountToken| {
+            let all = &token.claims.revocations;
+            (all.len(), all.values().map(|until| i128::from(*until)).sum::<i128>())
+        };
+        match revoked(other).cmp(&revoked(&self.token)) {
+            Ordering::Equal if self.superseded.contains(hash) => {
+                let disputed_for = self.disputed_since.get_or_insert_with(Instant::now).elapsed();
+                match kind {
+                    Some(Kind::Full { interval, .. }) => disputed_for > 3 * interval && *hash > self.hash,
+                    _ => disputed_for > 3 * INTERVAL,
+                }
+            }
+            order => order.is_ge(),
+        }
+    }
 }
 
 /// All JWTs here are signed by a trusted operator.
@@ -92,7 +123,7 @@ impl Store {
     /// One without accounts; see [`Store::read_directory`].
     pub(super) fn new(directory: Option<Directory>, issuers: HashSet<String>) -> Self {
         let (entries, deleted, files) = Default::default();
-        Self { directory, issuers, entries, hash: Hash::default(), deleted, files, is_changed: false }
+        Self { directory, issuers, entries, hash: Hash::default(), deleted, files, is_changed: true }
     }
 
     pub(super) fn kind(&self) -> Option<Kind> {
@@ -126,9 +157,14 @@ impl Store {
     }
 
     /// What it has now, which counts as unchanged from here on.
-    pub(super) fn take_tokens(&mut self) -> Arc<AccountTokens> {
+    pub(super) fn take_tokens(&mut self) -> AccountTokens {
         self.is_changed = false;
-        Arc::new(self.entries.iter().map(|(key, entry)| (key.clone(), entry.token.clone())).collect())
+        self.entries.iter().map(|(key, entry)| (key.clone(), entry.token.clone())).collect()
+    }
+
+    /// Whether the directory has a file for an account, or may have one.
+    pub(super) fn has_file(&self, key: &str) -> bool {
+        self.directory.iter().any(|it| !matches!(it.path.join(format!("{key}{SUFFIX}")).try_exists(), Ok(false)))
     }
 
     /// When the JWT of an account reaches its `ttl`.
@@ -191,35 +227,41 @@ impl Store {
                 superseded.extend([old.hash].into_iter().chain(old.superseded).take(SUPERSEDED_MAX));
             }
             self.toggle(&hash);
-            let entry = Entry { token, hash, superseded, confirmed_at: Instant::now(), is_saved: false };
+            let entry =
+                Entry { token, hash, superseded, disputed_since: None, confirmed_at: Instant::now(), is_saved: false };
             self.entries.insert(key.clone(), entry);
         }
         let entry = self.entries.get_mut(&key).expect("it was there, or has just been put there");
         match origin {
             Origin::File => entry.is_saved = true,
-            Origin::Push | Origin::Copy => entry.confirmed_at = Instant::now(),
+            Origin::Copy => entry.confirmed_at = Instant::now(),
+            // Somebody may have changed the file.
+            Origin::Push => (entry.confirmed_at, entry.is_saved) = (Instant::now(), false),
         }
         self.save(&key).map(|()| is_new).map_err(|error| Rejection::Unsaved(error.to_string()))
     }
 
-    fn admit(&self, token: &AccountToken, hash: &Hash, origin: Origin) -> Result<(), Rejection> {
+    fn admit(&mut self, token: &AccountToken, hash: &Hash, origin: Origin) -> Result<(), Rejection> {
         if !self.trusts(&token.issuer) {
             return Err(Rejection::Untrusted);
         }
-        match (self.entries.get(&token.subject), &self.directory) {
-            (Some(known), _) if known.token.issued_at > token.issued_at => return Err(Rejection::Outdated),
-            // Within one second pushes count in their order. A copy must not undo one.
-            (Some(known), _) if known.token.issued_at == token.issued_at && origin == Origin::Copy => {
-                let revokes_less = token.claims.revocations.len() < known.token.claims.revocations.len();
-                if revokes_less || known.superseded.contains(hash) {
+        // What was signed by a clock that is ahead must not keep a revocation out.
+        let now = unix_seconds(SystemTime::now());
+        let precedes = |issued_at: i64| token.issued_at < issued_at && (origin != Origin::Push || issued_at <= now);
+        let (kind, count) = (self.kind(), self.entries.len());
+        match (self.entries.get_mut(&token.subject), self.deleted.get(&token.subject)) {
+            (Some(known), _) => {
+                let is_tie = known.token.issued_at == token.issued_at && origin == Origin::Copy;
+                if precedes(known.token.issued_at) || (is_tie && !known.yields_to(token, hash, kind)) {
                     return Err(Rejection::Outdated);
                 }
             }
-            (Some(_), _) => {}
-            (None, _) if origin == Origin::Copy && self.deleted.get(&token.subject) >= Some(&token.issued_at) => {
+            (None, Some(deleted)) if origin == Origin::Copy && token.issued_at <= *deleted => {
                 return Err(Rejection::Deleted);
             }
-            (None, Some(Directory { kind: Kind::Full { .. }, limit, .. })) if self.entries.len() >= *limit => {
+            (None, Some(deleted)) if origin == Origin::Push && precedes(*deleted) => return Err(Rejection::Superseded),
+            (None, _) if matches!(self.directory, Some(Directory { kind: Kind::Full { .. }, limit, .. }) if count >= limit) =>
+            {
                 return Err(Rejection::Full);
             }
             (None, _) => {}

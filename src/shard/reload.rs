@@ -38,6 +38,8 @@ impl Shard {
                     self.local.conns[slot].stage = Stage::Open;
                     self.start_pings(slot);
                 }
+                // It goes on receiving as who it was while its second CONNECT is judged.
+                Stage::Undecided if conn.has_entered => self.review(io, slot, &before),
                 // What these say of themselves is judged by the new access table when it is there, or judged again.
                 Stage::Unauthenticated | Stage::Undecided => {}
                 Stage::Open => self.review(io, slot, &before),

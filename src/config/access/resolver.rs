@@ -9,9 +9,12 @@ use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
 
 /// How long a lookup waits, unless the block says so: a little less than a login may take.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1900);
-const INTERVAL: Duration = Duration::from_secs(60);
+/// How often a resolver compares what it has with other servers, unless the block says so.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(60);
 /// Shorter times between two requests for the same thing would keep servers busy with nothing else.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Longer times mean never as well, and could not be added to a moment.
+const TIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 const CACHE_LIMIT: usize = 1000;
 
 const WRONG: &str =
@@ -142,7 +145,8 @@ pub(crate) fn url(text: &str) -> Result<Resolver, String> {
 
 impl Block {
     fn finish(self) -> Result<Resolver, &'static str> {
-        let given = |time: Duration| Some(time).filter(|time| !time.is_zero()).map(|time| time.max(INTERVAL_MIN));
+        let given =
+            |time: Duration| Some(time).filter(|time| !time.is_zero()).map(|time| time.clamp(INTERVAL_MIN, TIME_MAX));
         let (kind, limit) = match self.kind.as_str() {
             "mem" | "memory" => return Ok(Resolver::Memory),
             "full" if !self.ttl.is_zero() => return Err("FULL does not accept ttl"),
@@ -167,6 +171,6 @@ impl Block {
             return Err("the timeout of the resolver must be more than zero");
         }
         let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(limit);
-        Ok(Resolver::Directory(Directory { path, kind, limit, timeout: self.timeout.unwrap_or(TIMEOUT) }))
+        Ok(Resolver::Directory(Directory { path, kind, limit, timeout: self.timeout.unwrap_or(TIMEOUT).min(TIME_MAX) }))
     }
 }

@@ -27,6 +27,8 @@ pub(super) enum Claims {
     Delete,
     Lookup,
     Pack,
+    /// The same for this server alone. Only Leats have it.
+    PackOfServer,
     LookupAnswer,
     PackAnswer,
 }
@@ -51,6 +53,7 @@ pub(super) fn subscriptions(resolver: &Resolver, id: &str) -> impl Iterator<Item
         (has_directory, lookup_inbox(id, "*"), Claims::LookupAnswer),
         (is_full, lookup_subject("*"), Claims::Lookup),
         (is_full, PACK.to_owned(), Claims::Pack),
+        (is_full, pack_of_server(id), Claims::PackOfServer),
         (is_full, pack_inbox(id), Claims::PackAnswer),
     ];
     all.into_iter().filter(|(applies, ..)| *applies).map(|(_, pattern, what)| (pattern, Topic::Claims(what)))
@@ -64,6 +67,10 @@ fn lookup_inbox(id: &str, key: &str) -> String {
     format!("$SYS._INBOX.{id}.LOOKUP.{key}")
 }
 
+fn pack_of_server(id: &str) -> String {
+    format!("$SYS.REQ.SERVER.{id}.CLAIMS.PACK")
+}
+
 fn pack_inbox(id: &str) -> String {
     format!("$SYS._INBOX.{id}.CLAIMS.PACK")
 }
@@ -73,7 +80,7 @@ impl Claims {
         match self {
             Self::LookupAnswer | Self::PackAnswer => Senders::Resolvers,
             Self::Pack => Senders::AnybodyInGroup("responder"),
-            Self::Update(_) | Self::List | Self::Delete | Self::Lookup => Senders::Anybody,
+            Self::Update(_) | Self::List | Self::Delete | Self::Lookup | Self::PackOfServer => Senders::Anybody,
         }
     }
 }
@@ -97,16 +104,16 @@ impl System {
             Claims::PackAnswer => resolver.hear_pack(&mail.payload),
             _ if mail.reply.is_empty() => {}
             Claims::List => {
-                let keys = json!({"data": Vec::from_iter(resolver.unexpired().map(|token| &token.subject))});
+                let keys = json!({"data": Vec::from_iter(resolver.all(false).map(|token| &token.subject))});
                 self.answer_change(&mail.reply, keys, false);
             }
             Claims::Lookup => {
                 let found = resolver.get(&token(&mail.subject, 3)).cloned();
                 self.send(&mail.reply, b"", b"", found.as_ref().map_or("", |token| token.text()).as_bytes());
             }
-            Claims::Pack => {
+            Claims::Pack | Claims::PackOfServer => {
                 let differs = mail.payload != resolver.hash();
-                for token in Vec::from_iter(resolver.unexpired().filter(|_| differs).cloned()) {
+                for token in Vec::from_iter(resolver.all(!mail.payload.is_empty()).filter(|_| differs).cloned()) {
                     self.send(&mail.reply, b"", b"", format!("{}|{}", token.subject, token.text()).as_bytes());
                 }
                 self.send(&mail.reply, b"", b"", b"");
@@ -158,7 +165,13 @@ impl System {
                 Question::Lookup(key) => {
                     self.send(lookup_subject(&key).as_bytes(), lookup_inbox(&id, &key).as_bytes(), b"", b"");
                 }
-                Question::Pack(hash) => self.send(PACK.as_bytes(), pack_inbox(&id).as_bytes(), b"", &hash),
+                Question::Pack(hash) => {
+                    // The queue group is served in this cluster, all of which may have missed a push.
+                    let far = Vec::from_iter(self.servers.ids().filter(|id| !self.schedule.has_route_to(id)));
+                    for subject in fastrand::choice(far).map(pack_of_server).into_iter().chain([PACK.to_owned()]) {
+                        self.send(subject.as_bytes(), pack_inbox(&id).as_bytes(), b"", &hash);
+                    }
+                }
             }
         }
     }

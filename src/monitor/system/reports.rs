@@ -89,6 +89,11 @@ impl Schedule {
         self.due.iter().map(|due| due.statistics.min(due.counts)).chain(self.paused_until).min()
     }
 
+    /// Whether the server of this id is one of this cluster.
+    pub(super) fn has_route_to(&self, id: &str) -> bool {
+        self.links.values().any(|(kind, other)| *kind == ConnKind::Route && other == id)
+    }
+
     pub(super) fn end(&mut self) {
         (self.has_ended, self.due) = (true, None);
     }
@@ -250,7 +255,7 @@ impl System {
         if self.servers.hear(&id, Instant::now()) {
             self.schedule.has_to_ask = true;
             if let Some(resolver) = &mut self.resolver {
-                resolver.meet_server(Instant::now());
+                resolver.catch_up(Instant::now());
             }
             self.schedule.hurry();
         }

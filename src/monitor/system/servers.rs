@@ -28,6 +28,10 @@ impl Servers {
         self.0.len()
     }
 
+    pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     /// Servers where an account has connections.
     pub(super) fn count_with(&self, account: AccountNo) -> usize {
         self.0.values().filter(|server| server.accounts.contains_key(&account)).count()

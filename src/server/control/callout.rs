@@ -28,6 +28,8 @@ const PENDING_MAX: usize = 1 << 16;
 const BATCH_MAX: usize = 64;
 /// How often it is looked whether a service has come, while logins wait for one.
 const LOOK_GAP: Duration = Duration::from_millis(50);
+/// Longest wait for a service, whatever the configuration allows.
+const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
 /// Longest wait for a shard.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Characters of a reason that go into the log and the event; a service may say more.
@@ -156,7 +158,7 @@ impl Callouts {
             return (login.conclude)(Err(Refusal::ByCallout(login.callout.account, reason)));
         }
         let (key, now) = (KeyPair::new_user().public_key(), Instant::now());
-        let deadline = now + self.facts.options.auth_timeout();
+        let deadline = now + self.facts.options.auth_timeout().min(TIMEOUT_MAX);
         self.deadlines.insert((deadline, key.clone()));
         self.unsent.entry(login.callout.account).or_default().insert((deadline, key.clone()));
         self.pending.insert(key, Pending { login, deadline, is_answered: false });

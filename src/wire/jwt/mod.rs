@@ -203,6 +203,13 @@ impl<C: Claims> Token<C> {
         })
     }
 
+    /// One that nobody has signed, in the place of one that has yet to come.
+    pub(crate) fn provisional(issuer: &str, subject: &str, claims: C) -> Self {
+        let (audience, name, tags, text) = Default::default();
+        let (issuer, subject) = (issuer.to_owned(), subject.to_owned());
+        Self { issuer, subject, audience, name, tags, issued_at: 0, not_before: None, expires: None, claims, text }
+    }
+
     /// The token as it was given.
     pub(crate) fn text(&self) -> &str {
         &self.text

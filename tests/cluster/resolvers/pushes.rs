@@ -170,3 +170,81 @@ fn a_server_that_was_down_undoes_nothing() {
     first.server.await_stderr("the account was deleted here");
     [&revoked, &deleted].into_iter().for_each(|account| realm.expect_refused(&first.server, account));
 }
+
+#[test]
+fn a_cluster_that_was_down_catches_up_over_its_gateway() {
+    let (realm, [revoked, expired]) = (Realm::new(), std::array::from_fn(|_| KeyPair::new_account()));
+    let text = |name: &str, routes: &[u16], gateways: &str| {
+        let cluster = cluster("", routes).replace("name: C", &format!("name: {name}"));
+        realm.text(FULL, &format!("{cluster}gateway {{ name: {name}, listen: %gateway%, gateways: [{gateways}] }}"))
+    };
+    let far = Site::start(Leat(1), &text("A", &[], ""));
+    let admin = &mut realm.admin(&far.server);
+    let to_far = format!("{{ name: A, url: \"nats://127.0.0.1:{}\" }}", far.gateway);
+    let first = Site::start(Leat(1), &text("B", &[], &to_far));
+    let mut near = [Site::start(Leat(1), &text("B", &[first.route], &to_far)), first];
+    let spreads = |near: &[Site], account: &KeyPair, jwt: &String| {
+        wait_until("both have it", PATIENCE, || {
+            near.iter().all(|it| stored(&it.server, account, ".jwt").as_ref() == Some(jwt))
+        });
+    };
+    for account in [&revoked, &expired] {
+        let jwt = realm.account(account, &json!({}));
+        realm.push(admin, &jwt);
+        spreads(&near, account, &jwt);
+    }
+    near.iter_mut().for_each(|site| site.server.kill());
+    let jwts = [realm.revoking(&revoked), realm.world.account_of(&expired, &json!({}), &json!({"exp": 1}))];
+    jwts.iter().for_each(|jwt| realm.push(admin, jwt));
+    near.iter_mut().for_each(|site| site.server.restart_same_port());
+    [&revoked, &expired].into_iter().zip(&jwts).for_each(|(account, jwt)| spreads(&near, account, jwt));
+}
+
+#[test]
+fn servers_that_got_pushes_of_one_second_in_different_orders_come_to_agree() {
+    let (realm, [revoked, renamed]) = (Realm::new(), std::array::from_fn(|_| KeyPair::new_account()));
+    let at_once = |account, claims: Value| realm.world.account_of(account, &claims, &json!({"iat": 1}));
+    let revoking = at_once(&revoked, json!({"revocations": {"*": jwt::now() + 1000}}));
+    let mut jwts = [
+        revoking.clone(),
+        at_once(&revoked, json!({})),
+        at_once(&renamed, json!({"description": "a"})),
+        at_once(&renamed, json!({})),
+    ];
+    let sites = [(); 2].map(|()| {
+        let site = Site::start(Leat(1), &realm.text(FULL, &cluster("", &[])));
+        jwts.reverse();
+        jwts.iter().for_each(|jwt| realm.push(&mut realm.admin(&site.server), jwt));
+        site
+    });
+    sites[1].reload(&realm.text(FULL, &cluster("", &[sites[0].route])));
+    wait_until("they agree", PATIENCE, || {
+        let [one, other] = sites.each_ref().map(|site| [&revoked, &renamed].map(|it| stored(&site.server, it, ".jwt")));
+        one == other && one[0].as_ref() == Some(&revoking)
+    });
+}
+
+#[test]
+fn the_system_account_pushes_into_an_empty_directory() {
+    side_by_side([Leat(1), Reference], |kind| {
+        let realm = Realm::new();
+        let site = Site::start(kind, &realm.text_with("resolver { type: full, dir: jwt }"));
+        realm.push(&mut realm.admin(&site.server), &realm.system_jwt);
+        assert_eq!(stored(&site.server, &realm.world.account, ".jwt").as_ref(), Some(&realm.system_jwt));
+    });
+}
+
+#[test]
+fn neither_a_clock_that_was_ahead_nor_a_second_connect_keeps_a_revocation_out() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let site = Site::start(Leat(1), &realm.text(&format!("type: full, timeout: {}", i64::MAX), ""));
+    let admin = &mut realm.admin(&site.server);
+    realm.push(admin, &realm.world.account_of(&account, &json!({}), &json!({"iat": jwt::now() + 100_000})));
+    let mut client = realm.log_in(&site.server, &account);
+    admin.client.subscribe("$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP", "lookups");
+    let of_unknown = jwt::user_jwt(&KeyPair::new_account(), &realm.world.user, &json!({}));
+    client.send(format!("CONNECT {}\r\n", json!({"jwt": of_unknown})));
+    assert_eq!(admin.client.next_msg().sid, "lookups");
+    realm.push(admin, &realm.revoking(&account));
+    client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
+}
