@@ -12,7 +12,8 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::algorithms::{self, check_key, provider};
-use super::chain::{Link, Verifier};
+use super::chain::Verifier;
+use super::link::Link;
 use super::names::Subject;
 use super::{Certificate, LoadError, pem};
 use crate::wire::jwt::unix_seconds;

@@ -138,3 +138,160 @@ fn authorities_between() {
     let ca = root(authority("ca"));
     assert_eq!(outcome(&[&ca], &[&below(&ca, odd)]), Some(BadCertificate));
 }
+
+fn extension(id: u64, value: &[u8], is_critical: bool) -> rcgen::CustomExtension {
+    let mut extension = rcgen::CustomExtension::from_oid_content(&[2, 5, 29, id], value.to_vec());
+    extension.set_criticality(is_critical);
+    extension
+}
+
+fn constrained(
+    params: CertificateParams,
+    permitted: &[GeneralSubtree],
+    excluded: &[GeneralSubtree],
+) -> CertificateParams {
+    let limits = NameConstraints { permitted_subtrees: permitted.to_vec(), excluded_subtrees: excluded.to_vec() };
+    with(params, |params| params.name_constraints = Some(limits))
+}
+
+fn named(params: CertificateParams, name: &str) -> CertificateParams {
+    with(params, |params| match name.contains('@') {
+        true => params.subject_alt_names.push(SanType::Rfc822Name(name.try_into().unwrap())),
+        false => params.subject_alt_names.extend(CertificateParams::new([name.to_owned()]).unwrap().subject_alt_names),
+    })
+}
+
+/// Certificates with each exception that rcgen can make, which webpki by itself refuses.
+fn exceptions() -> Vec<CertificateParams> {
+    let extended =
+        |id, value: &[u8]| with(params("joe"), |params| params.custom_extensions.push(extension(id, value, true)));
+    vec![
+        authority("joe"),
+        with(params("joe"), |params| params.not_before = date_time_ymd(1950, 1, 1)),
+        extended(32, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 3]),
+        extended(37, &[0x30, 0]),
+        extended(37, &[0x30, 6, 6, 4, 0x55, 0x1d, 0x25, 0]),
+    ]
+}
+
+#[test]
+fn only_exceptions_are_shown_as_copies() {
+    let ca = root(authority("ca"));
+    let is_copied = |one: &Issuer, role| Shown::new(Link::read(one.der()).unwrap(), role).unwrap().der != *one.der();
+    let limited = constrained(authority("middle"), &[GeneralSubtree::DnsName("a.org".to_owned())], &[]);
+    assert!(!is_copied(&below(&ca, named(params("joe"), "joe@a.org")), Role::Peer));
+    assert!(!is_copied(&ca, Role::Authority) && !is_copied(&below(&ca, limited), Role::Authority));
+    let (anchors, algorithms) =
+        ([webpki::anchor_from_trusted_cert(ca.der()).unwrap()], provider().signature_verification_algorithms);
+    for (i, params) in exceptions().into_iter().enumerate() {
+        let client = below(&ca, params);
+        let alone = EndEntityCert::try_from(client.der()).and_then(|own| {
+            own.verify_for_usage(algorithms.all, &anchors, &[], UnixTime::now(), KeyUsage::client_auth(), None, None)
+                .map(drop)
+        });
+        assert!(alone.is_err() && is_copied(&client, Role::Peer), "{i} is no exception any more");
+        assert_eq!(outcome(&[&ca], &[&client]), None, "{i}");
+    }
+    let roomy = extension(19, &[0x30, 9, 1, 1, 0xff, 2, 4, 0x7f, 0xff, 0xff, 0xff], true);
+    let middle = below(&ca, with(params("middle"), |params| params.custom_extensions.push(roomy)));
+    assert_eq!(outcome(&[&ca], &[&below(&middle, params("joe")), &middle]), None);
+}
+
+/// An exception excuses nothing but itself.
+#[test]
+fn all_other_rules_hold_for_exceptions() {
+    use AlertDescription::{BadCertificate, CertificateExpired, UnknownCA};
+    let expired = |params| with(params, |params| params.not_after = date_time_ymd(2020, 1, 1));
+    let odd = |params| with(params, |params| params.custom_extensions.push(extension(99, &[5, 0], true)));
+    let ca = root(authority("ca"));
+    for joe in exceptions().into_iter().chain([params("joe")]) {
+        let joe = || named(joe.clone(), "joe.b.org");
+        assert_eq!(outcome(&[&root(authority("ca"))], &[&below(&ca, joe())]), Some(UnknownCA));
+        assert_eq!(outcome(&[&ca], &[&below(&ca, expired(joe()))]), Some(CertificateExpired));
+        assert_eq!(outcome(&[&ca], &[&below(&ca, odd(joe()))]), Some(BadCertificate));
+        let both = [GeneralSubtree::DnsName("a.org".to_owned()), GeneralSubtree::Rfc822Name("a.org".to_owned())];
+        for (above, expected) in [
+            (expired(authority("above")), CertificateExpired),
+            (odd(authority("above")), BadCertificate),
+            (params("above"), UnknownCA),
+            (with(authority("above"), |it| it.key_usages = vec![KeyUsagePurpose::DigitalSignature]), UnknownCA),
+            (
+                with(authority("above"), |it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]),
+                BadCertificate,
+            ),
+            (constrained(authority("above"), &both, &[]), BadCertificate),
+        ] {
+            let above = below(&ca, above);
+            let client = below(&above, joe());
+            assert_eq!(outcome(&[&ca], &[&client, &above]), Some(expected), "as an intermediate");
+            assert_eq!(outcome(&[&above], &[&client]), Some(expected), "as trusted");
+        }
+    }
+}
+
+#[test]
+fn names_of_all_kinds_are_constrained() {
+    let ca = root(authority("ca"));
+    let (dns, mail) =
+        (|name: &str| GeneralSubtree::DnsName(name.to_owned()), GeneralSubtree::Rfc822Name("a.org".to_owned()));
+    let ten = GeneralSubtree::IpAddress("10.0.0.0/8".parse().unwrap());
+    for (limit, name, permitted, excluded) in [
+        (dns("a.org"), "X.A.Org", true, true),
+        (dns("a.org"), "ba.org", false, false),
+        (dns(".a.org"), "a.org", false, false),
+        (dns("x.a.org"), "*.a.org", false, true),
+        (ten.clone(), "10.1.2.3", true, true),
+        (ten, "11.1.2.3", false, false),
+        (mail.clone(), "joe@a.org", true, true),
+        (mail, "joe@b.org", false, false),
+    ] {
+        let limit = [limit];
+        for (middle, expected) in [
+            (constrained(authority("m"), &limit, &[]), permitted),
+            (constrained(authority("m"), &[], &limit), !excluded),
+        ] {
+            let middle = below(&ca, middle);
+            let client = below(&middle, named(params("joe"), name));
+            assert_eq!(outcome(&[&ca], &[&client, &middle]).is_none(), expected, "{limit:?} {name}");
+            assert_eq!(outcome(&[&middle], &[&client]).is_none(), expected, "{limit:?} {name}");
+        }
+    }
+    // The directory name CN=joe is permitted.
+    let joe = b"\x30\x16\xa0\x14\x30\x12\xa4\x10\x30\x0e\x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x13\x03joe";
+    let middle = below(&ca, with(authority("m"), |params| params.custom_extensions.push(extension(30, joe, false))));
+    for (name, expected) in [("Joe", None), ("ann", Some(AlertDescription::BadCertificate))] {
+        assert_eq!(outcome(&[&ca], &[&below(&middle, params(name)), &middle]), expected);
+    }
+}
+
+/// The copy of a certificate, which lacks a constraint, does not pass for the original wherever it stands in a chain.
+#[test]
+fn a_copy_is_no_certificate() {
+    let ca = root(authority("ca"));
+    let limits = [GeneralSubtree::Rfc822Name("a.org".to_owned()), GeneralSubtree::DnsName("a.org".to_owned())];
+    let middle = below(&ca, constrained(authority("middle"), &limits, &[]));
+    let client = below(&middle, named(params("joe"), "joe@b.org"));
+    let verifier = Verifier::new(vec![ca.der().clone()], provider().signature_verification_algorithms);
+    let copy = Shown::new(Link::read(middle.der()).unwrap(), Role::Authority).unwrap().der;
+    let original = middle.der().clone();
+    for others in [vec![copy.clone()], vec![copy.clone(), original.clone()], vec![original, copy]] {
+        assert!(verifier.verify_client_cert(client.der(), &others, UnixTime::now()).is_err());
+    }
+}
+
+/// An authority that has been renewed serves beside its expired certificate, and a long bundle beside what is needed.
+#[test]
+fn the_search_for_a_path() {
+    let key = KeyPair::generate().unwrap();
+    let same_key = || KeyPair::from_pem(&key.serialize_pem()).unwrap();
+    let expired = with(authority("ca"), |params| params.not_after = date_time_ymd(2020, 1, 1));
+    let [old, ca] = [expired, authority("ca")].map(|params| CertifiedIssuer::self_signed(params, same_key()).unwrap());
+    let middle = below(&ca, authority("middle"));
+    let client = below(&middle, params("joe"));
+    assert_eq!(outcome(&[&old, &ca], &[&client, &middle]), None);
+    for (name, expected) in [("other", None), ("middle", Some(AlertDescription::BadCertificate))] {
+        let bundle: Vec<_> = (0..2 * CANDIDATES_MAX).map(|_| root(authority(name))).collect();
+        let path: Vec<_> = [&client].into_iter().chain(&bundle).chain([&middle]).collect();
+        assert_eq!(outcome(&[&ca], &path), expected);
+    }
+}

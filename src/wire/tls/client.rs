@@ -13,8 +13,9 @@ use x509_parser::prelude::GeneralName;
 
 use super::TlsOptions;
 use super::certificate::{self, Chain};
-use super::chain::{Link, Purpose, Verifier, refusal};
+use super::chain::{Purpose, Verifier, refusal};
 use super::context::{LoadError, provider, versions};
+use super::link::Link;
 
 /// Everything that a handshake as a client needs.
 #[derive(Debug)]
@@ -71,10 +72,9 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.insecure {
-            let own = Link::read(end_entity)?;
-            self.paths.check(&own, intermediates, Purpose::Server, now)?;
+            self.paths.check(end_entity, intermediates, Purpose::Server, now)?;
             let host = name.to_str();
-            if !is_for(&own, &host) {
+            if !is_for(&Link::read(end_entity)?, &host) {
                 return Err(refusal(&format!("certificate is not valid for {host}")).into());
             }
         }
@@ -104,11 +104,11 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Whether one of the subject alternative names is `host`.
+/// Whether one of the subject alternative names is `host`. webpki would refuse `*.nats`, as Kubernetes needs it.
 fn is_for(own: &Link<'_>, host: &str) -> bool {
     match host.parse() {
-        Ok(IpAddr::V4(address)) => own.names.contains(&GeneralName::IPAddress(&address.octets())),
-        Ok(IpAddr::V6(address)) => own.names.contains(&GeneralName::IPAddress(&address.octets())),
+        Ok(IpAddr::V4(address)) => own.names().contains(&GeneralName::IPAddress(&address.octets())),
+        Ok(IpAddr::V6(address)) => own.names().contains(&GeneralName::IPAddress(&address.octets())),
         Err(_) => certificate::covers(&certificate::dns_names(&own.certificate), host.trim_end_matches('.')),
     }
 }

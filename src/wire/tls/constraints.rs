@@ -1,20 +1,15 @@
-//! Names that an authority may vouch for (RFC 5280, section 4.2.1.10).
+//! The names that an authority may vouch for (RFC 5280, section 4.2.1.10), of the kinds that webpki cannot judge:
+//! e-mail addresses, URIs, and permitted directory names.
 //!
 //! Where the ways to read the rules differ, the stricter one holds: a permitted host of an address or URI means that
 //! host alone, an excluded one means those below it too.
 
+use std::mem::discriminant;
 use std::net::IpAddr;
 
-use x509_parser::prelude::{GeneralName, NameConstraints};
+use x509_parser::prelude::{GeneralName, GeneralSubtree, NameConstraints, ParsedExtension, X509Name};
 
-/// What an authority is limited to.
-#[derive(Debug)]
-pub(super) struct Subtrees<'a> {
-    permitted: Vec<GeneralName<'a>>,
-    excluded: Vec<GeneralName<'a>>,
-    /// None is of a kind that is passed over here.
-    pub(super) are_all_known: bool,
-}
+use super::link::Link;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
@@ -22,69 +17,58 @@ enum Use {
     Excluded,
 }
 
-/// Whether names of this kind are looked at.
-pub(super) fn is_kind_known(name: &GeneralName<'_>) -> bool {
-    matches!(
-        name,
-        GeneralName::DNSName(_) | GeneralName::RFC822Name(_) | GeneralName::URI(_) | GeneralName::IPAddress(_)
-    )
+/// Whether the names in a path, which begins with the peer's certificate, are such as those above them allow.
+pub(super) fn are_kept(path: &[&Link<'_>]) -> bool {
+    path.iter().enumerate().all(|(at, link)| {
+        let subject = link.certificate.subject();
+        let subject = subject.iter().next().map(|_| GeneralName::DirectoryName(subject.clone()));
+        path[at + 1..].iter().flat_map(|above| above.extensions()).all(|says| match says {
+            ParsedExtension::NameConstraints(says) => link.names().iter().chain(&subject).all(|name| allow(says, name)),
+            _ => true,
+        })
+    })
 }
 
-impl<'a> Subtrees<'a> {
-    pub(super) fn of(constraints: &NameConstraints<'a>) -> Self {
-        let [permitted, excluded] = [&constraints.permitted_subtrees, &constraints.excluded_subtrees]
-            .map(|subtrees| subtrees.iter().flatten().map(|subtree| subtree.base.clone()).collect::<Vec<_>>());
-        let are_all_known = permitted.iter().chain(&excluded).all(is_kind_known);
-        Self { permitted, excluded, are_all_known }
-    }
-
-    /// Whether a certificate with these names may stand below. A name that cannot be read may not.
-    pub(super) fn allow(&self, names: &[GeneralName<'_>]) -> bool {
-        names.iter().filter(|name| is_kind_known(name)).all(|name| {
-            let is_same_kind =
-                |other: &&GeneralName<'_>| std::mem::discriminant(*other) == std::mem::discriminant(name);
-            let mut permitted = self.permitted.iter().filter(is_same_kind).peekable();
-            is_readable(name)
-                && (permitted.peek().is_none() || permitted.any(|limit| covers(limit, name, Use::Permitted)))
-                && !self.excluded.iter().filter(is_same_kind).any(|limit| covers(limit, name, Use::Excluded))
-        })
-    }
+/// A name that cannot be read is never allowed.
+fn allow(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
+    let is_readable = match name {
+        GeneralName::DNSName(name) => return is_domain(name),
+        GeneralName::IPAddress(address) => return matches!(address.len(), 4 | 16),
+        GeneralName::RFC822Name(name) => mailbox(name).is_some(),
+        GeneralName::URI(name) => host_of(name).is_some(),
+        GeneralName::DirectoryName(_) => true,
+        _ => return true,
+    };
+    let covered = |subtrees: &Option<Vec<GeneralSubtree<'_>>>, of| -> Vec<bool> {
+        let same_kind = subtrees.iter().flatten().filter(|limit| discriminant(&limit.base) == discriminant(name));
+        same_kind.map(|limit| covers(&limit.base, name, of)).collect()
+    };
+    let permitted = covered(&constraints.permitted_subtrees, Use::Permitted);
+    is_readable
+        && (permitted.is_empty() || permitted.contains(&true))
+        && !covered(&constraints.excluded_subtrees, Use::Excluded).contains(&true)
 }
 
 fn covers(limit: &GeneralName<'_>, name: &GeneralName<'_>, of: Use) -> bool {
     match (limit, name) {
-        (GeneralName::DNSName(limit), GeneralName::DNSName(name)) => {
-            // A wildcard may stand for a name that is excluded.
-            let below = |name: &str| name.split_once('.').map(|(_, rest)| rest.to_ascii_lowercase());
-            is_below(name, limit) || (of == Use::Excluded && name.starts_with("*.") && below(name) == below(limit))
-        }
         (GeneralName::RFC822Name(limit), GeneralName::RFC822Name(name)) => {
-            match (limit.rsplit_once('@'), mailbox(name)) {
-                (Some((local, host)), Some((own, own_host))) => local == own && host.eq_ignore_ascii_case(own_host),
-                (None, Some((_, host))) => is_host(host, limit, of),
-                (_, None) => of == Use::Excluded,
-            }
+            mailbox(name).is_some_and(|(own, own_host)| match limit.rsplit_once('@') {
+                Some((local, host)) => local == own && host.eq_ignore_ascii_case(own_host),
+                None => is_host(own_host, limit, of),
+            })
         }
-        (GeneralName::URI(limit), GeneralName::URI(name)) => {
-            host_of(name).map_or(of == Use::Excluded, |host| is_host(host, limit, of))
-        }
-        (GeneralName::IPAddress(limit), GeneralName::IPAddress(name)) => {
-            let (address, mask) = limit.split_at(limit.len() / 2);
-            let bytes = name.iter().zip(address.iter().zip(mask));
-            name.len() * 2 == limit.len() && bytes.into_iter().all(|(own, (byte, mask))| own & mask == byte & mask)
-        }
+        (GeneralName::URI(limit), GeneralName::URI(name)) => host_of(name).is_some_and(|host| is_host(host, limit, of)),
+        (GeneralName::DirectoryName(limit), GeneralName::DirectoryName(name)) => parts(name).starts_with(&parts(limit)),
         _ => false,
     }
 }
 
-fn is_readable(name: &GeneralName<'_>) -> bool {
-    match name {
-        GeneralName::DNSName(name) => is_domain(name),
-        GeneralName::RFC822Name(name) => mailbox(name).is_some(),
-        GeneralName::URI(name) => host_of(name).is_some(),
-        GeneralName::IPAddress(address) => matches!(address.len(), 4 | 16),
-        _ => false,
-    }
+/// Types and values of a directory name, whatever their case and their type of string.
+fn parts(name: &X509Name<'_>) -> Vec<Vec<[Vec<u8>; 2]>> {
+    let parts = name.iter().map(|part| {
+        part.iter().map(|pair| [pair.attr_type().as_bytes().to_vec(), pair.as_slice().to_ascii_lowercase()]).collect()
+    });
+    parts.collect()
 }
 
 fn is_domain(name: &str) -> bool {
@@ -129,17 +113,11 @@ mod tests {
     fn names_and_limits() {
         use GeneralName::{DNSName as Dns, IPAddress as Ip, RFC822Name as Mail, URI};
         let of = |permitted: &[GeneralName<'static>], excluded: &[GeneralName<'static>], name: GeneralName<'static>| {
-            let subtrees = Subtrees { permitted: permitted.to_vec(), excluded: excluded.to_vec(), are_all_known: true };
-            subtrees.allow(&[name])
+            let [permitted_subtrees, excluded_subtrees] = [permitted, excluded]
+                .map(|limits| Some(limits.iter().map(|base| GeneralSubtree { base: base.clone() }).collect()));
+            allow(&NameConstraints { permitted_subtrees, excluded_subtrees }, &name)
         };
         for (limit, name, permitted, excluded) in [
-            (Dns("a.org"), Dns("a.org"), true, true),
-            (Dns("a.org"), Dns("X.A.Org"), true, true),
-            (Dns("a.org"), Dns("ba.org"), false, false),
-            (Dns(".a.org"), Dns("a.org"), false, false),
-            (Dns(".a.org"), Dns("x.a.org"), true, true),
-            (Dns(""), Dns("a.org"), true, true),
-            (Dns("x.a.org"), Dns("*.a.org"), false, true),
             (Mail("a.org"), Mail("joe@a.org"), true, true),
             (Mail("a.org"), Mail("joe@x.a.org"), false, true),
             (Mail(".a.org"), Mail("joe@x.a.org"), true, true),
@@ -148,9 +126,6 @@ mod tests {
             (URI("a.org"), URI("spiffe://a.org/joe"), true, true),
             (URI("a.org"), URI("https://u@a.org:80?x"), true, true),
             (URI("a.org"), URI("https://b.org/a.org"), false, false),
-            (Ip(&[10, 0, 0, 0, 255, 0, 0, 0]), Ip(&[10, 1, 2, 3]), true, true),
-            (Ip(&[10, 0, 0, 0, 255, 0, 0, 0]), Ip(&[11, 1, 2, 3]), false, false),
-            (Ip(&[10, 0, 0, 0, 255, 0, 0, 0]), Ip(&[10; 16]), false, false),
         ] {
             assert_eq!(of(std::slice::from_ref(&limit), &[], name.clone()), permitted, "{limit:?} permits {name:?}");
             assert_eq!(!of(&[], std::slice::from_ref(&limit), name.clone()), excluded, "{limit:?} excludes {name:?}");

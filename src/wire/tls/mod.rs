@@ -1,8 +1,8 @@
 //! TLS of connections: from options to what a handshake needs, and what the rest of the broker learns of a handshake.
 //!
-//! rustls does the handshakes, with *ring* for the arithmetic. Which certificates of clients are good is decided here
-//! (`chain`, `constraints`, `policies`), since its own rules are narrower than those of nats-server in some places and
-//! wider in others; and a few algorithms are added to those of *ring* (`algorithms`).
+//! rustls does the handshakes, with *ring* for the arithmetic. webpki checks the chains of peers (`chain`). Its rules
+//! are narrower than those of nats-server in some places (`exceptions`) and wider in others (`constraints`,
+//! `policies`); and a few algorithms are added to those of *ring* (`algorithms`).
 //!
 //! Nothing here meets a socket. [`Context`] is made of files when a server starts or reads its certificates anew;
 //! [`TlsFacts`] is the outcome of a handshake as authentication and monitoring see it. Handshakes and the records of
@@ -14,7 +14,10 @@ mod chain;
 mod client;
 mod constraints;
 mod context;
+mod der;
+mod exceptions;
 mod facts;
+mod link;
 mod names;
 mod options;
 mod pem;
