@@ -19,6 +19,7 @@ use crate::config::reload::LogValue as _;
 use crate::config::values::{self, duration};
 use crate::config::{jetstream, streaming};
 use crate::wire::tls::TlsOptions;
+use crate::wire::tls::ocsp::{CacheOptions, StaplingMode, StaplingOptions};
 
 /// Login timeout if the options do not say, and none of it is for a TLS handshake.
 const AUTH_TIME: Duration = Duration::from_secs(2);
@@ -66,6 +67,8 @@ pub struct Options {
     pub debug: bool,
     /// Write TRC lines, the raw protocol.
     pub trace: bool,
+    /// Those lines must not show payloads, which this version cannot do.
+    pub(crate) trace_headers: bool,
     /// Put the time into log lines.
     pub logtime: bool,
     /// Log times in UTC instead of local time.
@@ -128,6 +131,12 @@ pub struct Options {
     pub tls: Option<TlsOptions>,
     /// Take connections without TLS beside those with TLS.
     pub allow_non_tls: bool,
+    /// OCSP responses about the server's own certificates.
+    pub(crate) ocsp: StaplingOptions,
+    /// Whether those about peers are kept.
+    pub(crate) ocsp_cache: CacheOptions,
+    /// `proxies` names keys, which this version cannot check.
+    pub(crate) has_trusted_proxies: bool,
     /// A listener for WebSocket.
     pub websocket: Option<WebsocketOptions>,
     /// Port of the monitoring listener with TLS.
@@ -276,6 +285,7 @@ impl Default for Options {
             log_file: None,
             debug: false,
             trace: false,
+            trace_headers: false,
             logtime: true,
             logtime_utc: false,
             log_size_limit: 0,
@@ -305,6 +315,9 @@ impl Default for Options {
             default_js_domains: BTreeMap::new(),
             tls: None,
             allow_non_tls: false,
+            ocsp: StaplingOptions::default(),
+            ocsp_cache: CacheOptions::default(),
+            has_trusted_proxies: false,
             websocket: None,
             https_port: None,
             http_base_path: None,
@@ -541,6 +554,11 @@ impl Options {
         missing.extend(self.leafnodes.authorization.proxy_required.then_some("proxy_required of leafnodes"));
         let has_tpm = self.jetstream.as_ref().is_some_and(|jetstream| jetstream.has_tpm);
         missing.extend(has_tpm.then_some("the encryption key of a TPM"));
+        missing.extend(self.has_trusted_proxies.then_some("the trusted keys of proxies"));
+        missing.extend((self.trace && self.trace_headers).then_some("trace_headers while trace is on"));
+        missing.extend(self.tls_blocks().find_map(|tls| tls.store_key));
+        missing.extend(matches!(self.ocsp.mode, StaplingMode::Must | StaplingMode::Always).then_some("ocsp"));
+        missing.extend(self.tls_blocks().any(|tls| tls.ocsp_peer.is_some()).then_some("ocsp_peer"));
         let mut errors: Vec<String> = missing
             .into_iter()
             .map(|what| format!("this version cannot enforce {what}, and does not start without it"))
@@ -550,6 +568,19 @@ impl Options {
             errors.extend(named.and_then(|name| self.access.check_no_auth_user(name).err()));
         }
         errors
+    }
+
+    /// The `tls` blocks of listeners, and of connections to other servers.
+    fn tls_blocks(&self) -> impl Iterator<Item = &TlsOptions> {
+        let gateways = self.gateway.iter().flat_map(|gateway| &gateway.remotes).map(|remote| &remote.tls);
+        [&self.tls, &self.leafnodes.link.tls]
+            .into_iter()
+            .chain(self.websocket.iter().map(|websocket| &websocket.tls))
+            .chain(self.cluster.iter().map(|cluster| &cluster.link.tls))
+            .chain(self.gateway.iter().map(|gateway| &gateway.link.tls))
+            .chain(gateways)
+            .chain(self.leafnodes.remotes.iter().map(|remote| &remote.tls))
+            .flatten()
     }
 
     /// Refuses a lame duck mode that is too short to be gentle.

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::ocsp;
 use crate::config::Options;
 use crate::config::grammar::{Map, Node, Value};
 use crate::config::keys::read;
@@ -233,26 +234,33 @@ pub(crate) const KEYS: &[Key<TlsBlock>] = &[
         &["ocsp_peer"],
         "boolean or map",
         "false",
-        "Check revocation of client certificates",
-        |_, item, _| match &item.node.value {
-            Value::Boolean(_) | Value::Map(_) => Ok(()),
-            other => Err(format!("expected ocsp_peer to be a boolean or a map, got {}", other.kind())),
+        "Ask OCSP responders whether the other side's certificates are revoked",
+        |raw, item, reader| {
+            raw.options.ocsp_peer = ocsp::peer(item, reader)?;
+            Ok(())
         },
     )
-    .of("OCSP"),
+    .entries(|| rows(ocsp::PEER))
+    .live(),
     Key::<TlsBlock>::text(&["cert_store"], "\"\"", "Certificate store of Windows", |_, _| {
         Err("cert store type not implemented".to_owned())
     }),
-    Key::<TlsBlock>::text(&["cert_match"], "\"\"", "Certificate store of Windows", |_, _| Ok(())).without_effect(),
+    Key::<TlsBlock>::text(&["cert_match"], "\"\"", "Certificate store of Windows; refuses the start", |raw, text| {
+        raw.options.store_key = raw.options.store_key.or((!text.is_empty()).then_some("cert_match"));
+        Ok(())
+    }),
     Key::<TlsBlock>::text(&["cert_match_by"], "\"\"", "Certificate store of Windows", |_, _| Ok(())).without_effect(),
     Key::<TlsBlock>::other(
         &["ca_certs_match"],
         "array of strings",
         "[]",
-        "Certificate store of Windows",
-        |_, item, _| read::array_of_texts(item.node).map(drop),
-    )
-    .without_effect(),
+        "Certificate store of Windows; refuses the start",
+        |raw, item, _| {
+            let is_given = !read::array_of_texts(item.node)?.is_empty();
+            raw.options.store_key = raw.options.store_key.or(is_given.then_some("ca_certs_match"));
+            Ok(())
+        },
+    ),
     Key::<TlsBlock>::boolean(&["cert_match_skip_invalid"], "false", "Certificate store of Windows", |_, _| ())
         .without_effect(),
 ];

@@ -2,9 +2,9 @@
 
 use crate::config::access::{accounts, authorization, mappings, operators, resolver};
 use crate::config::grammar::Value;
-use crate::config::keys::{Comparison, Item, Key, compare, flag, read, rows, switch};
+use crate::config::keys::{Comparison, Key, compare, flag, read, rows, switch};
 use crate::config::listeners::tls::TlsPeers;
-use crate::config::listeners::{tls, websocket};
+use crate::config::listeners::{ocsp, tls, websocket};
 use crate::config::reload::LogValue as _;
 use crate::config::{Options, Secret, reload};
 
@@ -63,8 +63,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         "Have no system account",
         access.no_system_account
     )
-    .field("NoSystemAccount")
-    .without_effect(),
+    .field("NoSystemAccount"),
     Key::<Options>::block(
         &["tls"],
         "TLS for clients",
@@ -80,14 +79,32 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .flag_set_by(|options, text| flag::switch(&mut options.tls, text)),
     switch!(&["allow_non_tls"], "false", "Take connections without TLS beside those with TLS", allow_non_tls)
         .field("AllowNonTLS"),
-    Key::<Options>::other(&["ocsp"], "boolean or map", "false", "Staple revocation state", |_, item, _| {
-        boolean_or_map(item)
+    Key::<Options>::other(&["ocsp"], "boolean or map", "true", "Staple OCSP responses", |options, item, reader| {
+        options.ocsp = ocsp::stapling(item, reader)?;
+        Ok(())
     })
-    .of("OCSP"),
-    Key::<Options>::other(&["ocsp_cache"], "boolean or map", "false", "Keep revocation states", |_, item, _| {
-        boolean_or_map(item)
+    .entries(|| rows(ocsp::STAPLING))
+    .compared(Comparison {
+        differ: |old, new| old.ocsp != new.ocsp,
+        show: |options| format!("{:?}", options.ocsp.mode).to_lowercase(),
     })
-    .of("OCSP"),
+    .live(),
+    Key::<Options>::other(
+        &["ocsp_cache"],
+        "boolean or map",
+        "true",
+        "Keep the OCSP responses about peers",
+        |options, item, reader| {
+            options.ocsp_cache = ocsp::cache(item, reader)?;
+            Ok(())
+        },
+    )
+    .entries(|| rows(ocsp::CACHE))
+    .compared(Comparison {
+        differ: |old, new| old.ocsp_cache != new.ocsp_cache,
+        show: |options| options.ocsp_cache.is_on.log_value(),
+    })
+    .live(),
     Key::<Options>::block(
         &["websocket", "ws"],
         "A listener for NATS over WebSocket",
@@ -101,12 +118,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .field("Websocket"),
     Key::<Options>::block(
         &["proxies"],
-        "Proxies that connections may come through",
-        |_, _, map, reader| reader.keys(map, PROXIES, &mut ()),
+        "Proxies that connections may come through; in this version there must be none",
+        |options, _, map, reader| reader.keys(map, PROXIES, &mut options.has_trusted_proxies),
         || rows(PROXIES),
     )
-    .live()
-    .without_effect(),
+    .live(),
     Key::<Options>::other(
         &["operator", "operators", "roots", "root", "root_operator", "root_operators"],
         "string or array of strings",
@@ -209,11 +225,16 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .live(),
 ];
 
-const PROXIES: &[Key<()>] =
-    &[Key::other(&["trusted"], "array of { key }", "[]", "Public nkeys of proxies", |(), item, reader| {
+const PROXIES: &[Key<bool>] = &[Key::<bool>::other(
+    &["trusted"],
+    "array of { key }",
+    "[]",
+    "Public nkeys of proxies",
+    |has_any, item, reader| {
         let Value::Array(nodes) = &item.node.value else {
             return Err(format!("expected trusted to be an array, got {}", item.node.value.kind()));
         };
+        *has_any = !nodes.is_empty();
         for node in nodes {
             match &node.value {
                 Value::Map(map) => reader.keys(map, PROXY, &mut ()),
@@ -221,20 +242,11 @@ const PROXIES: &[Key<()>] =
             }
         }
         Ok(())
-    })];
+    },
+)];
 
 const PROXY: &[Key<()>] =
     &[Key::text(&["key"], "\"U…\"", "Public nkey", |(), text| match nkeys::from_public_key(text) {
         Ok(_) => Ok(()),
         Err(_) => Err(format!("invalid proxy key \"{}\"", text.escape_debug())),
     })];
-
-fn boolean_or_map(item: &Item<'_>) -> Result<(), String> {
-    match &item.node.value {
-        Value::Boolean(_) | Value::Map(_) => Ok(()),
-        Value::Text(text) if item.key.eq_ignore_ascii_case("ocsp_cache") => {
-            Err(format!("expected {} to be a boolean or a map, got \"{text}\"", item.key))
-        }
-        other => Err(format!("expected {} to be a boolean or a map, got {}", item.key, other.kind())),
-    }
-}

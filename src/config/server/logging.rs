@@ -11,7 +11,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::boolean(&["trace_verbose"], "false", "Trace the system account as well", |_, _| ())
         .live()
         .without_effect(),
-    Key::<Options>::boolean(&["trace_headers"], "false", "Trace headers only", |_, _| ()).live().without_effect(),
+    Key::<Options>::boolean(&["trace_headers"], "false", "Trace headers only", |options, on| {
+        options.trace_headers = on
+    })
+    .live()
+    .without_effect(),
     switch!(&["logtime"], "true", "Put the time into log lines", logtime).live().switch(&["-T"]),
     switch!(&["logtime_utc"], "false", "Log times in UTC", logtime_utc).live().switch(&[]),
     path!(&["log_file", "logfile"], "\"\"", "Log file; standard error if empty", log_file)

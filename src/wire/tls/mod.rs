@@ -19,6 +19,7 @@ mod exceptions;
 mod facts;
 mod link;
 mod names;
+pub(crate) mod ocsp;
 mod options;
 mod pem;
 mod policies;

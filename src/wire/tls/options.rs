@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::ocsp::PeerOptions;
+
 /// Settings of one listener or of connections to other servers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TlsOptions {
@@ -32,6 +34,10 @@ pub struct TlsOptions {
     pub(crate) pinned_certs: Vec<String>,
     /// Handshakes per second; unlimited if absent.
     pub(crate) connection_rate_limit: Option<u32>,
+    /// Responders are asked whether the other side's certificates are revoked.
+    pub(crate) ocsp_peer: Option<PeerOptions>,
+    /// A key that chooses certificates from the store of Windows, which there is not.
+    pub(crate) store_key: Option<&'static str>,
 }
 
 impl TlsOptions {
