@@ -19,7 +19,7 @@ use crate::config::reload::LogValue as _;
 use crate::config::values::{self, duration};
 use crate::config::{jetstream, streaming};
 use crate::wire::tls::TlsOptions;
-use crate::wire::tls::ocsp::{CacheOptions, StaplingMode, StaplingOptions};
+use crate::wire::tls::ocsp::{CacheOptions, StaplingOptions};
 
 /// Login timeout if the options do not say, and none of it is for a TLS handshake.
 const AUTH_TIME: Duration = Duration::from_secs(2);
@@ -557,8 +557,6 @@ impl Options {
         missing.extend(self.has_trusted_proxies.then_some("the trusted keys of proxies"));
         missing.extend((self.trace && self.trace_headers).then_some("trace_headers while trace is on"));
         missing.extend(self.tls_blocks().find_map(|tls| tls.store_key));
-        missing.extend(matches!(self.ocsp.mode, StaplingMode::Must | StaplingMode::Always).then_some("ocsp"));
-        missing.extend(self.tls_blocks().any(|tls| tls.ocsp_peer.is_some()).then_some("ocsp_peer"));
         let mut errors: Vec<String> = missing
             .into_iter()
             .map(|what| format!("this version cannot enforce {what}, and does not start without it"))

@@ -44,6 +44,7 @@ use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::io::driver::Order;
 use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
+use crate::io::net::tls::ocsp::{Kind, Ocsp};
 use crate::io::net::upgrades::Upgrades;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::memory::Budget;
@@ -86,6 +87,8 @@ pub struct Server {
     /// Connects it to other servers, with these certificates.
     topology: Topology,
     certificates: Arc<Certificates>,
+    /// Keeps the staples of all certificates fresh.
+    ocsp: Ocsp,
     /// The server whose clients NATS Streaming serves. This one has no addresses then.
     outer: Option<Outer>,
 }
@@ -200,10 +203,13 @@ impl Server {
     /// # Errors
     /// When they cannot be used, or no thread can be started for the first handshakes; what is in use stays.
     pub(crate) fn reload_tls(&mut self, options: &Options) -> Result<(), StartError> {
-        let load = |tls: Option<&TlsOptions>| tls.map(load_tls).transpose().map_err(StartError::Tls);
+        let mut ocsp = Ocsp::new(options, Some(&self.ocsp));
+        let mut load =
+            |tls: Option<&TlsOptions>| tls.map(|tls| load_tls(tls, &mut ocsp)).transpose().map_err(StartError::Tls);
         let clients = load(options.tls.as_ref())?;
         let websocket = load(options.websocket.as_ref().and_then(|websocket| websocket.tls.as_ref()))?;
-        let of_servers = Certificates::load(options).map_err(StartError::Tls)?;
+        let of_servers = Certificates::load(options, &mut ocsp).map_err(StartError::Tls)?;
+        ocsp.start().map_err(StartError::Thread)?;
         if let Some(context) = clients {
             match self.handshakes.as_ref().and_then(Handshakes::context) {
                 Some(current) => current.replace(context),
@@ -217,6 +223,7 @@ impl Server {
             current.replace(context);
         }
         self.certificates = Arc::new(of_servers);
+        self.ocsp = ocsp;
         Ok(())
     }
 
@@ -406,8 +413,8 @@ fn opening(options: &Options) -> Option<Opening> {
     (proxied || handshake != Handshake::None).then_some(Opening { proxied, handshake })
 }
 
-fn load_tls(options: &TlsOptions) -> Result<Context, LoadError> {
-    let context = Context::load(options)?;
+fn load_tls(options: &TlsOptions, ocsp: &mut Ocsp) -> Result<Context, LoadError> {
+    let context = ocsp.accepting(options, Kind::Client)?;
     for warning in context.warnings() {
         tracing::warn!("{warning}");
     }

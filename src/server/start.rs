@@ -23,6 +23,7 @@ use crate::io::driver::{self, Order, Plan, ServicePlan};
 use crate::io::net::listen;
 use crate::io::net::logins::Logins;
 use crate::io::net::tls::handshakes::Handshakes;
+use crate::io::net::tls::ocsp::Ocsp;
 use crate::io::net::upgrades::{self, Upgrades};
 use crate::io::poller::doorbell::Doorbell;
 use crate::server::persistence::start::{self, CannotStart, Protocols};
@@ -135,11 +136,13 @@ impl Server {
         let is_standby = options.is_in_ft_group() && services.is_empty();
         let has_services = is_standby || services.iter().any(Option::is_some);
         let shards = options.cores.len();
+        let mut ocsp = Ocsp::new(options, None);
         let websocket = options.websocket.as_ref().filter(|websocket| websocket.port.is_some());
-        let websocket = websocket.map(|options| listen_for_websocket(options, shards)).transpose()?;
-        let tls = options.tls.as_ref().map(load_tls).transpose().map_err(StartError::Tls)?;
+        let websocket = websocket.map(|options| listen_for_websocket(options, shards, &mut ocsp)).transpose()?;
+        let tls = options.tls.as_ref().map(|tls| load_tls(tls, &mut ocsp)).transpose().map_err(StartError::Tls)?;
         let (addresses, listeners) = listen_for_clients(options, shards)?;
-        let certificates = Arc::new(Certificates::load(options).map_err(StartError::Tls)?);
+        let certificates = Arc::new(Certificates::load(options, &mut ocsp).map_err(StartError::Tls)?);
+        ocsp.start().map_err(StartError::Thread)?;
         let for_servers = Listeners::bind(options).map_err(|(address, error)| StartError::Listen(address, error))?;
         let shared = Arc::new(ServerState::new(shards));
         let keys = Arc::new(ServerKeys { signing: nkeys::KeyPair::new_server(), sealing: nkeys::XKey::new() });
@@ -197,6 +200,7 @@ impl Server {
             topology: Topology::new(settings, for_servers, all_shards.clone()),
             outer: None,
             certificates,
+            ocsp,
         };
         let (mut services, mut websocket) = (services.into_iter(), websocket_listeners.unwrap_or_default().into_iter());
         let parts = receivers.into_iter().zip(listeners).map(|(orders, listeners)| {
@@ -396,8 +400,12 @@ impl WebSocketStart {
     }
 }
 
-fn listen_for_websocket(options: &WebsocketOptions, shards: usize) -> Result<WebSocketStart, StartError> {
-    let tls = options.tls.as_ref().map(load_tls).transpose().map_err(StartError::Tls)?;
+fn listen_for_websocket(
+    options: &WebsocketOptions,
+    shards: usize,
+    ocsp: &mut Ocsp,
+) -> Result<WebSocketStart, StartError> {
+    let tls = options.tls.as_ref().map(|tls| load_tls(tls, ocsp)).transpose().map_err(StartError::Tls)?;
     let host = options.host().to_owned();
     let (addresses, listeners) = bind(&host, options.port.unwrap_or(PortSpec::Any), shards)?;
     let rules = Rules {

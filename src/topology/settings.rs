@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::auth::AccessTable;
 use crate::config::Options;
 use crate::config::links::LinkOptions;
+use crate::io::net::tls::ocsp::{Kind, Ocsp};
 use crate::wire::info::ServerInfo;
 use crate::wire::tls::{ClientContext, Context, LoadError, TlsOptions};
 
@@ -48,13 +49,13 @@ impl Certificates {
     ///
     /// # Errors
     /// When one cannot be used.
-    pub(crate) fn load(options: &Options) -> Result<Self, LoadError> {
+    pub(crate) fn load(options: &Options, ocsp: &mut Ocsp) -> Result<Self, LoadError> {
         let mut certificates = Self::default();
         if let Some(cluster) = options.routing() {
-            certificates.routes = Contexts::load(&cluster.link, "routes")?;
+            certificates.routes = Contexts::load(&cluster.link, Kind::Route, ocsp)?;
         }
         if let Some(gateway) = &options.gateway {
-            certificates.gateways = Contexts::load(&gateway.link, "gateways")?;
+            certificates.gateways = Contexts::load(&gateway.link, Kind::Gateway, ocsp)?;
             for remote in &gateway.remotes {
                 let Some(mut tls) = remote.tls.clone() else { continue };
                 if let Some(common) = &gateway.link.tls {
@@ -63,14 +64,14 @@ impl Certificates {
                         tls.pinned_certs.clone_from(&common.pinned_certs);
                     }
                 }
-                certificates.remote_gateways.insert(remote.name.clone(), dialling(&tls, "gateways")?);
+                certificates.remote_gateways.insert(remote.name.clone(), dialling(&tls, Kind::Gateway, ocsp)?);
             }
         }
         let leafnodes = &options.leafnodes;
-        certificates.leafnodes = leafnodes.link.port.and(leafnodes.link.tls.as_ref()).map(Context::load).transpose()?;
+        certificates.leafnodes = accepting(&leafnodes.link, Kind::Leafnode, ocsp)?;
         certificates.leafnodes.iter().flat_map(Context::warnings).for_each(|warning| tracing::warn!("{warning}"));
         for remote in &leafnodes.remotes {
-            let context = remote.tls.as_ref().map(|_| dialling(&leafnodes.tls_of(remote), "leafnodes"));
+            let context = remote.tls.as_ref().map(|_| dialling(&leafnodes.tls_of(remote), Kind::Leafnode, ocsp));
             certificates.remotes.push(context.transpose()?);
         }
         Ok(certificates)
@@ -78,19 +79,37 @@ impl Certificates {
 }
 
 impl Contexts {
-    fn load(link: &LinkOptions, kind: &str) -> Result<Self, LoadError> {
+    fn load(link: &LinkOptions, kind: Kind, ocsp: &mut Ocsp) -> Result<Self, LoadError> {
         let Some(tls) = &link.tls else { return Ok(Self::default()) };
-        Ok(Self { accepting: link.port.map(|_| Context::load(tls)).transpose()?, dialling: Some(dialling(tls, kind)?) })
+        Ok(Self { accepting: accepting(link, kind, ocsp)?, dialling: Some(dialling(tls, kind, ocsp)?) })
     }
 }
 
-/// TLS for dialling `kind`, which is in the plural.
-pub(super) fn dialling(tls: &TlsOptions, kind: &str) -> Result<ClientContext, LoadError> {
-    let context = ClientContext::load(tls)?;
+/// TLS of the listener, if there is one and it has any.
+fn accepting(link: &LinkOptions, kind: Kind, ocsp: &mut Ocsp) -> Result<Option<Context>, LoadError> {
+    let Some(tls) = link.port.and(link.tls.as_ref()) else { return Ok(None) };
+    if tls.connection_rate_limit.is_some() {
+        tracing::warn!("connection_rate_limit has no effect on {}: it is for clients only", plural(kind));
+    }
+    ocsp.accepting(tls, kind).map(Some)
+}
+
+fn plural(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Client => "clients",
+        Kind::Route => "routes",
+        Kind::Gateway => "gateways",
+        Kind::Leafnode => "leafnodes",
+    }
+}
+
+fn dialling(tls: &TlsOptions, kind: Kind, ocsp: &mut Ocsp) -> Result<ClientContext, LoadError> {
+    let context = ocsp.dialling(tls, kind)?;
     for warning in &context.warnings {
         tracing::warn!("{warning}");
     }
     if tls.insecure {
+        let kind = plural(kind);
         tracing::warn!(
             "TLS certificate chain and hostname of solicited {kind} will not be verified. DO NOT USE IN PRODUCTION!"
         );

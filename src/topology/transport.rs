@@ -19,8 +19,10 @@ use crate::config::compression::Agreement;
 use crate::io::net::compressed::Compressed;
 use crate::io::net::sockets::Link;
 use crate::io::net::tls::handshakes::{describe, not_pinned};
+use crate::io::net::tls::ocsp::check_peer;
 use crate::io::net::websocket::{Scratch, WebSocket};
 use crate::shard::io::{Recv, Sent};
+use crate::wire::tls::ocsp::PeerCheck;
 use crate::wire::tls::{ClientContext, Context, TlsFacts};
 use crate::wire::websocket::client::{Extensions, Request};
 
@@ -156,7 +158,7 @@ impl Connection {
     /// Makes a TLS handshake as the server.
     pub(crate) async fn accept_tls(&mut self, context: &Context) -> io::Result<()> {
         let session = ServerConnection::new(context.config.clone()).map_err(io::Error::other)?;
-        self.secure(Box::new(session.into()), context.timeout, &context.pinned).await
+        self.secure(Box::new(session.into()), context.timeout, &context.pinned, &context.peer_checks).await
     }
 
     /// Makes a TLS handshake as the client of `host`, a name or an address.
@@ -164,7 +166,7 @@ impl Connection {
         let name =
             ServerName::try_from(host.to_owned()).map_err(|error| io::Error::other(format!("{error} {host:?}")))?;
         let session = ClientConnection::new(context.config.clone(), name).map_err(io::Error::other)?;
-        self.secure(Box::new(session.into()), context.timeout, &context.pinned).await
+        self.secure(Box::new(session.into()), context.timeout, &context.pinned, &context.peer_checks).await
     }
 
     async fn secure(
@@ -172,6 +174,7 @@ impl Connection {
         mut session: Box<rustls::Connection>,
         time: Duration,
         pinned: &[String],
+        checks: &[PeerCheck],
     ) -> io::Result<()> {
         // Such bytes would pass for ones that TLS has protected.
         let (Some(Link::Plain(stream)), []) = (&self.link, &self.unread[..]) else {
@@ -187,6 +190,7 @@ impl Connection {
             tracing::debug!("{} - {}", self.peer, failure.detail.unwrap_or_default());
             return Err(io::Error::other(failure.text));
         }
+        check_peer(checks, session.peer_certificates()).await?;
         self.link = Some(Link::tls(stream, *session));
         self.tls = Some(Arc::new(facts));
         Ok(())

@@ -19,6 +19,7 @@ mod network;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;
 mod nodes;
+mod ocsp;
 #[path = "../support/python_scripts.rs"]
 mod python_scripts;
 mod readiness;

@@ -23,6 +23,7 @@ pub(crate) mod config;
 mod http;
 pub(crate) mod js_api;
 pub(crate) mod jwt;
+pub(crate) mod ocsp;
 pub(crate) mod replicated;
 pub(crate) mod sandbox;
 pub(crate) mod seccomp;

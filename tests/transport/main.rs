@@ -2,6 +2,7 @@
 
 mod certificates;
 mod listeners;
+mod ocsp;
 #[path = "../support/mod.rs"]
 mod support;
 mod tls;

@@ -16,7 +16,7 @@ macro_rules! pages {
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
                      [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n\
-                     [replication]: crate::cli::manual::replication\n[verify]: crate::cli::manual::verify\n"]
+                     [replication]: crate::cli::manual::replication\n[verify]: crate::cli::manual::verify\n[tls]: crate::cli::manual::tls\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
         )*
@@ -42,6 +42,8 @@ pages! {
     configuration
     /// operators, resolvers of accounts, auth callout
     logins
+    /// certificates that are accepted, users by certificate, revocation by OCSP
+    tls
     /// requirements, cores, signals, monitoring, limits
     operating
     /// which core or disk is the limit, and what each flag does

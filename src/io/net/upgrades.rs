@@ -21,6 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use super::admission::ConnectionLimit;
 use super::sockets::Link;
 use super::tls::handshakes;
+use super::tls::ocsp::check_peer;
 use super::tls::session::Session;
 use super::websocket::WebSocket;
 use crate::io::driver::Order;
@@ -184,6 +185,8 @@ impl Thread {
             tracing::debug!("{peer} - {}", failure.detail.unwrap_or_default());
             return Err(Some(format!("websocket: TLS handshake error from {peer}: {}", failure.text)));
         }
+        let checked = check_peer(&tls.peer_checks, stream.get_ref().1.peer_certificates()).await;
+        checked.map_err(|error| Some(format!("websocket: TLS handshake error from {peer}: {error}")))?;
         let accepted = self.negotiate(&mut stream, peer).await.map_err(failed)??;
         let (stream, session) = stream.into_inner();
         upgraded(stream, peer, Some((Box::new(session), Box::new(facts))), accepted).map_err(failed)

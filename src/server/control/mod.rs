@@ -162,6 +162,7 @@ fn start(
     let options = Arc::new(options);
     let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started().label)));
     let monitoring_tls = monitoring.as_ref().and_then(|monitoring| monitoring.tls.clone());
+    monitoring_tls.iter().for_each(|tls| server.ocsp.share_staples(&tls.get()));
     let monitoring_at = monitoring.as_ref().map(|found| (found.scheme, found.listens_on.clone()));
     let addresses = client_addresses(&options, &server);
     let source = Arc::new(BrokerSource {
@@ -409,6 +410,7 @@ impl Running {
             }
             select! {
                 recv(self.events) -> event => return Ok(event.ok()),
+                recv(self.server.ocsp.revocations()) -> reason => return Err(reason.map_err(|error| error.to_string())?),
                 recv(self.role.takeover()) -> lease => {
                     self.role.stop_waiting();
                     self.take_over(lease.map_err(|error| error.to_string())??, plan_import)?;

@@ -43,6 +43,7 @@ impl Running {
         let monitoring = super::monitoring_context(&options)?;
         self.server.reload_tls(&options).map_err(|error| error.to_string())?;
         if let Some((current, context)) = self.monitoring_tls.as_ref().zip(monitoring) {
+            self.server.ocsp.share_staples(&context);
             current.replace(context);
         }
         logging.change(log);

@@ -1,7 +1,7 @@
 //! The server's certificates with their keys, and the choice among several; those that clients' are checked against.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use rustls::SignatureScheme;
@@ -15,6 +15,7 @@ use super::algorithms::{self, check_key, provider};
 use super::chain::Verifier;
 use super::link::Link;
 use super::names::Subject;
+use super::ocsp::OwnCertificate;
 use super::{Certificate, LoadError, pem};
 use crate::wire::jwt::unix_seconds;
 
@@ -57,7 +58,7 @@ pub(crate) fn load_certificate(files: &Certificate) -> Result<CertifiedKey, Stri
 /// Certificates with keys, in the order of the configuration.
 #[derive(Debug)]
 pub(super) struct Chain {
-    keys: Vec<(Vec<String>, Arc<CertifiedKey>)>,
+    pub(super) keys: Vec<OwnCertificate>,
     /// When the first of them expires.
     pub(super) not_after: Option<SystemTime>,
 }
@@ -67,7 +68,7 @@ impl Chain {
         let mut chain = Self { keys: Vec::with_capacity(files.len()), not_after: None };
         for certificate in files {
             let key = load_certificate(certificate).map_err(LoadError)?;
-            let (names, not_after) = {
+            let (dns_names, not_after) = {
                 let leaf = key.end_entity_cert().ok().and_then(|leaf| X509Certificate::from_der(leaf).ok());
                 let unreadable = || LoadError::of(&certificate.cert_file, "certificate", &"it cannot be read");
                 let (_, leaf) = leaf.ok_or_else(unreadable)?;
@@ -75,7 +76,8 @@ impl Chain {
                 (dns_names(&leaf), SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
             };
             chain.not_after = Some(chain.not_after.map_or(not_after, |earliest| earliest.min(not_after)));
-            chain.keys.push((names, Arc::new(key)));
+            let file = certificate.cert_file.clone();
+            chain.keys.push(OwnCertificate { file, staple: OnceLock::new(), key: Arc::new(key), dns_names });
         }
         Ok(chain)
     }
@@ -87,17 +89,17 @@ impl ResolvesServerCert for Chain {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let usable = || {
             let schemes = hello.signature_schemes();
-            self.keys.iter().filter(move |(_, key)| key.key.choose_scheme(schemes).is_some())
+            self.keys.iter().filter(move |own| own.key.key.choose_scheme(schemes).is_some())
         };
-        let named = hello.server_name().and_then(|name| usable().find(|(names, _)| covers(names, name)));
-        named.or_else(|| usable().next()).map(|(_, key)| key.clone())
+        let named = hello.server_name().and_then(|name| usable().find(|own| covers(&own.dns_names, name)));
+        named.or_else(|| usable().next())?.for_handshake()
     }
 }
 
 impl ResolvesClientCert for Chain {
     /// The first certificate from an authority that the server names, or else the first that it can check.
     fn resolve(&self, authorities: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        let usable = || self.keys.iter().map(|(_, key)| key).filter(|key| key.key.choose_scheme(schemes).is_some());
+        let usable = || self.keys.iter().map(|own| &own.key).filter(|key| key.key.choose_scheme(schemes).is_some());
         let is_wanted = |der: &CertificateDer<'_>| {
             Link::read(der).is_ok_and(|link| authorities.contains(&link.certificate.issuer().as_raw()))
         };

@@ -16,6 +16,7 @@ use super::certificate::{self, Chain};
 use super::chain::{Purpose, Verifier, refusal};
 use super::context::{LoadError, provider, versions};
 use super::link::Link;
+use super::ocsp::{OwnCertificate, PeerCheck, check_staple};
 
 /// Everything that a handshake as a client needs.
 #[derive(Debug)]
@@ -27,22 +28,40 @@ pub(crate) struct ClientContext {
     pub(crate) timeout: Duration,
     /// What of the options has no effect, one line each.
     pub(crate) warnings: Vec<String>,
+    /// What the server has to pass after the handshake.
+    pub(crate) peer_checks: Vec<PeerCheck>,
+    chain: Arc<Chain>,
+    verifier: ServerVerifier,
 }
 
 impl ClientContext {
     /// Reads the files that `options` name. Without a `ca_file` the system's authorities are trusted.
     ///
     /// # Errors
-    /// As [`Context::load`](super::Context::load).
+    /// As [`Context::load`](super::Context::load); or the options ask for checks that the caller does not make.
     pub(crate) fn load(options: &TlsOptions) -> Result<Self, LoadError> {
+        match options.store_key.or(options.ocsp_peer.as_ref().map(|_| "ocsp_peer")) {
+            Some(key) => Err(LoadError(format!("this version cannot enforce {key} for this kind of connection"))),
+            None => Self::load_with_peer_checks(options),
+        }
+    }
+
+    /// As [`ClientContext::load`], for a caller that applies [`ClientContext::peer_checks`].
+    ///
+    /// # Errors
+    /// As [`Context::load`](super::Context::load).
+    pub(crate) fn load_with_peer_checks(options: &TlsOptions) -> Result<Self, LoadError> {
         let mut warnings = Vec::new();
         let provider = provider(options, &mut warnings)?;
-        let paths = certificate::authorities(options.ca_file.as_deref(), &mut warnings)?;
+        let paths = Arc::new(certificate::authorities(options.ca_file.as_deref(), &mut warnings)?);
+        let peer_check = options.ocsp_peer.clone().map(|peer| PeerCheck::new(peer, paths.clone(), Purpose::Server));
+        let verifier = ServerVerifier { paths, insecure: options.insecure, staple_of: None };
+        let chain = Arc::new(Chain::load(&options.certificates)?);
         let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(versions(options))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(ServerVerifier { paths, insecure: options.insecure }))
-            .with_client_cert_resolver(Arc::new(Chain::load(&options.certificates)?));
+            .with_custom_certificate_verifier(Arc::new(verifier.clone()))
+            .with_client_cert_resolver(chain.clone());
         // A resumed session would outlive the certificate that was checked for the first one.
         config.resumption = Resumption::disabled();
         Ok(Self {
@@ -50,16 +69,32 @@ impl ClientContext {
             pinned: options.pinned_certs.clone(),
             timeout: options.timeout(),
             warnings,
+            peer_checks: Vec::from_iter(peer_check),
+            chain,
+            verifier,
         })
+    }
+
+    /// This server's certificates.
+    pub(crate) fn certificates(&self) -> &[OwnCertificate] {
+        &self.chain.keys
+    }
+
+    /// Takes only servers with a staple that says they are good. `kind` names them in errors.
+    pub(crate) fn demand_staple(&mut self, kind: &'static str) {
+        self.verifier.staple_of = Some(kind);
+        Arc::make_mut(&mut self.config).dangerous().set_certificate_verifier(Arc::new(self.verifier.clone()));
     }
 }
 
 /// Holds a server's certificate to the rules for clients, and to the name that was dialled.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ServerVerifier {
-    paths: Verifier,
+    paths: Arc<Verifier>,
     /// Any certificate is good. The server still has to own its key, which pinning relies on.
     insecure: bool,
+    /// The kind of server, if it has to send a staple. Nothing but a path to an authority makes that mean anything.
+    staple_of: Option<&'static str>,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -68,14 +103,17 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        _ocsp_response: &[u8],
+        staple: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.insecure {
-            self.paths.check(end_entity, intermediates, Purpose::Server, now)?;
+        if !self.insecure || self.staple_of.is_some() {
+            let path = self.paths.check(end_entity, intermediates, Purpose::Server, now)?;
             let host = name.to_str();
-            if !is_for(&Link::read(end_entity)?, &host) {
+            if !self.insecure && !is_for(&Link::read(end_entity)?, &host) {
                 return Err(refusal(&format!("certificate is not valid for {host}")).into());
+            }
+            if let Some(kind) = self.staple_of {
+                check_staple(&path, staple, kind).map_err(|reason| refusal(&reason))?;
             }
         }
         Ok(ServerCertVerified::assertion())

@@ -11,6 +11,8 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, NamedGroup, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::certificate::{self, Chain};
+use super::chain::{Purpose, Verifier};
+use super::ocsp::{OwnCertificate, PeerCheck};
 use super::{TlsOptions, TlsVersion, algorithms};
 
 /// Everything that a handshake needs. Replaced as a whole when certificates are read anew; handshakes that have begun
@@ -24,7 +26,11 @@ pub(crate) struct Context {
     pub(crate) timeout: Duration,
     /// Handshakes per second; unlimited if absent.
     pub(crate) rate_limit: Option<u32>,
-    not_after: Option<SystemTime>,
+    /// What a client has to pass after its handshake.
+    pub(crate) peer_checks: Vec<PeerCheck>,
+    chain: Arc<Chain>,
+    /// What the certificates of clients are checked against, if they have to have any.
+    paths: Option<Arc<Verifier>>,
     warnings: Vec<String>,
 }
 
@@ -53,7 +59,7 @@ impl Current {
 
 /// Why options cannot be used. Shown as one line, after the reference's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoadError(pub(super) String);
+pub struct LoadError(pub(crate) String);
 
 impl LoadError {
     pub(super) fn of(file: &Path, what: &str, error: &dyn fmt::Display) -> Self {
@@ -83,16 +89,23 @@ impl Context {
     pub(crate) fn load(options: &TlsOptions) -> Result<Self, LoadError> {
         let mut warnings = Vec::new();
         let provider = Arc::new(provider(options, &mut warnings)?);
-        let chain = Chain::load(&options.certificates)?;
-        let not_after = chain.not_after;
+        let chain = Arc::new(Chain::load(&options.certificates)?);
+        let paths = options.verify.then(|| certificate::authorities(options.ca_file.as_deref(), &mut warnings));
+        let paths = paths.transpose()?.map(Arc::new);
+        let peer_checks = match (&options.ocsp_peer, &paths) {
+            (None, _) => Vec::new(),
+            (Some(peer), Some(paths)) => vec![PeerCheck::new(peer.clone(), paths.clone(), Purpose::Client)],
+            (Some(_), None) => {
+                let text = "OCSP peer verification for client connections requires TLS verify (mTLS) to be enabled";
+                return Err(LoadError(format!("ocsp_peer: {text}")));
+            }
+        };
         let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions(options))?;
-        let mut config = if options.verify {
-            let verifier = certificate::authorities(options.ca_file.as_deref(), &mut warnings)?;
-            builder.with_client_cert_verifier(Arc::new(verifier))
-        } else {
-            builder.with_no_client_auth()
+        let mut config = match &paths {
+            Some(paths) => builder.with_client_cert_verifier(paths.clone()),
+            None => builder.with_no_client_auth(),
         }
-        .with_cert_resolver(Arc::new(chain));
+        .with_cert_resolver(chain.clone());
         // Whoever names suites means their order.
         config.ignore_client_order = !options.cipher_suites.is_empty();
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -107,7 +120,9 @@ impl Context {
             pinned: options.pinned_certs.clone(),
             timeout: options.timeout(),
             rate_limit: options.connection_rate_limit,
-            not_after,
+            peer_checks,
+            chain,
+            paths,
             warnings,
         })
     }
@@ -117,13 +132,23 @@ impl Context {
     /// # Errors
     /// As there.
     pub(crate) fn load_without_clients(options: &TlsOptions) -> Result<Self, LoadError> {
-        Self::load(&TlsOptions { verify: false, verify_and_map: false, ..options.clone() })
+        Self::load(&TlsOptions { verify: false, verify_and_map: false, ocsp_peer: None, ..options.clone() })
     }
 
     /// When the first of the server's certificates expires.
     #[must_use]
     pub(crate) fn not_after(&self) -> Option<SystemTime> {
-        self.not_after
+        self.chain.not_after
+    }
+
+    /// The server's certificates.
+    pub(crate) fn certificates(&self) -> &[OwnCertificate] {
+        &self.chain.keys
+    }
+
+    /// Has the servers that dial this one checked as if by their staples. `urls` replace their responders.
+    pub(crate) fn demand_status(&mut self, urls: &[String]) {
+        self.peer_checks.extend(self.paths.clone().map(|paths| PeerCheck::for_staple(paths, urls)));
     }
 
     /// What of the options has no effect, one line each.

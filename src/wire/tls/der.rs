@@ -2,6 +2,7 @@
 
 use x509_parser::asn1_rs::{Any, FromDer};
 
+pub(super) const INTEGER: u8 = 0x02;
 pub(super) const SEQUENCE: u8 = 0x30;
 
 /// What is inside the value at the beginning.

@@ -6,6 +6,7 @@ use rustls::CertificateError;
 use rustls_pki_types::UnixTime;
 use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate, X509Version};
 
+use super::algorithms::provider;
 use super::der;
 
 /// A well-formed certificate.
@@ -60,6 +61,27 @@ impl<'a> Link<'a> {
         let usage = self.certificate.key_usage().ok().flatten();
         (self.certificate.is_ca() || self.certificate.version() != X509Version::V3)
             && usage.is_none_or(|usage| usage.value.flags == 0 || usage.value.key_cert_sign())
+    }
+
+    /// Whether it is the authority that has signed `other`.
+    pub(super) fn has_issued(&self, other: &Link<'_>) -> bool {
+        let Some(&[signed, algorithm, signature]) = der::elements(other.der).as_deref() else { return false };
+        self.certificate.subject().as_raw() == other.certificate.issuer().as_raw()
+            && self.may_sign()
+            && self.has_signed(signed, algorithm, signature)
+    }
+
+    /// Whether its key has made a signature. The three are DER values, as they follow each other in X.509.
+    pub(super) fn has_signed(&self, signed: &[u8], algorithm: &[u8], signature: &[u8]) -> bool {
+        let (Some(algorithm), Some([0, signature @ ..])) = (der::contents(algorithm), der::contents(signature)) else {
+            return false;
+        };
+        let key = &self.certificate.public_key().subject_public_key.data;
+        provider().signature_verification_algorithms.all.iter().any(|one| {
+            *one.signature_alg_id() == *algorithm
+                && *one.public_key_alg_id() == *self.key_algorithm
+                && one.verify_signature(key, signed, signature).is_ok()
+        })
     }
 
     /// Whether it is in force.

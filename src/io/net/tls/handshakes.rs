@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::ocsp::check_peer;
 use super::rate::{self, Admission, Rate};
 use crate::io::driver::Order;
 use crate::io::net::proxy;
@@ -242,6 +243,7 @@ impl Begin {
         if let Some(failure) = not_pinned(&facts, &context.pinned) {
             return Ok(Outcome::Failed(failure));
         }
+        check_peer(&context.peer_checks, session.peer_certificates()).await?;
         Ok(Outcome::Secured(stream.into_std()?, Box::new(session), Box::new(facts)))
     }
 

@@ -10,5 +10,6 @@
 //! come later. A PROXY protocol header, which comes before the handshake, is read by the same threads.
 
 pub(crate) mod handshakes;
+pub(crate) mod ocsp;
 pub(crate) mod rate;
 pub(crate) mod session;
