@@ -68,7 +68,7 @@ pub struct Options {
     /// Write TRC lines, the raw protocol.
     pub trace: bool,
     /// Those lines must not show payloads, which this version cannot do.
-    pub(crate) trace_headers: bool,
+    pub trace_headers: bool,
     /// Put the time into log lines.
     pub logtime: bool,
     /// Log times in UTC instead of local time.
@@ -132,11 +132,11 @@ pub struct Options {
     /// Take connections without TLS beside those with TLS.
     pub allow_non_tls: bool,
     /// OCSP responses about the server's own certificates.
-    pub(crate) ocsp: StaplingOptions,
+    pub ocsp: StaplingOptions,
     /// Whether those about peers are kept.
-    pub(crate) ocsp_cache: CacheOptions,
+    pub ocsp_cache: CacheOptions,
     /// `proxies` names keys, which this version cannot check.
-    pub(crate) has_trusted_proxies: bool,
+    pub has_trusted_proxies: bool,
     /// A listener for WebSocket.
     pub websocket: Option<WebsocketOptions>,
     /// Port of the monitoring listener with TLS.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The key `ocsp`: responses about this server's own certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StaplingOptions {
+pub struct StaplingOptions {
     pub(crate) mode: StaplingMode,
     /// Responders, instead of those that a certificate names.
     pub(crate) urls: Vec<String>,
@@ -56,7 +56,7 @@ impl Default for PeerOptions {
 
 /// The key `ocsp_cache`: whether responses about peers are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CacheOptions {
+pub struct CacheOptions {
     pub(crate) is_on: bool,
     /// Where revocations outlive the process.
     pub(crate) directory: PathBuf,
