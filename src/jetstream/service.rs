@@ -19,7 +19,8 @@ use crate::base::clock::{Clock, Tick};
 use crate::shard;
 use crate::shard::memory::Figures;
 use crate::shard::service::{
-    Due, LagState, Letter, Outbox, Purpose, RouteEvent, ServiceMessage, Source, Subscription, Surroundings,
+    Due, LagState, Letter, Outbox, Purpose, RouteEvent, ServiceMessage, Source, StreamOutcome, Subscription,
+    Surroundings,
 };
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{Incarnation, LogId, Pending};
@@ -31,6 +32,13 @@ const ACCOUNT_PURGES: u64 = REQUESTS + 1;
 /// Behind this: the place of the log among those of the shard, and the stream.
 const STREAMS: u64 = 4 << 60;
 const LOG_BITS: u32 = 48;
+
+/// The place of the log and the stream that a tag with [`STREAMS`] names.
+#[inline]
+fn stream_of(tag: u64) -> (usize, Option<Incarnation>) {
+    let place = ((tag & !STREAMS & !KINDS & !OF_LEADER) >> LOG_BITS) as usize;
+    (place, Incarnation::new(tag & ((1 << LOG_BITS) - 1)))
+}
 
 /// One shard's instance.
 #[derive(Debug)]
@@ -238,8 +246,7 @@ impl JetStream {
     pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
         let ServiceMessage { account, tag, source, subject, reply, headers, payload, .. } = *mail;
         if tag & STREAMS != 0 {
-            let place = ((tag & !STREAMS & !KINDS & !OF_LEADER) >> LOG_BITS) as usize;
-            let of = Incarnation::new(tag & ((1 << LOG_BITS) - 1));
+            let (place, of) = stream_of(tag);
             let (Some(home), Some(of)) = (self.homes.get_mut(place), of) else { return };
             let context = context!(self, now, logs[place], out);
             if tag & (OF_LEADER | COPIES) == COPIES {
@@ -290,6 +297,29 @@ impl JetStream {
         } else {
             self.acknowledge(now, logs, source, passed, Hop::First, out);
         }
+    }
+
+    /// Takes a traced publish to a stream, or only says what would become of it. `None` for all other messages, with
+    /// which nothing is done.
+    pub(crate) fn traced(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        mail: &ServiceMessage<'_>,
+        is_only: bool,
+        out: &mut Outbox,
+    ) -> Option<StreamOutcome> {
+        let is_publish = mail.tag & (STREAMS | OF_LEADER | COPIES) == STREAMS;
+        let (place, of) = is_publish.then(|| stream_of(mail.tag))?;
+        let home = self.homes.get_mut(place)?;
+        let mut outcome = home.foresee(context!(self, now, logs[place], out), of?, mail)?;
+        if !is_only {
+            self.homes[place].take_refusal();
+            self.message(now, logs, mail, out);
+            outcome.error = self.homes[place].take_refusal();
+        }
+        outcome.subject.take_if(|_| outcome.error.is_some());
+        Some(outcome)
     }
 
     /// Takes what another shard's instance has said, or this one's to itself.

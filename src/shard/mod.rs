@@ -102,6 +102,8 @@ use self::routing::account::Account;
 use self::routing::changed::ChangedAccounts;
 use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
+use self::routing::latency::{Arrivals, Latencies};
+use self::routing::traced::Tracer;
 use self::service::hosted::Hosted;
 use self::service::intake::Intake;
 use self::service::signals::Signals;
@@ -245,6 +247,7 @@ pub struct ServerState {
     connections: AtomicUsize,
     connections_by_shard: Box<[AtomicUsize]>,
     directory: Directory,
+    arrivals: Arrivals,
     /// The id of JetStream's meta group, which other servers are told.
     pub(crate) meta_group: tokio::sync::watch::Sender<Option<u32>>,
 }
@@ -261,6 +264,7 @@ impl ServerState {
             connections: AtomicUsize::new(0),
             connections_by_shard: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
             directory: Directory::default(),
+            arrivals: Arrivals::default(),
             meta_group: Default::default(),
         }
     }
@@ -333,7 +337,10 @@ struct Local {
     /// Counts bursts, so that a connection knows one that it has met before.
     bursts: u32,
     hasher: RandomState,
+    /// Deliveries are observed: the log shows the protocol, or the message at hand is traced.
     traces: bool,
+    tracer: Tracer,
+    latencies: Latencies,
     /// `max_pending`.
     pending_max: usize,
     /// Connections fall behind above this; never more than `gate_bytes`.
@@ -427,6 +434,8 @@ impl Shard {
             bursts: 0,
             hasher: RandomState::default(),
             traces: crate::host::logging::trace_enabled(),
+            tracer: Tracer::default(),
+            latencies: Latencies::default(),
             pending_max: config.max_pending,
             pace_bytes: connection::pacing::pace_bytes(config.max_pending),
             gate_bytes: config.gate_bytes(),
@@ -435,7 +444,7 @@ impl Shard {
             drops_at_gate: config.no_fast_producer_stall,
             now: 0,
         };
-        Self {
+        let mut shard = Self {
             config,
             shared,
             cpu,
@@ -465,7 +474,9 @@ impl Shard {
             now: 0,
             busy_at: 0,
             is_trimmed: true,
-        }
+        };
+        shard.listen_for_latencies();
+        shard
     }
 
     /// Index of this shard.

@@ -116,9 +116,10 @@ impl Shard {
 
     fn next_deadline(&self) -> Option<u64> {
         let trim = self.keeps_buffers().then_some(self.busy_at + TRIM_AFTER);
-        let admission = self.admission.deadline();
+        let (admission, latencies) = (self.admission.deadline(), self.local.latencies.due_at(self.now));
         [self.timers.next(), trim, admission, self.service_due_at(), self.replies_due_at(), self.peers.deadline()]
             .into_iter()
+            .chain([latencies])
             .flatten()
             .min()
     }
@@ -399,6 +400,11 @@ impl Shard {
             self.tend_admission(io);
         }
         self.forget_old_replies();
+        if self.local.latencies.due_at(self.now).is_some_and(|at| at <= self.now) {
+            // Who wants the documents may have subscribed on another shard.
+            self.take_interest();
+            self.report_latencies(io);
+        }
         if self.keeps_buffers() && self.now >= self.busy_at + TRIM_AFTER {
             self.is_trimmed = true;
             self.local.buffers.trim();

@@ -7,8 +7,8 @@ use super::settings::Settings;
 use crate::base::version::COMPATIBLE_WITH;
 use crate::config::access::permissions::{self, Direction, SubjectRule, SubjectRules};
 
-/// The protocol with accounts. The next one would announce message tracing.
-const PROTOCOL: i32 = 2;
+/// The protocol with accounts and, from this version of it on, message tracing.
+pub(super) const PROTOCOL: i32 = 3;
 /// See [`Replication::version`].
 const REPLICATION_VERSION: u32 = 1;
 /// Keeps INFO below the longest line that other servers read.

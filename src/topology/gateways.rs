@@ -487,6 +487,7 @@ impl Gateways {
             has_dialled: *is_outbound,
             is_configured: *is_outbound && self.is_explicit(&theirs.gateway),
             headers: theirs.headers && own.headers,
+            traces: theirs.headers && theirs.proto >= super::documents::PROTOCOL,
             imports: Vec::new(),
             exports: Vec::from_iter(kept_here),
             compression: "",

@@ -38,6 +38,7 @@ mod streaming_nodes;
 #[path = "../support/mod.rs"]
 mod support;
 mod system;
+mod traces;
 mod verify;
 #[allow(dead_code, reason = "the tests of a single server use the rest")]
 #[path = "../streaming/wire.rs"]

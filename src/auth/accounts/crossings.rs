@@ -8,8 +8,8 @@ use super::mapping::{Mappings, Transform};
 use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
 use crate::base::subject::{PatternMap, has_wildcard, intersection, is_subset};
-use crate::config::access::accounts::Account;
-use crate::config::access::exports::{ExportKind, Import, ImportKind, ResponseType, Service};
+use crate::config::access::accounts::{Account, TraceSettings};
+use crate::config::access::exports::{ExportKind, Import, ImportKind, Latency, ResponseType, Service};
 
 /// How long answers of an imported service are waited for, unless the export says otherwise.
 const RESPONSE_TIME: Duration = Duration::from_secs(120);
@@ -29,6 +29,8 @@ pub(crate) struct Crossings {
     pub(crate) services: PatternMap<ServiceCrossing>,
     /// Streams that this account imports: interest here is interest there.
     pub(crate) stream_imports: Vec<StreamImport>,
+    /// Where the traces of messages with `traceparent` go.
+    pub(crate) trace: Option<TraceSettings>,
 }
 
 /// Messages that another account gets.
@@ -37,6 +39,8 @@ pub(crate) struct StreamCrossing {
     /// Number of the other account.
     pub(crate) to: AccountNo,
     pub(crate) import: StreamImport,
+    /// Traces of messages go on in that account.
+    pub(crate) allows_trace: bool,
 }
 
 /// The same, as the other account sees them.
@@ -66,6 +70,10 @@ pub(crate) struct ServiceCrossing {
     pub(crate) response_time: Duration,
     /// The service may see who asks.
     pub(crate) share: bool,
+    /// Traces of requests go on in its account.
+    pub(crate) allows_trace: bool,
+    /// How its latency is measured.
+    pub(crate) latency: Option<Arc<Latency>>,
 }
 
 impl Crossings {
@@ -83,6 +91,9 @@ impl Crossings {
             if !account.mappings.is_empty() {
                 all.entry(here).or_default().mappings = Mappings::new(&account.mappings, cluster);
             }
+            if account.trace.is_some() {
+                all.entry(here).or_default().trace.clone_from(&account.trace);
+            }
             for import in &account.imports {
                 // The configuration names only accounts that there are, and exports that fit.
                 let (Some(from), Some(exporter)) = (numbers.get(&*import.account), by_name.get(&*import.account))
@@ -92,8 +103,9 @@ impl Crossings {
                 let local = import.local.as_ref().map(|local| Transform::new(&import.subject, local));
                 let pattern = import.local_pattern().as_bytes().into();
                 match import.kind {
-                    ImportKind::Stream { .. } => {
-                        let stream = StreamCrossing { to: here, import: StreamImport { from: *from, pattern, local } };
+                    ImportKind::Stream { allow_trace } => {
+                        let stream = StreamImport { from: *from, pattern, local };
+                        let stream = StreamCrossing { to: here, import: stream, allows_trace: allow_trace };
                         all.entry(here).or_default().stream_imports.push(stream.import.clone());
                         all.entry(*from).or_default().streams.push(import.subject.as_bytes(), stream);
                     }
@@ -107,6 +119,8 @@ impl Crossings {
                             response: service.response,
                             response_time: service.threshold.unwrap_or(RESPONSE_TIME),
                             share,
+                            allows_trace: service.allow_trace,
+                            latency: service.latency.map(Arc::new),
                         };
                         all.entry(here).or_default().services.push(import.local_pattern().as_bytes(), service);
                     }
@@ -191,6 +205,8 @@ impl ServiceCrossing {
             response,
             response_time: RESPONSE_TIME,
             share: true,
+            allows_trace: false,
+            latency: None,
         })
     }
 

@@ -67,6 +67,17 @@ pub(crate) struct Account {
     pub(crate) tiers: Tiers,
     /// Public account nkey.
     pub(crate) nkey: Option<String>,
+    /// Tracing of messages with `traceparent`.
+    pub(crate) trace: Option<TraceSettings>,
+}
+
+/// Which messages with a sampled `traceparent` are traced, and where to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TraceSettings {
+    /// Subject of the events.
+    pub(crate) destination: String,
+    /// Share of the messages, in percent.
+    pub(crate) sampling: u8,
 }
 
 /// Limits of an account; no limit where absent.
@@ -171,10 +182,13 @@ const ACCOUNT: &[Key<Account>] = &[
         &["msg_trace", "trace_dest"],
         "subject or { dest, sampling }",
         "trace.dest",
-        "Where traces of messages go",
-        |_, item, reader| trace_destination(item, reader),
+        "Where traces of messages with a sampled traceparent go",
+        |account, item, reader| {
+            account.trace = trace_settings(item, reader)?;
+            Ok(())
+        },
     )
-    .of("message tracing"),
+    .live(),
 ];
 
 /// Sets a limit; a negative number means none.
@@ -194,42 +208,39 @@ const LIMITS: &[Key<AccountLimits>] = &[
     limit!(&["max_leafnodes", "max_leafs"], "Leafnode connections", max_leafnodes),
 ];
 
-/// Keys of a trace destination that are present.
 #[derive(Default)]
-struct TraceDestination {
-    dest: bool,
-    sampling: bool,
+struct RawTrace {
+    destination: Option<String>,
+    sampling: Option<u8>,
 }
 
-const TRACE: &[Key<TraceDestination>] = &[
-    Key::text(&["dest", "destination"], "trace.dest", "Subject", |trace, text| {
-        trace.dest = true;
-        trace_subject(text)
+const TRACE: &[Key<RawTrace>] = &[
+    Key::text(&["dest", "destination"], "trace.dest", "Subject", |raw, text| {
+        raw.destination = Some(text.to_owned());
+        trace_subject(text).map(drop)
     }),
-    Key::other(&["sampling"], "integer or \"n%\"", "100", "Share of messages", |trace, item, _| {
-        trace.sampling = true;
-        exports::percentage(item.node).map(drop)
+    Key::other(&["sampling"], "integer or \"n%\"", "100", "Share of messages", |raw, item, _| {
+        raw.sampling = Some(exports::percentage(item.node)?);
+        Ok(())
     }),
 ];
 
-fn trace_subject(text: &str) -> Result<(), String> {
+fn trace_subject(text: &str) -> Result<String, String> {
     let is_valid = subject::is_valid_literal(text.as_bytes());
-    if is_valid { Ok(()) } else { Err(format!("Trace destination \"{text}\" is not valid")) }
+    if is_valid { Ok(text.to_owned()) } else { Err(format!("Trace destination \"{text}\" is not valid")) }
 }
 
-fn trace_destination(item: &Item<'_>, reader: &mut KeyReader) -> Result<(), String> {
+fn trace_settings(item: &Item<'_>, reader: &mut KeyReader) -> Result<Option<TraceSettings>, String> {
+    let mut raw = RawTrace::default();
     match &item.node.value {
-        Value::Text(text) => trace_subject(text),
-        Value::Map(map) => {
-            let mut trace = TraceDestination::default();
-            reader.keys(map, TRACE, &mut trace);
-            if trace.sampling && !trace.dest {
-                return Err("Trace destination sampling ignored since no destination was set".to_owned());
-            }
-            Ok(())
-        }
-        other => Err(format!("Expected {} to be a subject or a map, got {}", item.key, other.kind())),
+        Value::Text(text) => raw.destination = Some(trace_subject(text)?),
+        Value::Map(map) => reader.keys(map, TRACE, &mut raw),
+        other => return Err(format!("Expected {} to be a subject or a map, got {}", item.key, other.kind())),
     }
+    if raw.sampling.is_some() && raw.destination.is_none() {
+        return Err("Trace destination sampling ignored since no destination was set".to_owned());
+    }
+    Ok(raw.destination.map(|destination| TraceSettings { destination, sampling: raw.sampling.unwrap_or(100) }))
 }
 
 /// Reads the `accounts` block: a map of accounts, or an array of their names.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use nkeys::KeyPairType;
 
 use crate::base::subject;
-use crate::config::access::accounts::{Account, AccountLimits};
+use crate::config::access::accounts::{Account, AccountLimits, TraceSettings};
 use crate::config::access::authorization::{self, ConnectionType};
-use crate::config::access::exports::{self, Export, ExportKind, Import, ImportKind, ResponseType, Service};
+use crate::config::access::exports::{self, Export, ExportKind, Import, ImportKind, Latency, ResponseType, Service};
 use crate::config::access::mappings::{self, Destination, Mapping, TransformPurpose};
 use crate::config::access::permissions::{Direction, Permissions, ResponsePermission, SubjectRules, rule};
 use crate::config::jetstream::{StorageLimits, TIER};
@@ -67,8 +67,29 @@ pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, 
             max_leafnodes: limit(claims.limits.leaf),
         },
         users: Vec::new(),
+        trace: claims.trace.as_ref().and_then(trace),
     };
     Ok(DecodedAccount { account, activations })
+}
+
+/// A subject that nothing can be published to switches the setting off; it is no reason to lock the account out.
+fn trace(claims: &claims::Trace) -> Option<TraceSettings> {
+    let sampling = percentage(claims.sampling).unwrap_or(100);
+    subject::is_valid_literal(claims.dest.as_bytes())
+        .then(|| TraceSettings { destination: claims.dest.clone(), sampling })
+}
+
+/// As [`trace`]. Only a service with one response has a latency.
+fn latency(export: &claims::Export) -> Option<Latency> {
+    let claims = export.service_latency.as_ref()?;
+    let sampling = claims.sampling.as_i64().and_then(percentage);
+    let is_single = matches!(export.response_type.as_str(), "" | "Singleton");
+    (is_single && subject::is_valid_literal(claims.results.as_bytes()))
+        .then(|| Latency { sampling, subject: claims.results.clone() })
+}
+
+fn percentage(number: i64) -> Option<u8> {
+    u8::try_from(number).ok().filter(|percent| (1..=100).contains(percent))
 }
 
 /// What an account may store here; `None` if it may have no streams. Limits for each number of replicas take the place
@@ -181,7 +202,8 @@ fn export(claims: &claims::Export) -> Result<Export, String> {
                 .ok()
                 .filter(|nanos| *nanos > 0)
                 .map(Duration::from_nanos),
-            ..Service::default()
+            latency: latency(claims),
+            allow_trace: claims.allow_trace,
         }),
     };
     let position = usize::try_from(claims.account_token_position).unwrap_or(usize::MAX);
@@ -211,7 +233,7 @@ fn import(claims: &claims::Import) -> Result<Import, String> {
     let local = local.map(|local| exports::local_name(&subject, &local, is_stream));
     let local = local.transpose().map_err(|what| format!("import \"{subject}\": {what}"))?;
     let kind = match claims.shared {
-        Shared::Stream => ImportKind::Stream { allow_trace: false },
+        Shared::Stream => ImportKind::Stream { allow_trace: claims.allow_trace },
         Shared::Service => ImportKind::Service { share: claims.share },
     };
     Ok(Import { account: claims.account.clone(), subject, local, kind })

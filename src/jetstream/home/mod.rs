@@ -355,6 +355,8 @@ pub(crate) struct Home {
 #[derive(Debug, Default)]
 struct Leader {
     answers: Answers,
+    /// Why the last publish that was not stored was not, for traces.
+    refusal: Option<std::borrow::Cow<'static, str>>,
     tasks: Vec<Task>,
     pacing: Pacing,
     timers: Timers,

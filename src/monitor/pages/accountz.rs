@@ -97,7 +97,7 @@ struct Import<'a> {
     /// Imports that are refused are not listed.
     invalid: bool,
     share: bool,
-    /// Latency is not measured.
+    /// As on nats-server, where only the ways back of single requests have it.
     tracking: bool,
 }
 

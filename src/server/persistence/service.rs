@@ -13,7 +13,8 @@ use crate::monitor::{ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::memory::{Budget, Figures, Use};
 use crate::shard::service::{
-    Due, Joined, LagState, Outbox, Roster, RouteEvent, Service, ServiceMessage, Source, Subscription, Surroundings,
+    Due, Joined, LagState, Outbox, Roster, RouteEvent, Service, ServiceMessage, Source, StreamOutcome, Subscription,
+    Surroundings,
 };
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
@@ -68,6 +69,21 @@ impl Service for Persistence {
         } else if let Some(streaming) = &mut self.streaming {
             streaming.message(now, &mut self.logs, mail, out);
         }
+    }
+
+    fn traced(
+        &mut self,
+        now: &Clock,
+        mail: &ServiceMessage<'_>,
+        is_only: bool,
+        out: &mut Outbox,
+    ) -> Option<StreamOutcome> {
+        let jetstream = self.jetstream.as_mut().filter(|_| mail.tag >= jetstream::TAGS && !self.stops);
+        let outcome = jetstream.and_then(|jetstream| jetstream.traced(now, &mut self.logs, mail, is_only, out));
+        if outcome.is_none() && !is_only {
+            self.message(now, mail, out);
+        }
+        outcome
     }
 
     fn relayed(&mut self, now: &Clock, _: u16, source: Source, said: &[u8], out: &mut Outbox) {

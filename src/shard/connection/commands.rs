@@ -10,8 +10,9 @@ use crate::base::subject;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::neighbours::delivery::GROUPS_ONLY;
-use crate::shard::routing::traced;
-use crate::shard::routing::traced::Wish;
+use crate::shard::routing::latency::is_measured;
+use crate::shard::routing::traced::Verdict;
+use crate::shard::routing::traced::headers::Wish;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::wire::connect;
 use crate::wire::errors::{CloseReason, Violation};
@@ -85,17 +86,48 @@ impl Shard {
     #[inline]
     fn publish_command<I: Io>(&mut self, io: &mut I, slot: ConnSlot, publish: &Publish<'_>, block: Option<&Bytes>) {
         let conn = &self.local.conns[slot];
-        let (account, options, mut rules) = (conn.account, conn.options, conn.rules());
-        if options.pedantic && !subject::is_valid_literal(publish.subject) {
+        let account = conn.account;
+        if conn.options.pedantic && !subject::is_valid_literal(publish.subject) {
             self.violation(slot, &Violation::InvalidPublishSubject);
         }
-        let headers = &publish.body[..publish.header_bytes];
-        let wish = if headers.is_empty() { None } else { traced::wish(headers) };
-        let is_delivered = match wish {
-            None => true,
-            Some(wish) if self.may_be_traced(slot, &wish) => !wish.is_only,
-            Some(_) => return,
-        };
+        if publish.header_bytes != 0
+            && let Some(wish) = self.trace_wish(account, &publish.body[..publish.header_bytes])
+        {
+            return self.publish_traced(io, slot, publish, block, wish);
+        }
+        self.publish_permitted(io, slot, publish, block);
+    }
+
+    #[cold]
+    fn publish_traced<I: Io>(
+        &mut self,
+        io: &mut I,
+        slot: ConnSlot,
+        publish: &Publish<'_>,
+        block: Option<&Bytes>,
+        wish: Wish<'_>,
+    ) {
+        let sender = (slot, self.local.conns[slot].account);
+        match self.begin_trace(sender, wish, publish.subject, (publish.body, publish.header_bytes)) {
+            Verdict::Traced => {
+                self.publish_permitted(io, slot, publish, block);
+                self.end_trace(io);
+            }
+            Verdict::Untraced(body, header_bytes) => {
+                let sizes = (header_bytes.to_string(), (body.len() - 2).to_string());
+                let size_text = (sizes.0.as_bytes(), sizes.1.as_bytes());
+                let untraced = Publish { header_bytes, size_text, body: &body, tail: None, ..*publish };
+                self.publish_permitted(io, slot, &untraced, None);
+            }
+            Verdict::Dropped => {}
+        }
+    }
+
+    /// Publishes a message, if the client may.
+    #[inline(always)]
+    fn publish_permitted<I: Io>(&mut self, io: &mut I, slot: ConnSlot, publish: &Publish<'_>, block: Option<&Bytes>) {
+        let conn = &self.local.conns[slot];
+        let (account, options, mut rules) = (conn.account, conn.options, conn.rules());
         let mapped = if self.accounts[account.index()].maps { self.map(account, publish.subject) } else { None };
         // What a mapping makes of the subject is what has to be allowed.
         let subject = mapped.as_deref().unwrap_or(publish.subject);
@@ -105,8 +137,11 @@ impl Shard {
                 return self.violation(slot, &Violation::Publish(subject));
             }
             has_reserved_reply = is_reserved_reply(publish.reply);
+            if is_measured(subject) {
+                self.measure_for_other(slot, subject);
+            }
         }
-        if rules.is_some() && (options.pedantic || options.verbose || has_reserved_reply || !is_delivered) {
+        if rules.is_some() && (options.pedantic || options.verbose || has_reserved_reply) {
             // What these are told depends on whether they may.
             if self.permission(slot, subject) == Permission::Denied {
                 let conn = &mut self.local.conns[slot];
@@ -119,9 +154,6 @@ impl Shard {
         }
         if options.verbose {
             self.say(slot, b"+OK\r\n");
-        }
-        if !is_delivered {
-            return self.pass_over(slot, subject, publish);
         }
         let shared = block.map(|block| block.slice_ref(publish.body));
         let mut rebuilt = Vec::new();
@@ -148,34 +180,6 @@ impl Shard {
         }
         if rebuilt.capacity() > 0 {
             self.rebuilt = rebuilt;
-        }
-    }
-
-    /// Whether a message may be traced where it wishes; if not, it is not delivered either. The client is told if it
-    /// may not publish there.
-    #[cold]
-    fn may_be_traced(&mut self, slot: ConnSlot, wish: &Wish<'_>) -> bool {
-        let Some(destination) = wish.destination.filter(|subject| subject::is_valid_literal(subject)) else {
-            return !wish.is_only;
-        };
-        let conn = &mut self.local.conns[slot];
-        let (account, looks) = (conn.account, &mut self.local.looks);
-        let is_allowed = conn.permits.as_mut().is_none_or(|permits| permits.may_publish(destination, looks));
-        if !is_allowed || self.is_reserved_subject(account, destination) {
-            self.violation(slot, &Violation::Publish(destination));
-            return false;
-        }
-        true
-    }
-
-    /// A message that is only to be traced: the client hears whether there is anybody who would get it in its account.
-    #[cold]
-    fn pass_over(&mut self, slot: ConnSlot, subject: &[u8], publish: &Publish<'_>) {
-        let conn = &mut self.local.conns[slot];
-        conn.count_publishes(&mut self.local.counters, 1, publish.size(), self.now);
-        let (account, wants_503) = (conn.account, conn.options.no_responders && !publish.reply.is_empty());
-        if wants_503 && self.accounts[account.index()].destinations(subject).is_empty() {
-            self.no_responders(account, slot, subject, publish.reply);
         }
     }
 
@@ -224,7 +228,7 @@ impl Shard {
     }
 
     /// Subjects that clients may not publish to: servers talk to each other there, some of it in the system account.
-    fn is_reserved_subject(&self, account: AccountNo, subject: &[u8]) -> bool {
+    pub(crate) fn is_reserved_subject(&self, account: AccountNo, subject: &[u8]) -> bool {
         let is_system = || self.config.access.account(account).is_system;
         [&b"_GR_."[..], b"$GR."].iter().any(|prefix| subject.starts_with(prefix))
             || subject.starts_with(b"$NRG.") && !is_system()
@@ -320,6 +324,7 @@ impl Shard {
     }
 
     pub(crate) fn violation(&mut self, slot: ConnSlot, violation: &Violation<'_>) {
+        self.local.tracer.note_violation(violation);
         if let Some(text) = violation.logged() {
             tracing::error!("{} - {text}", self.local.conns[slot].label());
         }

@@ -22,6 +22,9 @@
 //!
 //! A signal is laid out like a stall: kind 6, its own kind in byte 1, and its connection as the origin.
 //!
+//! The items of a traced message stand between two marks, laid out like stalls without an origin: kind 8, whose first
+//! length is the place of the trace among those of the batch, and kind 9.
+//!
 //! A burst is of kind 7, with account and origin. Its five lengths are the bytes of its subject, 0, the bytes of its
 //! payloads, of its table of tails and of its commands; then the table, and the commands unless they are shared.
 //!
@@ -35,6 +38,7 @@ use bytes::Bytes;
 use crate::auth::AccountNo;
 use crate::shard::links::masks::ShardMask;
 use crate::shard::neighbours::card::Holder;
+use crate::shard::routing::traced::Scope;
 /// Where a message was published.
 pub(crate) use crate::shard::service::Source as Origin;
 use crate::shard::service::signals::Signal;
@@ -50,6 +54,7 @@ pub(crate) struct Batch {
     bytes: Vec<u8>,
     blocks: Vec<Bytes>,
     block_bytes: usize,
+    scopes: Vec<Scope>,
     /// Account and origin of the last message.
     last: Option<(AccountNo, Origin)>,
 }
@@ -165,6 +170,10 @@ pub(crate) enum BatchItem<'a> {
     Refusal { share: Share },
     /// A text from the sender's service to the one here, caused by a message from `origin`.
     Relay { origin: Origin, said: &'a [u8] },
+    /// What follows is traced, in this [scope](Batch::scope).
+    TraceBegins { scope: usize },
+    /// What follows is not.
+    TraceEnds,
 }
 
 /// Names of queue groups in an item.
@@ -281,6 +290,7 @@ impl Batch {
         }
         self.blocks.clear();
         self.block_bytes = 0;
+        self.scopes.clear();
         self.last = None;
     }
 
@@ -431,6 +441,25 @@ impl Batch {
         self.push_body(said, block);
     }
 
+    /// Where the next item will begin.
+    pub(crate) fn end(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Marks the items behind an earlier [end](Batch::end) as those of a traced message.
+    pub(crate) fn enclose(&mut self, from: usize, scope: Scope) {
+        let (items, nobody) = (self.bytes.split_off(from), Origin::of_service(0));
+        let lengths = [self.scopes.len(), 0, 0, 0, 0];
+        Header { lengths, ..Header::without_account(8, 0, nobody) }.write(&mut self.bytes);
+        self.bytes.extend_from_slice(&items);
+        Header::without_account(9, 0, nobody).write(&mut self.bytes);
+        self.scopes.push(scope);
+    }
+
+    pub(crate) fn scope(&self, place: usize) -> Scope {
+        self.scopes[place].clone()
+    }
+
     /// The items in order.
     pub(crate) fn items(&self) -> Items<'_> {
         Items { bytes: &self.bytes, blocks: self.blocks.iter(), last: None }
@@ -532,6 +561,8 @@ impl<'a> Iterator for Items<'a> {
                 let burst = Burst { commands, subject_bytes, tails, payload_bytes: header_bytes };
                 BatchItem::Burst { account, origin, burst }
             }
+            8 => BatchItem::TraceBegins { scope: subject_bytes },
+            9 => BatchItem::TraceEnds,
             _ => BatchItem::Refusal { share: Share::read(self.take(SHARE_BYTES)) },
         })
     }

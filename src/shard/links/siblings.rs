@@ -33,6 +33,7 @@ use crate::shard::io::Io;
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::neighbours::card::Holder;
 use crate::shard::routing::tally::split_key;
+use crate::shard::routing::traced::Scope;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 
@@ -252,6 +253,21 @@ impl Siblings {
             self.filled |= pos;
             self.spare.pop().unwrap_or_default()
         })
+    }
+
+    /// Notes the ends of the open batches.
+    pub(crate) fn mark(&self, marks: &mut Vec<usize>) {
+        marks.clear();
+        marks.extend(self.siblings.iter().map(|sibling| sibling.open.as_ref().map_or(0, |batch| batch.end())));
+    }
+
+    /// Puts what each batch has gained since `marks` into a `scope`. There must have been no commit in between.
+    pub(crate) fn enclose(&mut self, marks: &[usize], mut scope: impl FnMut() -> Scope) {
+        for (sibling, &mark) in self.siblings.iter_mut().zip(marks) {
+            if let Some(batch) = sibling.open.as_mut().filter(|batch| batch.end() > mark) {
+                batch.enclose(mark, scope());
+            }
+        }
     }
 
     /// Whether an open batch for the siblings of `mask` is large enough to be committed in mid-turn.

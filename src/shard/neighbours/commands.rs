@@ -14,12 +14,13 @@ use crate::shard::connection::commands::may_be_reserved;
 use crate::shard::connection::trace;
 use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
-use crate::shard::routing::crossing::ANSWER_PREFIX;
+use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::Publisher;
+use crate::shard::routing::traced::Verdict;
 use crate::shard::service::Purpose;
 use crate::shard::slots::ConnSlot;
 use crate::wire::cluster::{Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
-use crate::wire::errors::{CloseReason, Quoted};
+use crate::wire::errors::{CloseReason, Quoted, Violation};
 use crate::wire::message::{Message, Tail};
 
 impl Shard {
@@ -161,8 +162,40 @@ impl Shard {
         if !routed.origin.is_empty() {
             passage.origin = routed.origin;
         }
-        self.publish_of_neighbour(io, slot, account, &message, &passage);
+        if message.header_bytes == 0 {
+            self.publish_of_neighbour(io, slot, account, &message, &passage);
+        } else {
+            self.publish_with_headers(io, slot, account, &message, &passage);
+        }
         self.rebuilt = rebuilt;
+    }
+
+    /// A message that may be traced, or be a measured request: those have come through an import, and say who asks.
+    fn publish_with_headers<I: Io>(
+        &mut self,
+        io: &mut I,
+        slot: ConnSlot,
+        account: AccountNo,
+        message: &Message<'_>,
+        passage: &Passage<'_>,
+    ) {
+        self.shared.arrivals.note(account, message.reply(), self.now);
+        let wish = self.trace_wish(account, &message.body()[..message.header_bytes]);
+        // What a server sends itself has the headers of a stored message.
+        let Some(wish) = wish.filter(|_| self.local.neighbour(slot).purpose_heard.is_none()) else {
+            return self.publish_of_neighbour(io, slot, account, message, passage);
+        };
+        match self.begin_trace((slot, account), wish, message.destination(), (message.body(), message.header_bytes)) {
+            Verdict::Traced => {
+                self.publish_of_neighbour(io, slot, account, message, passage);
+                self.end_trace(io);
+            }
+            Verdict::Untraced(body, header_bytes) => {
+                let untraced = Owned::with_body(body, header_bytes, message.reply());
+                self.publish_of_neighbour(io, slot, account, &untraced.message(message.subject, message.to), passage);
+            }
+            Verdict::Dropped => {}
+        }
     }
 
     #[inline]
@@ -204,6 +237,7 @@ impl Shard {
             || passage.queues.into_iter().flatten().any(|queue| imports.lets_message(subject, Some(queue)))
             || subject.starts_with(ANSWER_PREFIX);
         if !may {
+            self.local.tracer.note_violation(&Violation::Publish(subject));
             tracing::debug!("{} - Not permitted to publish to {}", self.local.conns[slot].label(), Quoted(subject));
         }
         may

@@ -16,6 +16,7 @@ use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::Destinations;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, without_headers};
+use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, may_leave};
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
@@ -206,7 +207,25 @@ impl Shard {
             }
             return;
         }
-        let (pending, dialect) = (conn.out.pending(), neighbour.dialect);
+        let dialect = neighbour.dialect;
+        let (departure, changed);
+        let mut message = message;
+        if local.traces {
+            departure = local.tracer.depart(conn, message);
+            match &departure {
+                Departure::Unchanged => {}
+                Departure::Changed(owned) => {
+                    changed = owned.message(message.subject, message.to);
+                    message = &changed;
+                }
+                Departure::Withheld => return,
+            }
+            if crate::host::logging::trace_enabled() {
+                crate::shard::connection::trace::to_server(conn, dialect, name, &envelope, message);
+            }
+        }
+        let Some(neighbour) = conn.neighbour.as_deref_mut() else { return };
+        let pending = conn.out.pending();
         let purpose = publisher.origin.purpose_in_cluster().filter(|_| dialect.has_purposes);
         if std::mem::replace(&mut neighbour.purpose_told, purpose) != purpose {
             for part in [b"PURPOSE ".as_slice(), purpose.map(Purpose::name).unwrap_or_default(), b"\r\n"] {
@@ -220,9 +239,6 @@ impl Shard {
             conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, &plain);
         }
         conn.count_deliveries(&mut local.counters, 1, message.size());
-        if local.traces {
-            crate::shard::connection::trace::to_server(conn, dialect, name, &envelope, message);
-        }
         if !std::mem::replace(&mut conn.dirty, true) {
             local.dirty.push(slot);
         }

@@ -44,6 +44,8 @@ pub(crate) struct LinkSettings {
     pub(crate) is_configured: bool,
     /// The other server takes messages with headers.
     pub(crate) headers: bool,
+    /// It traces messages, and does not deliver those that are only traced.
+    pub(crate) traces: bool,
     /// Subjects whose messages may come from there: those that all of the rules allow.
     pub(crate) imports: Vec<SubjectRules>,
     /// Subjects whose messages may go there, likewise.

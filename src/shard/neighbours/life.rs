@@ -95,6 +95,7 @@ impl Shard {
             self.join_audiences(slot, None);
             self.attach_interest(slot);
         }
+        self.listen_for_latencies();
     }
 
     /// Tells whoever has made the connection.

@@ -124,6 +124,11 @@ impl Neighbour {
         &self.card.settings.role
     }
 
+    /// Whether its messages on a subject are let in.
+    pub(crate) fn may_send(&self, subject: &[u8]) -> bool {
+        self.imports.lets_message(subject, None)
+    }
+
     pub(crate) fn kind(&self) -> ConnKind {
         match self.role() {
             Role::Route(_) => ConnKind::Route,

@@ -133,6 +133,8 @@ pub(crate) struct Account {
     pub(crate) crosses: bool,
     /// Subjects that its clients publish to may be mapped.
     pub(crate) maps: bool,
+    /// It has a destination for the traces of messages with `traceparent`.
+    pub(crate) samples: bool,
     pub(crate) usage: Usage,
     number: AccountNo,
     changed: Rc<ChangedAccounts>,
@@ -212,6 +214,7 @@ impl Account {
             name: "".into(),
             crosses: false,
             maps: false,
+            samples: false,
             usage: Usage::default(),
             number: AccountNo::at(accounts.len()),
             changed: accounts.first().map(|first| Rc::clone(&first.changed)).unwrap_or_default(),
@@ -237,6 +240,7 @@ impl Account {
     /// Makes it the account that an access table describes.
     pub(crate) fn configure(&mut self, facts: &AccountFacts) {
         (self.name, self.crosses, self.maps) = ((&*facts.name).into(), facts.crosses(), facts.mappings().is_some());
+        self.samples = facts.crossings.as_ref().is_some_and(|crossings| crossings.trace.is_some());
     }
 
     /// What it shares with all accounts of its shard.

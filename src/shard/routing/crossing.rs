@@ -22,6 +22,8 @@ use smallvec::{SmallVec, smallvec};
 
 use super::account::Destinations;
 use super::deliver::{Publisher, Spread, Status, pick};
+use super::latency::is_measured;
+use super::traced::headers::rewritten;
 use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, ServiceCrossing};
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::server_id::digit;
@@ -41,6 +43,8 @@ use crate::wire::message::{self, Message, Tail};
 const AWAITED_MAX: usize = 1 << 20;
 /// Entries for requests that have had their answer, at most as many as for others and so many more.
 const EXPIRY_SLACK: usize = 1024;
+/// Traces whose events a shard takes back from other accounts at once; the oldest are forgotten beyond that.
+const TRACES_MAX: usize = 16 << 10;
 /// Services that lead on to another service, at most. The configuration refuses circles.
 const CHAIN_MAX: usize = 16;
 /// Begins the reply subjects of requests to imported services.
@@ -58,6 +62,8 @@ pub(crate) struct Awaited {
     by_id: HashMap<u64, PendingRequest, foldhash::fast::RandomState>,
     /// Ids by the time they expire, as long as all wait equally long; others are forgotten when their turn comes.
     expiry: VecDeque<(u64, u64)>,
+    /// The latest ids that stand for traces. No answer ends those, and they must not crowd out requests.
+    traces: VecDeque<u64>,
 }
 
 #[derive(Debug)]
@@ -90,12 +96,17 @@ impl Awaited {
         let mut tag = [b'.'; TAG_BYTES];
         tag[..4].copy_from_slice(&server);
         tag[SERVER_BYTES..].copy_from_slice(&[digit(u64::from(shard) / 62), digit(u64::from(shard) % 62)]);
-        Self { tag, by_id: HashMap::default(), expiry: VecDeque::new() }
+        Self { tag, by_id: HashMap::default(), expiry: VecDeque::new(), traces: VecDeque::new() }
     }
 
     /// Matches the subjects of all answers that this server waits for.
     pub(crate) fn pattern(&self) -> Vec<u8> {
         [ANSWER_PREFIX, &self.tag[..SERVER_BYTES], b">"].concat()
+    }
+
+    /// One token that names this shard among those of all servers.
+    pub(super) fn token(&self) -> Vec<u8> {
+        self.tag.iter().copied().filter(|byte| *byte != b'.').collect()
     }
 
     /// Waits for an answer; gives the subject to send it to.
@@ -159,9 +170,10 @@ impl Awaited {
     }
 
     /// The shard and the id that an answer on `subject` is for.
-    fn address(&self, subject: &[u8]) -> Option<(u16, u64)> {
+    pub(super) fn address(&self, subject: &[u8]) -> Option<(u16, u64)> {
         let rest = subject.strip_prefix(ANSWER_PREFIX)?;
         let (tag, rest) = rest.split_at_checked(TAG_BYTES)?;
+        let rest = if is_measured(subject) { rest.split(|byte| *byte == b'.').next()? } else { rest };
         let id = Some(rest).filter(|id| !id.is_empty() && tag[..SERVER_BYTES] == self.tag[..SERVER_BYTES])?;
         let shard = value(tag[SERVER_BYTES])? * 62 + value(tag[SERVER_BYTES + 1])?;
         let number = |sum: u64, byte: &u8| sum.checked_mul(62)?.checked_add(value(*byte)?);
@@ -180,9 +192,9 @@ fn value(digit: u8) -> Option<u64> {
 }
 
 /// Who asks, as a service sees it: the value of the header field `Nats-Request-Info`.
-#[derive(Clone, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Asker {
+pub(super) struct Asker {
     #[serde(skip_serializing_if = "Option::is_none")]
     start: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -203,7 +215,7 @@ struct Asker {
     ver: Option<String>,
     /// Nanoseconds; 0 if it is not known.
     #[serde(skip_serializing_if = "is_zero")]
-    rtt: u64,
+    pub(super) rtt: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     server: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,6 +224,18 @@ struct Asker {
     kind: Option<Cow<'static, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     client_type: Option<Cow<'static, str>>,
+}
+
+impl Asker {
+    /// What the other side is told without `share`.
+    pub(super) fn unshared(self) -> Self {
+        Self { acc: self.acc, rtt: self.rtt, ..Self::default() }
+    }
+
+    /// Whether it is a connection to another server.
+    pub(super) fn is_link(&self) -> bool {
+        self.kind.is_some() && self.client_type.is_none()
+    }
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -244,6 +268,8 @@ struct Leg {
     account: AccountNo,
     subject: Vec<u8>,
     destinations: Rc<Destinations>,
+    /// Of an account that imports the message: it lets traces in.
+    allows_trace: bool,
 }
 
 /// The queue groups that get a message on one leg.
@@ -260,6 +286,11 @@ type Legs = SmallVec<[Leg; 2]>;
 impl Shard {
     /// What a subject becomes in `account` before anything else is done with it; `None` if it stays.
     pub(crate) fn map(&mut self, account: AccountNo, subject: &[u8]) -> Option<Vec<u8>> {
+        self.mapped(account, subject).inspect(|mapped| self.local.tracer.note_mapping(mapped))
+    }
+
+    /// The same, without a record in a trace.
+    fn mapped(&mut self, account: AccountNo, subject: &[u8]) -> Option<Vec<u8>> {
         let mappings = self.config.access.account(account).mappings()?;
         let rng = &mut self.rng;
         mappings.map(subject, &mut |below| rng.u32(..below))
@@ -292,7 +323,10 @@ impl Shard {
                 crossings.streams.matching(message.destination())
             };
             for stream in streams {
-                legs.push(self.leg(stream.to, stream.carry(message.destination())));
+                if stream.allows_trace || !self.local.tracer.is_only() {
+                    let leg = self.leg(stream.to, stream.carry(message.destination()));
+                    legs.push(Leg { allows_trace: stream.allows_trace, ..leg });
+                }
             }
         }
         for leg in legs.iter_mut().filter(|_| passage.is_for_groups_only) {
@@ -332,7 +366,7 @@ impl Shard {
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
         let destinations = self.accounts[account.index()].destinations(&subject);
-        Leg { account, subject, destinations }
+        Leg { account, subject, destinations, allows_trace: false }
     }
 
     /// The first leg is the account of the message; streams have brought it to the others.
@@ -346,29 +380,45 @@ impl Shard {
     ) -> Spread {
         let groups = self.assign_groups(legs, publisher, passage);
         let mut spread = Spread::default();
-        for (n, (Leg { account, subject, destinations }, groups)) in legs.iter().zip(&groups).enumerate() {
-            let (message, passage) = (message.redirected(subject), Passage { is_imported: n > 0, ..*passage });
-            if let Some(abroad) = &destinations.abroad {
-                if self.send_back(abroad, *account, publisher, &message, &passage) {
-                    return Spread { taken: 1, sent: 0 };
-                }
-                let is_taken = self.publish_abroad(abroad, &groups.abroad, *account, publisher, &message, &passage);
-                spread.taken += usize::from(is_taken);
-                for name in &groups.deserted {
-                    self.pass_on((*account, destinations), name, publisher, &message, &passage);
-                }
+        for (n, (leg, groups)) in legs.iter().zip(&groups).enumerate() {
+            let (message, passage) = (message.redirected(&leg.subject), Passage { is_imported: n > 0, ..*passage });
+            if let Some(abroad) = &leg.destinations.abroad
+                && self.send_back(abroad, leg.account, publisher, &message, &passage)
+            {
+                return Spread { taken: 1, sent: 0 };
             }
-            spread.taken += self.local.deliver_to_all(&destinations.plain, &message, publisher);
-            let (others, _) = self.publish_to_groups_and_siblings(
-                destinations,
-                publisher,
-                &message,
-                *account,
-                status,
-                Some(&groups.here),
-            );
-            spread += others;
+            let route = |shard: &mut Self, message: &Message<'_>| {
+                shard.publish_on_leg((leg, groups), publisher, message, &passage, status)
+            };
+            spread += if n > 0 && self.local.tracer.is_on() {
+                self.trace_export((leg.account, leg.allows_trace), &message, route)
+            } else {
+                route(self, &message)
+            };
         }
+        spread
+    }
+
+    #[inline]
+    fn publish_on_leg(
+        &mut self,
+        (Leg { account, destinations, .. }, groups): (&Leg, &Groups<'_>),
+        publisher: &Publisher,
+        message: &Message<'_>,
+        passage: &Passage<'_>,
+        status: Status,
+    ) -> Spread {
+        let mut taken = 0;
+        if let Some(abroad) = &destinations.abroad {
+            taken += usize::from(self.publish_abroad(abroad, &groups.abroad, *account, publisher, message, passage));
+            for name in &groups.deserted {
+                self.pass_on((*account, destinations), name, publisher, message, passage);
+            }
+        }
+        taken += self.local.deliver_to_all(&destinations.plain, message, publisher);
+        let (mut spread, _) =
+            self.publish_to_groups_and_siblings(destinations, publisher, message, *account, status, Some(&groups.here));
+        spread.taken += taken;
         spread
     }
 
@@ -456,7 +506,7 @@ impl Shard {
                 Caller::Answer { by: Answerer::Elsewhere(said), of, service: answered } => {
                     match serde_json::from_slice::<Asker>(said) {
                         Ok(asker) if answered.share => asker,
-                        Ok(Asker { acc, rtt, .. }) => Asker { acc, rtt, ..Asker::default() },
+                        Ok(asker) => asker.unshared(),
                         Err(_) => Asker { acc: access.account(of).name.to_string(), ..Asker::default() },
                     }
                 }
@@ -470,15 +520,31 @@ impl Shard {
                 Caller::Client(_) => self.asker(publisher, facts.name.to_string(), service.share),
             };
             let subject = service.carry(message.destination());
-            let subject = self.map(service.to, &subject).unwrap_or(subject);
-            let (id, reply) = self.await_answer(account, service, message.reply());
-            let request = Owned::request(message, reply.as_deref(), &asker);
+            let subject = self.mapped(service.to, &subject).unwrap_or(subject);
+            let (id, mut reply) = self.await_answer(account, service, message.reply());
+            // The server's own documents are not measured: one could cause the next, without end.
+            let is_measured = service.latency.is_some()
+                && !self.local.tracer.is_only()
+                && (reply.is_some() || publisher.origin.purpose().is_none())
+                && self.measure((id, reply.as_mut()), (account, &asker), service, message);
+            let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &asker);
             let request = request.message(message.subject, message.to).redirected(&subject);
-            let mut asked = self.publish_in(service.to, publisher, &request, passage, status);
-            asked +=
-                self.ask_services(service.to, publisher, &request, status, Caller::Passed(&asker, passage), depth + 1);
-            if asked.is_nowhere() {
+            let route = |shard: &mut Self, request: &Message<'_>| {
+                let mut asked = shard.publish_in(service.to, publisher, request, passage, status);
+                let caller = Caller::Passed(&asker, passage);
+                asked += shard.ask_services(service.to, publisher, request, status, caller, depth + 1);
+                asked
+            };
+            let asked = if self.local.tracer.is_on() {
+                self.trace_import((account, message.destination()), service, &request, route)
+            } else {
+                route(self, &request)
+            };
+            if asked.is_nowhere() || self.local.tracer.is_only() {
                 self.awaited.by_id.remove(&id);
+                if is_measured {
+                    self.measure_refusal(id);
+                }
             }
             spread += asked;
         }
@@ -519,12 +585,34 @@ impl Shard {
         if reply.starts_with(ACKS) {
             return (id, Some(reply.to_vec()));
         }
+        (id, Some(self.await_answers(id, (asking, reply), service, service.response)))
+    }
+
+    /// The subject in the account of a service from which events of other servers get back to the `destination` of a
+    /// trace.
+    pub(super) fn await_events(&mut self, asking: AccountNo, service: &ServiceCrossing, destination: &[u8]) -> Vec<u8> {
+        let id = self.request_id(asking, destination);
+        let Awaited { traces, by_id, .. } = &mut self.awaited;
+        if traces.len() >= TRACES_MAX {
+            traces.pop_front().and_then(|oldest| by_id.remove(&oldest));
+        }
+        traces.push_back(id);
+        self.await_answers(id, (asking, destination), service, ResponseType::Stream)
+    }
+
+    #[inline]
+    fn await_answers(
+        &mut self,
+        id: u64,
+        (asking, reply): (AccountNo, &[u8]),
+        service: &ServiceCrossing,
+        response: ResponseType,
+    ) -> Vec<u8> {
         let timeout_ns = u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX);
-        let expires = self.now.saturating_add(timeout_ns);
-        let (answering, response) = (service.to, service.response);
+        let (answering, expires) = (service.to, self.now.saturating_add(timeout_ns));
         let service = Asked { exported: service.exported.clone(), share: service.share };
         let request = PendingRequest { answering, asking, reply: reply.into(), response, service, expires, timeout_ns };
-        (id, Some(self.awaited.add(id, self.now, request)))
+        self.awaited.add(id, self.now, request)
     }
 
     /// A number for a request of account `asking`. It is odd if the answer leads on to a service, which is told who has
@@ -548,7 +636,7 @@ impl Shard {
         serde_json::to_vec(&asker).expect("plain strings and numbers always serialise")
     }
 
-    fn asker(&self, publisher: &Publisher, acc: String, share: bool) -> Asker {
+    pub(super) fn asker(&self, publisher: &Publisher, acc: String, share: bool) -> Asker {
         let mut asker = Asker { acc, ..Asker::default() };
         let Some(conn) = publisher.here.and_then(|slot| self.local.conns.get(slot)) else { return asker };
         asker.rtt = conn.pings.rtt;
@@ -595,11 +683,16 @@ impl Shard {
             return 0;
         }
         let Some((shard, id)) = self.awaited.address(message.destination()) else { return 0 };
+        if self.local.tracer.is_on() {
+            // The account that asks has not shared its inbox, nor who listens there.
+            return self.leave_trace(message, |shard, message| shard.answer_by(by, account, publisher, message, depth));
+        }
+        let is_measured = is_measured(message.destination());
         if shard != self.siblings.shard() {
             let Some(pos) = self.siblings.find(shard) else { return 0 };
             let flags = MessageFlags { answer: true, ..MessageFlags::default() };
             let said = match by {
-                Answerer::Here(from) if leads_on(id) => {
+                Answerer::Here(from) if leads_on(id) || is_measured => {
                     let name = self.config.access.account(from).name.to_string();
                     let asker = self.asker(publisher, name, true);
                     serde_json::to_vec(&asker).expect("plain strings and numbers always serialise")
@@ -626,6 +719,10 @@ impl Shard {
         request.expires = now.saturating_add(request.timeout_ns);
         if is_last {
             self.awaited.by_id.remove(&id);
+            if is_measured {
+                let responder = self.responder(by, account, publisher);
+                self.measure_answer(id, responder);
+            }
         }
         // An answer may ask back; that answer comes the other way.
         let back = (!message.reply().is_empty()).then(|| {
@@ -657,6 +754,18 @@ impl Shard {
         self.after_deliveries();
         spread.taken + spread.sent
     }
+
+    /// Who has answered a request to a service of `account`, as far as that account may know.
+    fn responder(&self, by: Answerer<'_>, account: AccountNo, publisher: &Publisher) -> Asker {
+        let name = |account| self.config.access.account(account).name.to_string();
+        let responder = match by {
+            Answerer::Here(from) => Some(self.asker(publisher, name(from), true)),
+            Answerer::Elsewhere(said) => serde_json::from_slice::<Asker>(said).ok(),
+        };
+        // In a chain of services it is a client of another account.
+        let acc = name(account);
+        responder.filter(|responder| responder.acc == acc).unwrap_or(Asker { acc, ..Asker::default() })
+    }
 }
 
 /// Whether the answer to the request of this number leads on to a service.
@@ -668,7 +777,7 @@ fn leads_on(id: u64) -> bool {
 const BACK_TIME: u64 = 120_000_000_000;
 
 /// A message whose arguments, and perhaps headers, are new.
-struct Owned {
+pub(crate) struct Owned {
     /// ` [reply] sizes\r\n`, and the body unless that is in a block of its own.
     bytes: Vec<u8>,
     argument_bytes: usize,
@@ -688,31 +797,22 @@ impl Owned {
     }
 
     /// The message with another reply, and with a header field that says who asks.
-    fn request(message: &Message<'_>, reply: Option<&[u8]>, asker: &Asker) -> Self {
-        const EMPTY: &[u8] = b"NATS/1.0\r\n";
-        const FIELD: &[u8] = b"Nats-Request-Info:";
-        let (headers, payload) = message.body().split_at(message.header_bytes);
-        let mut body = Vec::with_capacity(message.size() + 256);
+    fn request(message: &Message<'_>, reply: &[u8], asker: &Asker) -> Self {
+        let write = |out: &mut Vec<u8>| {
+            serde_json::to_writer(out, asker).expect("plain strings and numbers always serialise");
+        };
         // A request that was passed on before has such a field already.
-        for line in headers.strip_suffix(b"\r\n").unwrap_or(headers).split_inclusive(|byte| *byte == b'\n') {
-            if !line.starts_with(FIELD) {
-                body.extend_from_slice(line);
-            }
-        }
-        if body.is_empty() {
-            body.extend_from_slice(EMPTY);
-        }
-        body.extend_from_slice(FIELD);
-        body.push(b' ');
-        serde_json::to_writer(&mut body, asker).expect("plain strings and numbers always serialise");
-        body.extend_from_slice(b"\r\n\r\n");
-        let header_bytes = body.len();
-        body.extend_from_slice(payload);
+        let (body, header_bytes) = rewritten(message.body(), message.header_bytes, "Nats-Request-Info", Some(write));
+        Self::with_body(body, header_bytes, reply)
+    }
+
+    /// `body` has headers, payload and CR LF; `reply` may be empty.
+    pub(crate) fn with_body(body: Vec<u8>, header_bytes: usize, reply: &[u8]) -> Self {
         if body.len() > INLINE_BODY_MAX {
             let block = Bytes::from(body);
-            return Self::new(header_bytes, &block.clone(), Some(block), reply);
+            return Self::new(header_bytes, &block.clone(), Some(block), Some(reply));
         }
-        Self::new(header_bytes, &body, None, reply)
+        Self::new(header_bytes, &body, None, Some(reply))
     }
 
     fn new(header_bytes: usize, body: &[u8], block: Option<Bytes>, reply: Option<&[u8]>) -> Self {
@@ -729,7 +829,7 @@ impl Owned {
         Self { bytes, argument_bytes, reply_bytes: reply.len(), header_bytes, block }
     }
 
-    fn message<'a>(&'a self, subject: &'a [u8], to: &'a [u8]) -> Message<'a> {
+    pub(crate) fn message<'a>(&'a self, subject: &'a [u8], to: &'a [u8]) -> Message<'a> {
         Message {
             subject,
             to,

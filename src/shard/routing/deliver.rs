@@ -520,12 +520,38 @@ impl Local {
         publisher: &Publisher,
         rendered: Option<&mut Rendered>,
     ) -> bool {
+        if self.traces {
+            return self.deliver_observed(slot, message, publisher);
+        }
+        self.deliver_unobserved(slot, message, publisher, rendered)
+    }
+
+    /// The same, with a line in the log if that shows the protocol.
+    #[cold]
+    pub(super) fn deliver_logged(&mut self, slot: SubSlot, message: &Message<'_>, publisher: &Publisher) -> bool {
+        let is_taken = self.deliver_unobserved(slot, message, publisher, None);
+        let sub = &self.subs[slot];
+        if let Some(conn) = self.conns.get(sub.conn).filter(|_| is_taken && crate::host::logging::trace_enabled()) {
+            crate::shard::connection::trace::delivery(conn, sub, message);
+        }
+        is_taken
+    }
+
+    #[inline(always)]
+    fn deliver_unobserved(
+        &mut self,
+        slot: SubSlot,
+        message: &Message<'_>,
+        publisher: &Publisher,
+        rendered: Option<&mut Rendered>,
+    ) -> bool {
         let sub = &mut self.subs[slot];
         // Subscriptions of a service name a slot that no connection has. The look-up, which every delivery needs, fails
         // for them, so that clients pay for no other branch.
         let Some(conn) = self.conns.get_mut(sub.conn) else {
             if sub.conn == ConnSlot::SYSTEM {
-                return self.system.as_ref().is_some_and(|system| system.take(slot, publisher.origin, message));
+                return self.latencies.take_half(slot, message)
+                    || self.system.as_ref().is_some_and(|system| system.take(slot, publisher.origin, message));
             }
             debug_assert_eq!(sub.conn, ConnSlot::SERVICE, "a subscription goes with its connection");
             return self.intake.take(slot, publisher.origin, message);
@@ -573,9 +599,6 @@ impl Local {
             conn.out.write_message(&mut self.buffers, &sub.sid, &plain);
         }
         conn.count_deliveries(&mut self.counters, 1, message.size());
-        if self.traces {
-            crate::shard::connection::trace::delivery(conn, sub, message);
-        }
         let conn = sub.conn;
         self.note_output(conn, pending);
         true
@@ -610,7 +633,10 @@ impl Local {
     /// A stall gate asks that a publisher of this shard be read more slowly, or that the service send less.
     pub(crate) fn stall(&mut self, slot: ConnSlot, cid: u64, millis: u8) {
         if Purpose::of(slot).is_some() {
-            self.intake.push_stall(cid);
+            // The server publishes events also where no service would ever empty the intake.
+            if self.hosts_service {
+                self.intake.push_stall(cid);
+            }
         } else if let Some(conn) = self.conns.get_mut(slot)
             && conn.cid == cid
             // Another server has many clients, and most of them feed others.

@@ -38,6 +38,8 @@
 //! costs the same however many there are. A request to an imported service carries a reply subject that names this
 //! shard, which remembers where the answer belongs.
 //!
+//! [`traced`] follows a message on all these ways, and [`latency`] measures the requests to imported services.
+//!
 //! # One publish, from byte to byte
 //!
 //! `PUB orders.new 5\r\nhello\r\n` arrives at shard 0. One subscriber is there too, one is on shard 1.
@@ -76,6 +78,7 @@ pub(crate) mod changed;
 pub(crate) mod crossing;
 pub(crate) mod deliver;
 pub(crate) mod inquiries;
+pub(crate) mod latency;
 pub(crate) mod receive;
 pub(crate) mod tally;
 pub(crate) mod traced;

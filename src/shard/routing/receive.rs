@@ -33,6 +33,8 @@ impl Shard {
                         self.remove_finished();
                     }
                 }
+                BatchItem::TraceBegins { scope } => self.enter_trace(batch.scope(scope)),
+                BatchItem::TraceEnds => self.end_trace(io),
                 BatchItem::Refusal { share } => self.refused(share),
                 BatchItem::Stall { origin, millis } => self.local.stall(origin.conn, origin.cid, millis),
                 BatchItem::Signal(signal) => self.take_signal(signal),

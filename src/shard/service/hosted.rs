@@ -489,7 +489,7 @@ impl Shard {
         is_taken
     }
 
-    fn publish_for<I: Io>(
+    pub(crate) fn publish_for<I: Io>(
         &mut self,
         io: &mut I,
         number: AccountNo,

@@ -84,13 +84,17 @@ impl Intake {
         self.listeners.remove(&slot);
     }
 
+    /// The account and the tag of the subscription in `slot`, if that is for messages of `source`.
+    #[inline]
+    pub(crate) fn addressee(&self, slot: SubSlot, source: Source) -> Option<(AccountNo, u64)> {
+        let &Listener { account, tag, only_from } = self.listeners.get(&slot)?;
+        only_from.is_none_or(|shard| shard == source.shard).then_some((account, tag))
+    }
+
     /// Takes a message for the subscription in `slot`, if that is for it.
     #[inline(never)]
     pub(crate) fn take(&mut self, slot: SubSlot, source: Source, message: &Message<'_>) -> bool {
-        let Some(&Listener { account, tag, only_from }) = self.listeners.get(&slot) else { return false };
-        if only_from.is_some_and(|shard| shard != source.shard) {
-            return false;
-        }
+        let Some((account, tag)) = self.addressee(slot, source) else { return false };
         let body = message.body();
         let (headers, payload) = body[..body.len() - 2].split_at(message.header_bytes);
         let (subject, reply) = (message.destination(), message.reply());

@@ -136,6 +136,22 @@ impl ServiceMessage<'_> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShownSubject<'a>(pub(crate) &'a [u8]);
 
+/// What a stream makes of a traced message, as the trace has it.
+#[derive(Debug, serde::Serialize)]
+pub struct StreamOutcome {
+    /// The stream's name.
+    pub(crate) stream: String,
+    /// The subject under which it stores the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) subject: Option<String>,
+    /// It keeps only what consumers want, and none wants this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) nointerest: bool,
+    /// Why it does not store the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+}
+
 /// A subject that a service listens to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscription {
@@ -260,6 +276,21 @@ pub trait Service {
 
     /// Takes a message.
     fn message(&mut self, now: &Clock, mail: &ServiceMessage<'_>, out: &mut Outbox);
+
+    /// Takes a traced message, or leaves everything as it is if the message `is_only` traced. `None` unless it is for a
+    /// stream.
+    fn traced(
+        &mut self,
+        now: &Clock,
+        mail: &ServiceMessage<'_>,
+        is_only: bool,
+        out: &mut Outbox,
+    ) -> Option<StreamOutcome> {
+        if !is_only {
+            self.message(now, mail, out);
+        }
+        None
+    }
 
     /// Takes what another shard's instance has said, or this one's to itself.
     fn relayed(&mut self, now: &Clock, from: u16, source: Source, said: &[u8], out: &mut Outbox);

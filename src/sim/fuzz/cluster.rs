@@ -164,6 +164,7 @@ impl Server {
             has_dialled: index == 0,
             is_configured: true,
             headers: true,
+            traces: true,
             imports: Vec::new(),
             exports: Vec::new(),
             compression: "off",

@@ -169,6 +169,7 @@ impl Network {
             has_dialled: side == 0,
             is_configured: true,
             headers: true,
+            traces: true,
             imports: Vec::new(),
             exports: Vec::new(),
             compression: "off",

@@ -387,6 +387,7 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
         cluster: connect.cluster,
         domain: connect.domain,
         headers: connect.headers,
+        protocol: connect.protocol,
         compression,
         has_dialled: false,
         is_spoke: connect.is_hub,

@@ -26,6 +26,8 @@ pub(super) struct Peer {
     /// The domain of its JetStream.
     pub(super) domain: String,
     pub(super) headers: bool,
+    /// The version of the protocol that it speaks.
+    pub(super) protocol: i32,
     pub(super) compression: &'static str,
     pub(super) has_dialled: bool,
     pub(super) is_spoke: bool,
@@ -107,6 +109,7 @@ impl Peer {
             has_dialled: self.has_dialled,
             is_configured: self.has_dialled,
             headers: self.headers && settings.info.headers,
+            traces: self.headers && self.protocol >= crate::topology::documents::PROTOCOL,
             imports: rules(&self.permitted.imports, &self.denied.imports, &streams.imports),
             exports: rules(&self.permitted.exports, &self.denied.exports, &streams.exports),
             compression: self.compression,

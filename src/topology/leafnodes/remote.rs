@@ -156,7 +156,7 @@ impl Keeper {
         let connect = connect(attempt, &info.nonce).map_err(|text| Failure::logged("Authentication Failure", text))?;
         let connect = Connect { cluster: self.cluster.clone(), compress_mode: agreement.name().to_owned(), ..connect };
         greeting.say(&documents::line("CONNECT", &connect)).await?;
-        let headers = info.headers;
+        let (headers, protocol) = (info.headers, info.proto);
         if info.info_on_connect {
             info = greeting.read_info().await?;
             // News of the hub's cluster may come before the answer.
@@ -173,6 +173,7 @@ impl Keeper {
             cluster: info.cluster,
             domain: info.domain,
             headers,
+            protocol,
             compression: agreement.name(),
             has_dialled: true,
             is_spoke: !remote.is_hub,

@@ -183,6 +183,7 @@ impl Bridge {
             has_dialled: true,
             is_configured: true,
             headers: false,
+            traces: false,
             imports: Vec::new(),
             exports: Vec::new(),
             compression: "off",

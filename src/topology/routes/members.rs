@@ -282,6 +282,7 @@ impl Routes {
             has_dialled: basis.dialled.is_some(),
             is_configured: self.is_configured(&theirs.server_id),
             headers: theirs.headers && settings.info.headers,
+            traces: theirs.headers && theirs.proto >= crate::topology::documents::PROTOCOL,
             imports: rules(&cluster.permissions.publish, &theirs.export),
             exports: rules(&cluster.permissions.subscribe, &theirs.import),
             compression: basis.compression.name(),

@@ -41,6 +41,8 @@ pub(crate) struct Account {
     pub(crate) default_permissions: Permissions,
     /// Subject mappings.
     pub(crate) mappings: BTreeMap<String, Vec<Destination>>,
+    /// Tracing of messages with `traceparent`.
+    pub(crate) trace: Option<Trace>,
     /// Delegation of logins to a service.
     pub(crate) authorization: Authorization,
 }
@@ -175,6 +177,32 @@ pub(crate) struct Export {
     /// Position of the subject's token that must be the importing account's key, counted from one.
     #[serde(default)]
     pub(crate) account_token_position: u32,
+    /// Measurement of a service.
+    #[serde(default)]
+    pub(crate) service_latency: Option<Latency>,
+    /// Traces of requests go on in this account.
+    #[serde(default)]
+    pub(crate) allow_trace: bool,
+}
+
+/// Measurement of a service.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Latency {
+    /// Share of the requests in percent; zero or `"headers"` for those that their headers mark as sampled.
+    pub(crate) sampling: serde_json::Value,
+    /// Subject of the results.
+    pub(crate) results: String,
+}
+
+/// Tracing of messages with `traceparent`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Trace {
+    /// Subject of the events.
+    pub(crate) dest: String,
+    /// Share of the messages in percent; all if zero.
+    pub(crate) sampling: i64,
 }
 
 /// Something an account takes from another one.
@@ -199,6 +227,9 @@ pub(crate) struct Import {
     /// The service may see who asks.
     #[serde(default)]
     pub(crate) share: bool,
+    /// Traces of messages go on in this account.
+    #[serde(default)]
+    pub(crate) allow_trace: bool,
 }
 
 /// One destination of a mapping.

@@ -19,7 +19,7 @@ use crate::auth::AccountNo;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
-use crate::shard::service::{ServiceMessage, Source};
+use crate::shard::service::{ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
@@ -160,6 +160,39 @@ impl Home {
         }
     }
 
+    /// What a stream would make of a message, as far as its settings and its last sequence number decide that.
+    pub(in crate::jetstream) fn foresee(
+        &self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        mail: &ServiceMessage<'_>,
+    ) -> Option<StreamOutcome> {
+        let (entry, last) = (self.streams.get(&of)?, context.store.draft(of)?.last_seq());
+        let mapped = entry.mapped(mail.subject, context.random);
+        let publish = Publish { subject: mapped.as_deref().unwrap_or(mail.subject), ..Publish::from(mail) };
+        let said = PublishHeaders::parse(publish.headers);
+        let inbound =
+            entry.early_error(&publish, &said).map_or_else(|| entry.inbound(context, of, &publish, &said), Err);
+        let (nointerest, error) = match inbound {
+            Err(error) => (false, Some(error)),
+            Ok(_) if said.expected_last_seq.is_some_and(|expected| expected != last) => {
+                (false, Some(ApiError::wrong_last_sequence(last)))
+            }
+            Ok((message, objection)) => (message.unwanted, objection),
+        };
+        Some(StreamOutcome {
+            stream: entry.config.name.to_string(),
+            subject: Some(String::from_utf8_lossy(publish.subject).into_owned()),
+            nointerest,
+            error: error.map(|error| error.description.into_owned()),
+        })
+    }
+
+    /// Why a publish was not stored, if one was not since the last call.
+    pub(in crate::jetstream) fn take_refusal(&mut self) -> Option<String> {
+        self.leader.refusal.take().map(Into::into)
+    }
+
     /// Looks at a message again later, and at those behind it.
     pub(super) fn keep_waiting(
         &mut self,
@@ -223,6 +256,7 @@ impl Home {
         }
         match self.store_one(context, of, publish) {
             Ok((Admitted { seq, after, duplicate: true, .. }, _)) => {
+                self.leader.refusal = Some("msgid is duplicate".into());
                 self.acknowledge(context, of, publish, seq, after, b",\"duplicate\": true}");
             }
             Ok((Admitted { seq, after, .. }, None)) => self.acknowledge(context, of, publish, seq, after, b"}"),
@@ -344,6 +378,7 @@ impl Home {
         after: Pending,
         error: &ApiError,
     ) {
+        self.leader.refusal = Some(error.description.clone());
         let entry = &self.streams[&of];
         if entry.config.no_ack {
             return;

@@ -1,0 +1,167 @@
+//! The header fields that ask for a trace, and how a server changes them on the way.
+//!
+//! | Field | Means |
+//! |---|---|
+//! | `Nats-Trace-Dest` | where events go; `trace disabled` says that no server is to trace the message |
+//! | `Nats-Trace-Only` | beside a destination: the message is not delivered |
+//! | `Nats-Trace-Hop` | the links that it has taken: `1.2` is the second one of the server behind the first one |
+//! | `Accept-Encoding` | how events are compressed |
+//! | `traceparent` | with the flag "sampled" and no destination: events go where the account wants them |
+
+use std::sync::LazyLock;
+
+use memchr::memmem;
+
+use crate::wire::headers::header_fields;
+
+pub(super) const DESTINATION: &str = "Nats-Trace-Dest";
+pub(super) const HOP: &str = "Nats-Trace-Hop";
+const ONLY: &str = "Nats-Trace-Only";
+/// A destination that says: no trace.
+pub(super) const DISABLED: &[u8] = b"trace disabled";
+/// A header of earlier versions, with which nothing is traced.
+const ORIGIN: &str = "Nats-Trace-Origin-Account";
+const STATUS_LINE: &[u8] = b"NATS/1.0\r\n";
+
+static FINDER: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Finder::new(DESTINATION));
+
+/// What the headers of a message ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wish<'a> {
+    /// A trace to a subject of the sender's choice; `None` if that is not clear.
+    To { destination: Option<&'a [u8]>, is_only: bool },
+    /// A trace to the subject that the account has for them.
+    Sampled,
+}
+
+/// Reads a block of headers of an account that `samples`, or not. `None` for all messages but those that ask for a
+/// trace.
+#[inline]
+pub(crate) fn wish(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
+    (samples || FINDER.find(headers).is_some()).then(|| read(headers, samples))?
+}
+
+/// Whatever has a line with a destination is a wish, also in a malformed block: another server may read that block
+/// differently, and must not find a destination that nobody has checked.
+#[inline(never)]
+fn read(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
+    let destinations = || values(headers, DESTINATION);
+    let is_well_formed = headers.starts_with(STATUS_LINE);
+    let Some(first) = destinations().next() else {
+        let is_sampled = |(name, value): (&[u8], &[u8])| name.eq_ignore_ascii_case(b"traceparent") && is_sampled(value);
+        return (samples && is_well_formed && fields(headers).any(is_sampled)).then_some(Wish::Sampled);
+    };
+    if destinations().all(|destination| destination == DISABLED) {
+        return None;
+    }
+    let is_yes = |only: &[u8]| [&b"1"[..], b"true", b"on"].iter().any(|yes| only.eq_ignore_ascii_case(yes));
+    let is_only = is_well_formed && first != DISABLED && values(headers, ONLY).next().is_some_and(is_yes);
+    let is_clear = is_well_formed && destinations().count() == 1 && values(headers, ORIGIN).next().is_none();
+    Some(Wish::To { destination: is_clear.then_some(first), is_only })
+}
+
+/// The fields that have a value.
+pub(crate) fn fields(headers: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    header_fields(headers).map(|(name, value)| (name, value.trim_ascii())).filter(|(_, value)| !value.is_empty())
+}
+
+pub(super) fn values<'a>(headers: &'a [u8], name: &str) -> impl Iterator<Item = &'a [u8]> {
+    fields(headers).filter(move |(known, _)| *known == name.as_bytes()).map(|(_, value)| value)
+}
+
+/// Whether a `traceparent` has the flag "sampled" (W3C Trace Context, 3.2.2.5).
+pub(crate) fn is_sampled(parent: &[u8]) -> bool {
+    matches!(parent.split(|byte| *byte == b'-').nth(3), Some(flags @ [_, _]) if is_odd(flags))
+}
+
+/// Whether a text is a hexadecimal number whose lowest bit is set.
+pub(crate) fn is_odd(digits: &[u8]) -> bool {
+    std::str::from_utf8(digits).is_ok_and(|digits| u8::from_str_radix(digits, 16).is_ok_and(|flags| flags & 1 == 1))
+}
+
+/// A body in whose headers a field has this value and no other, or is gone if the value is empty; and the bytes of
+/// those headers.
+pub(super) fn with_field(body: &[u8], header_bytes: usize, name: &str, value: &[u8]) -> (Vec<u8>, usize) {
+    let write = |out: &mut Vec<u8>| out.extend_from_slice(value);
+    rewritten(body, header_bytes, name, (!value.is_empty()).then_some(write))
+}
+
+/// The same for a value that is written in place.
+pub(crate) fn rewritten(
+    body: &[u8],
+    header_bytes: usize,
+    name: &str,
+    write_value: Option<impl FnOnce(&mut Vec<u8>)>,
+) -> (Vec<u8>, usize) {
+    let (headers, payload) = body.split_at(header_bytes);
+    let mut changed = Vec::with_capacity(body.len() + 256);
+    for line in headers.strip_suffix(b"\r\n").unwrap_or(headers).split_inclusive(|byte| *byte == b'\n') {
+        if !line.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(b":")) {
+            changed.extend_from_slice(line);
+        }
+    }
+    if changed.is_empty() {
+        changed.extend_from_slice(STATUS_LINE);
+    }
+    if let Some(write_value) = write_value {
+        changed.extend_from_slice(name.as_bytes());
+        changed.extend_from_slice(b": ");
+        write_value(&mut changed);
+        changed.extend_from_slice(b"\r\n");
+    }
+    changed.extend_from_slice(b"\r\n");
+    let header_bytes = changed.len();
+    changed.extend_from_slice(payload);
+    (changed, header_bytes)
+}
+
+/// The same for a message that no server is to trace. Where it has no room to say so, it only loses its destination:
+/// a leafnode connection is closed for a message above `max_payload`.
+pub(super) fn disabled(body: &[u8], header_bytes: usize, max_payload: usize) -> (Vec<u8>, usize) {
+    let marked = with_field(body, header_bytes, DESTINATION, DISABLED);
+    if marked.0.len() - 2 <= max_payload { marked } else { with_field(body, header_bytes, DESTINATION, b"") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_to_be_traced() {
+        let traced = |is_only| Some(Wish::To { destination: Some(b"t.a"), is_only });
+        let unclear = |is_only| Some(Wish::To { destination: None, is_only });
+        for (fields, expected) in [
+            ("", None),
+            ("Nats-Trace-Only: true\r\n", None),
+            ("Nats-Trace-Only: true\r\nA: Nats-Trace-Dest\r\n", None),
+            ("nats-trace-dest: t.a\r\nNats-Trace-Only: true\r\n", None),
+            ("Nats-Trace-Dest:\r\nNats-Trace-Only: true\r\n", None),
+            ("Nats-Trace-Only: true\r\nNats-Trace-Dest: trace disabled\r\n", None),
+            ("Nats-Trace-Dest: t.a\r\n", traced(false)),
+            ("Nats-Trace-Dest: t.a\r\nNats-Trace-Only: yes\r\n", traced(false)),
+            ("Nats-Trace-Dest: t.a\r\nnats-trace-only: true\r\n", traced(false)),
+            ("A: b\r\nNats-Trace-Dest: \tt.a \r\nNats-Trace-Only:TRUE\r\n", traced(true)),
+            ("Nats-Trace-Only: 1\r\nNats-Trace-Only: 0\r\nNats-Trace-Dest: t.a\r\n", traced(true)),
+            ("Nats-Trace-Dest: t.a\r\nNats-Trace-Dest: trace disabled\r\n", unclear(false)),
+            ("Nats-Trace-Dest: trace disabled\r\nNats-Trace-Dest: t.a\r\n", unclear(false)),
+            ("Nats-Trace-Dest: t.a\r\nNats-Trace-Only: on\r\nNats-Trace-Origin-Account: A\r\n", unclear(true)),
+            ("TraceParent: 00-1-2-01\r\nNats-Trace-Only: true\r\n", Some(Wish::Sampled)),
+            ("traceparent: 00-1-2-02\r\n", None),
+            ("traceparent: 00-1-01\r\n", None),
+            ("traceparent: 00-1-2-01\r\nNats-Trace-Dest: t.a\r\n", traced(false)),
+            ("traceparent: 00-1-2-01\r\nNats-Trace-Dest: trace disabled\r\n", None),
+        ] {
+            assert_eq!(wish(format!("NATS/1.0\r\n{fields}\r\n").as_bytes(), true), expected, "{fields:?}");
+        }
+        assert_eq!(wish(b"NATS/1.0\r\ntraceparent: 00-1-2-01\r\n\r\n", false), None);
+        assert_eq!(wish(b"A: b\r\nNATS/1.0\r\nNats-Trace-Dest: a\r\n\r\n", false), unclear(false));
+    }
+
+    #[test]
+    fn a_message_is_not_made_too_large() {
+        let body = b"NATS/1.0\r\nNats-Trace-Dest: a\r\nB: c\r\n\r\nhi\r\n";
+        let marked = b"NATS/1.0\r\nB: c\r\nNats-Trace-Dest: trace disabled\r\n\r\nhi\r\n";
+        assert_eq!(disabled(body, 38, 53), (marked.to_vec(), 51));
+        assert_eq!(disabled(body, 38, 52), (b"NATS/1.0\r\nB: c\r\n\r\nhi\r\n".to_vec(), 18));
+    }
+}

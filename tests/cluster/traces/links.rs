@@ -1,0 +1,91 @@
+//! Traces over routes, gateways and leafnode connections, with Leat and the reference at either end.
+
+use serde_json::{Value, json};
+
+use super::{ONLY, PARENT, TRACED, assert_same, client, records, trace};
+use crate::gateways::gateway;
+use crate::nodes::Kind::{self, Leat, Reference};
+use crate::sites::{Site, cluster, talk};
+use crate::support::{free_port, side_by_side};
+
+const ACCOUNTS: &str = "
+system_account: SYS
+accounts {
+  SYS {}
+  A {
+    users: [{user: A, password: x}]
+    msg_trace: trace
+    exports: [{stream: news}]
+    imports: [{service: {account: B, subject: open}}, {service: {account: B, subject: closed}}]
+  }
+  B {
+    users: [{user: B, password: x}]
+    exports: [{service: open, allow_trace: true}, {service: closed}]
+    imports: [{stream: {account: A, subject: news}, allow_trace: true}]
+  }
+}
+";
+
+/// The sender's server has a route to the second and a gateway to the third; the fourth is a leafnode of the second.
+fn scenario(kinds: [Kind; 4]) -> Vec<Value> {
+    let start = |n: usize, text: String| Site::start(kinds[n], &format!("server_name: S{n}\n{ACCOUNTS}{text}"));
+    let port = free_port();
+    let first = start(0, gateway("C", "", &[]) + &cluster("", &[]));
+    let hub = format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}\n");
+    let second = start(1, gateway("C", "", &[]) + &cluster("", &[first.route]) + &hub);
+    let third = start(2, gateway("W", "", &[("C", &first)]));
+    let leaf = start(3, format!("leafnodes {{ remotes: [{{url: \"nats://A:x@127.0.0.1:{port}\", account: A}}] }}"));
+
+    let mut sender = client(&first.server, 0, "A", "sender", &["trace"]);
+    let mut receivers = vec![
+        client(&second.server, 0, "A", "routed", &["plain", "work group"]),
+        client(&third.server, 1, "A", "abroad", &["plain"]),
+        client(&leaf.server, 1, "A", "edge", &["plain"]),
+    ];
+    receivers.iter_mut().for_each(|receiver| talk(&mut sender, receiver));
+    let mut other = client(&second.server, 1, "B", "other", &["open", "closed", "news"]);
+    talk(&mut first.server.user("B"), &mut other);
+    talk(&mut sender, &mut receivers[0]);
+    receivers.push(other);
+
+    let mut outcomes = Vec::new();
+    for subject in ["plain", "work", "news", "open inbox", "closed inbox"] {
+        for fields in [ONLY, TRACED, &[PARENT]] {
+            outcomes.extend(trace(&mut sender, subject, fields));
+        }
+    }
+    // Of each three messages the first is not delivered.
+    for (receiver, count) in receivers.iter_mut().zip([4, 2, 2, 6]) {
+        let got = receiver.next_msgs(count);
+        assert!(got.iter().all(|message| super::field(message, "Nats-Trace-Only").is_none()), "{got:?}");
+    }
+    outcomes.push(json!(sender.messages_to_fence().len()));
+    outcomes
+}
+
+#[test]
+fn each_server_on_the_way_publishes_its_event() {
+    let (leat, single) = (Leat(2), Leat(1));
+    let layouts =
+        [[Reference; 4], [leat, Reference, Reference, single], [Reference, leat, single, Reference], [leat; 4]];
+    let outcomes = side_by_side(layouts, scenario);
+    assert_eq!((&outcomes[0][0]["hops"], &records(&outcomes[0][3])[1]["name"]), (&json!(2), &json!("edge")));
+    outcomes[1..].iter().for_each(|outcome| assert_same(outcome, &outcomes[0]));
+}
+
+/// A server of an earlier version would deliver it.
+#[test]
+fn what_is_only_traced_stays_away_from_a_server_that_cannot_trace() {
+    let site = Site::start(Leat(2), &format!("{ACCOUNTS}{}", cluster("", &[])));
+    let mut old = crate::support::Client::connect(([127, 0, 0, 1], site.route).into());
+    old.send("CONNECT {\"name\":\"NOLD\",\"headers\":true,\"cluster\":\"C\"}\r\n");
+    old.send("INFO {\"server_id\":\"NOLD\",\"proto\":2,\"headers\":true,\"cluster\":\"C\"}\r\nRS+ A plain\r\n");
+    site.await_routes(1);
+    old.fence();
+    let mut sender = client(&site.server, 0, "A", "sender", &["trace"]);
+    for (fields, error, count) in [(ONLY, "Not delivered", 0), (TRACED, "Message delivered", 1)] {
+        let event = &trace(&mut sender, "plain", fields)[0];
+        assert!(records(event)[1]["error"].as_str().is_some_and(|text| text.starts_with(error)), "{event}");
+        assert_eq!(String::from_utf8_lossy(&old.fence()).matches("HMSG A plain").count(), count);
+    }
+}
