@@ -12,7 +12,8 @@ macro_rules! pages {
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
-                     [logins]: crate::cli::manual::logins\n[migrate]: crate::cli::manual::migrate\n[tuning]: crate::cli::manual::tuning\n\
+                     [logins]: crate::cli::manual::logins\n[migrate]: crate::cli::manual::migrate\n\
+                     [tracing]: crate::cli::manual::tracing\n[tuning]: crate::cli::manual::tuning\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
                      [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n\
@@ -72,6 +73,8 @@ pages! {
     leafnodes
     /// events and requests of the system account
     system
+    /// following a message through servers and accounts; the latency of services
+    tracing
     /// looking into a stopped store
     store
     /// checking that a JetStream server keeps its promises
