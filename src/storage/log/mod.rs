@@ -151,7 +151,7 @@ pub use aligned::AlignedBuf;
 pub use durable::{Durable, Pending, Waiting};
 pub use free_space::FreeSpace;
 pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot, Time};
+pub use log::{COMMIT_BOUNDS_US, Event, Log, OpenSegment, Options, RecordBytes, Refused, Written};
 pub(crate) use log::{Control, Entry};
-pub use log::{Event, Log, OpenSegment, Options, RecordBytes, Refused, Written};
 pub use message::Message;
 pub use request::{Answer, DiskFault, Format, IndexTask, Outcome, Request, RequestId};

@@ -11,7 +11,7 @@ use super::links::{Links, PIECE_BYTES_MAX};
 use super::message::{Body, Message};
 use super::state::{Members, State};
 use super::timing::STALL_NS;
-use super::{Birth, Event, GroupId, Status, StepDownError, Transport};
+use super::{Birth, Elections, Event, GroupId, Status, StepDownError, Transport};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId, Pending};
@@ -107,6 +107,7 @@ impl Groups {
             free_transfers: 0,
             load: Load::NONE,
             has_advanced: false,
+            elections: Elections::default(),
         };
         Self {
             me: None,
@@ -286,6 +287,10 @@ impl Groups {
     /// Whether a replica has a leader, votes, and has caught up, so that another server of its group may be stopped.
     pub(crate) fn is_current(&self, of: Incarnation) -> bool {
         self.group(of).is_some_and(|group| group.is_current(&self.common.links))
+    }
+
+    pub(crate) fn elections(&self) -> Elections {
+        self.common.elections
     }
 
     /// Whether the log has replicas, and a disk that fails or stalls.

@@ -56,4 +56,4 @@ mod timing;
 pub(crate) use frame::{FRAME_KINDS, split};
 pub(crate) use groups::{Groups, Limits};
 pub(crate) use state::Members;
-pub(crate) use surface::{Birth, Event, GroupId, MemberStatus, Role, Status, StepDownError, Transport};
+pub(crate) use surface::{Birth, Elections, Event, GroupId, MemberStatus, Role, Status, StepDownError, Transport};

@@ -86,6 +86,15 @@ pub(crate) enum Role {
     Leader,
 }
 
+/// The elections of the groups of one log, since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Elections {
+    /// Those that a replica here has won.
+    pub(crate) won: u64,
+    /// How often a replica has lost its leader or its lead, by a failure or a handover.
+    pub(crate) leaders_lost: u64,
+}
+
 /// What a replica knows of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {

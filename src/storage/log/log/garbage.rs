@@ -112,6 +112,8 @@ impl Log {
     /// Cleaning has emptied a segment. Users may write three quarters of the gain, so that the files shrink.
     pub(crate) fn note_cleaned(&mut self, Candidate { segment, live }: Candidate) {
         let bytes = u64::from(self.segment_end(segment).unwrap_or(0));
+        self.written.cleaned_segments += 1;
+        self.written.reclaimed += bytes.saturating_sub(live);
         let Usage { allowance, awaits_cleaning, waited, .. } = &mut self.usage;
         *allowance = (*allowance + (bytes.saturating_sub(live) / 4 * 3) as i64).min(ALLOWANCE_MAX);
         *waited += if *awaits_cleaning { bytes } else { 0 };

@@ -51,7 +51,7 @@ use self::commit::{Body, ClosedBatch, Commit, Tail};
 use self::erase::Erasures;
 use self::garbage::Usage;
 use self::idle::Idleness;
-pub use self::written::Written;
+pub use self::written::{COMMIT_BOUNDS_US, Written};
 use super::aligned::Pool;
 use super::checkpoint::Checkpoints;
 use super::durable::{Durable, Pending};

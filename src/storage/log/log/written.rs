@@ -7,6 +7,12 @@ use crate::storage::log::format::run::{Kind, PlacedRun};
 const COMMIT_NS: i64 = 100_000;
 const BYTE_NS: i64 = 2;
 
+/// The upper bounds of the buckets of [`Written::commit_times`], in microseconds.
+pub const COMMIT_BOUNDS_US: [u64; 17] = [
+    50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 2_000_000,
+    5_000_000, 10_000_000,
+];
+
 /// The commits of a log, and their bytes. Write amplification is `all` divided by `fresh`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
@@ -22,6 +28,12 @@ pub struct Written {
     pub commits: u64,
     /// The time during which one was on its way.
     pub commit_ns: u64,
+    /// Commits by the time that they took: one bucket for each of [`COMMIT_BOUNDS_US`], and one for longer ones.
+    pub commit_times: [u64; COMMIT_BOUNDS_US.len() + 1],
+    /// Segments that cleaning has emptied.
+    pub cleaned_segments: u64,
+    /// Their bytes, without those that had to be moved.
+    pub reclaimed: u64,
 }
 
 impl Log {
@@ -42,6 +54,7 @@ impl Log {
         self.written.all += bytes;
         self.written.commits += 1;
         self.written.commit_ns += took_ns.unsigned_abs();
+        self.written.commit_times[COMMIT_BOUNDS_US.partition_point(|us| us * 1_000 < took_ns.unsigned_abs())] += 1;
         for run in runs.iter().filter(|run| run.kind == Kind::Messages) {
             let count = if run.moved_from.is_some() { &mut self.written.moved } else { &mut self.written.fresh };
             *count += u64::from(run.content_bytes);

@@ -30,7 +30,7 @@ use super::message::{Body, Message, Step};
 use super::raft::{Beginning, Node};
 use super::state::{Members, ORIGIN, State, is_as_good};
 use super::timing::HEARTBEAT_NS;
-use super::{Birth, Event, GroupId, Limits, MemberStatus, Role, Status};
+use super::{Birth, Elections, Event, GroupId, Limits, MemberStatus, Role, Status};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId, Pending};
@@ -66,6 +66,7 @@ pub(super) struct Common {
     pub(super) load: Load,
     /// A leader has applied entries or confirmed reads: answers may be waiting.
     pub(super) has_advanced: bool,
+    pub(super) elections: Elections,
 }
 
 /// What a group works with.
@@ -402,8 +403,10 @@ impl Group {
         self.end_lost_lead(cx);
         if self.node.is_leader() && self.leading.is_none() {
             self.leading = Some(Box::new(Leading::new(self.node.term())));
+            cx.common.elections.won += 1;
         }
         if self.node.leader() != self.leader() {
+            cx.common.elections.leaders_lost += u64::from(self.leader.is_some());
             self.leader = self.node.leader().map(|leader| (leader, cx.clock.time()));
             self.receiving = None;
             self.following.leader_changed(cx, self.leader.is_some());
