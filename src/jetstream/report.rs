@@ -8,6 +8,7 @@ use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::{StorageType, StreamConfig};
 use super::api::time::WireTime;
 use super::cluster::{ClusterSnapshot, group_name};
+use crate::storage::consumer::Pair;
 use crate::storage::log::{Incarnation, LogId};
 use crate::storage::replication::{Role, Status};
 
@@ -26,10 +27,12 @@ pub(crate) enum JetStreamWant {
     Find(Arc<Sought>),
     /// The accounts, and a page of streams.
     List(ListWant),
+    /// The accounts, and a page of summaries: the first of each log, or of these logs the one behind a place.
+    Summaries(Option<Vec<(LogId, Place)>>),
 }
 
 /// What somebody asks after. A name that is not given is empty.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sought {
     pub(crate) account: String,
     pub(crate) stream: String,
@@ -79,6 +82,54 @@ pub(crate) struct JetStreamSnapshot {
     pub(crate) consumers: Vec<ConsumerSnapshot>,
     /// Behind this place a log has more.
     pub(crate) more_after: Option<Place>,
+    pub(crate) summaries: Summaries,
+}
+
+/// Streams and consumers for those who ask again and again. Nothing is read or woken for them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Summaries {
+    pub(crate) streams: Vec<StreamSummary>,
+    /// Of the streams that are led here: a follower counts nothing that is pending.
+    pub(crate) consumers: Vec<ConsumerSummary>,
+    /// The logs that have more, and behind which place.
+    pub(crate) more: Vec<(LogId, Place)>,
+}
+
+/// The numbers of a stream, or of its replica here.
+#[derive(Clone, Debug)]
+pub(crate) struct StreamSummary {
+    pub(crate) account: Arc<str>,
+    pub(crate) name: String,
+    pub(crate) is_memory: bool,
+    /// Its limits; -1 is none.
+    pub(crate) max_msgs: i64,
+    pub(crate) max_bytes: i64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) first_seq: u64,
+    pub(crate) last_seq: u64,
+    /// `None` where another server leads.
+    pub(crate) consumers: Option<usize>,
+    /// `None` if it has only one replica.
+    pub(crate) status: Option<Status>,
+    /// The replica here has caught up.
+    pub(crate) is_current: bool,
+}
+
+/// The numbers of a consumer.
+#[derive(Clone, Debug)]
+pub(crate) struct ConsumerSummary {
+    /// The account and the configuration of its stream.
+    pub(crate) account: Arc<str>,
+    pub(crate) stream: Arc<StreamConfig>,
+    pub(crate) name: Arc<str>,
+    pub(crate) is_durable: bool,
+    pub(crate) delivered: Pair,
+    pub(crate) ack_floor: Pair,
+    pub(crate) num_pending: u64,
+    pub(crate) num_ack_pending: u64,
+    pub(crate) num_redelivered: u64,
+    pub(crate) num_waiting: u64,
 }
 
 /// What there is of what somebody asks after.

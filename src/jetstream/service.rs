@@ -756,6 +756,7 @@ impl JetStream {
                 JetStreamWant::Accounts => {}
                 JetStreamWant::Find(sought) => home.look_for(context, sought, &mut snapshot),
                 JetStreamWant::List(want) => home.list(context, want, &mut snapshot),
+                JetStreamWant::Summaries(after) => home.summarize(context, after.as_deref(), &mut snapshot.summaries),
             }
         }
         snapshot

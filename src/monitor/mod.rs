@@ -5,14 +5,20 @@
 //! all numbers come through [`Source`] as plain values. The thread runs on its own and slow or hostile HTTP clients can
 //! harm only it: connections, their silence and waiting questions to the shards are bounded (see the listener module).
 //!
+//! [`metrics`] for Prometheus and the [`live`] page are asked for again and again. They get their numbers from the
+//! [`sampler`], which bounds what that costs.
+//!
 //! The [`system`] account has a thread of its own, which answers with the same pages and publishes events.
 
 #[cfg(test)]
 mod fake;
 mod http;
+mod live;
+mod metrics;
 pub(crate) mod pages;
 mod process;
 mod reporter;
+mod sampler;
 mod services;
 mod streaming;
 pub(crate) mod system;
@@ -21,7 +27,7 @@ mod text;
 pub(crate) use http::query::Query;
 pub(crate) use http::{MonitorServer, go_json, serve, serve_while_importing};
 pub(crate) use reporter::{Page, Reporter, Unmade};
-pub(crate) use services::{ServiceReport, ServiceWant};
+pub(crate) use services::{LogReport, ServiceReport, ServiceWant};
 
 use std::path::PathBuf;
 use std::sync::Arc;

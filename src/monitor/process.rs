@@ -34,6 +34,11 @@ impl ProcessUsage {
         sys::resident_bytes().unwrap_or(0)
     }
 
+    /// Processor time of all threads since the start.
+    pub(super) fn processor_seconds(&self) -> f64 {
+        read_ticks().unwrap_or(0) as f64 / self.ticks_per_second as f64
+    }
+
     /// Percent of one processor used lately; 200 means two processors.
     pub(super) fn processor_percent(&self) -> f64 {
         // A panic while the lock is held leaves a usable sample behind.

@@ -116,21 +116,7 @@ impl Reporter {
 
     /// Does not wait where nothing is stored.
     pub(crate) fn health(&self, params: &HealthzParams) -> Result<Health, Unmade> {
-        let facts = self.source.facts();
-        let faults = if facts.stores { self.source.faults() } else { Vec::new() };
-        // What a shard that is too busy to answer has is not missing.
-        let examined = if facts.stores && facts.options.jetstream.is_some() {
-            params.examine(facts.has_routed_jetstream(), |want| self.all_shards(want))?
-        } else {
-            Vec::new()
-        };
-        let is_node = facts.options.streaming.as_ref().is_some_and(|streaming| streaming.clustering.is_some());
-        let want =
-            Want { service: ServiceWant { node_fault: true, ..ServiceWant::default() }.into(), ..Want::default() };
-        let shards = if is_node { self.source.shards(want) } else { Vec::new() };
-        let of_node = shards.iter().find_map(|shard| ServiceReport::of(shard)?.node_fault.as_ref());
-        let obstacle = facts.overview.conflicts.values().next().or(of_node).map(String::as_str);
-        Ok(healthz(params, facts.readiness, &faults, obstacle, examined))
+        health(&*self.source, params).map(Health::logged)
     }
 
     /// What a server tells the others of itself, of which it knows so many, itself included.
@@ -140,8 +126,7 @@ impl Reporter {
 
     /// The answers of the shards, unless one is missing.
     pub(crate) fn all_shards(&self, want: Want) -> Result<Vec<ShardSnapshot>, Unmade> {
-        let shards = self.source.shards(want);
-        if shards.len() < self.source.facts().options.cores.len() { Err(Unmade::Failed) } else { Ok(shards) }
+        all_shards(&*self.source, want)
     }
 
     /// Resident bytes of the process.
@@ -161,4 +146,27 @@ impl Reporter {
             requests: self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }
+}
+
+/// As [`Reporter::health`], without a line in the log.
+pub(super) fn health(source: &dyn Source, params: &HealthzParams) -> Result<Health, Unmade> {
+    let facts = source.facts();
+    let faults = if facts.stores { source.faults() } else { Vec::new() };
+    // What a shard that is too busy to answer has is not missing.
+    let examined = if facts.stores && facts.options.jetstream.is_some() {
+        params.examine(facts.has_routed_jetstream(), |want| all_shards(source, want))?
+    } else {
+        Vec::new()
+    };
+    let is_node = facts.options.streaming.as_ref().is_some_and(|streaming| streaming.clustering.is_some());
+    let want = Want { service: ServiceWant { node_fault: true, ..ServiceWant::default() }.into(), ..Want::default() };
+    let shards = if is_node { source.shards(want) } else { Vec::new() };
+    let of_node = shards.iter().find_map(|shard| ServiceReport::of(shard)?.node_fault.as_ref());
+    let obstacle = facts.overview.conflicts.values().next().or(of_node).map(String::as_str);
+    Ok(healthz(params, facts.readiness, &faults, obstacle, examined))
+}
+
+pub(super) fn all_shards(source: &dyn Source, want: Want) -> Result<Vec<ShardSnapshot>, Unmade> {
+    let shards = source.shards(want);
+    if shards.len() < source.facts().options.cores.len() { Err(Unmade::Failed) } else { Ok(shards) }
 }

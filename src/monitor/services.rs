@@ -3,6 +3,8 @@
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant};
 use crate::shard::snapshot::{Opaque, ShardSnapshot};
 use crate::storage::log::{LogId, Written};
+use crate::storage::replication::Elections;
+use crate::storage::shared::SharedLog;
 use crate::storage::store::{CacheFigures, RepairFigures};
 use crate::streaming::snapshot::StreamingSnapshot;
 
@@ -20,16 +22,45 @@ pub(crate) struct ServiceWant {
 /// What the services inside a shard answer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServiceReport {
-    /// Of each log.
-    pub(crate) caches: Vec<CacheFigures>,
-    pub(crate) written: Vec<(LogId, Written)>,
-    pub(crate) repairs: Vec<RepairFigures>,
+    pub(crate) logs: Vec<LogReport>,
     /// Why a cluster of NATS Streaming cannot count on this node, if wanted.
     pub(crate) node_fault: Option<String>,
     /// NATS Streaming, if wanted.
     pub(crate) streaming: Option<StreamingSnapshot>,
     /// JetStream, if wanted.
     pub(crate) jetstream: Option<JetStreamSnapshot>,
+}
+
+/// The figures of one log.
+#[derive(Clone, Debug)]
+pub(crate) struct LogReport {
+    pub(super) id: LogId,
+    pub(super) cache: CacheFigures,
+    pub(super) written: Written,
+    pub(super) repairs: RepairFigures,
+    pub(super) elections: Elections,
+    pub(super) file_bytes: u64,
+    /// Publishers wait for cleaning.
+    pub(super) awaits_cleaning: bool,
+}
+
+impl LogReport {
+    pub(crate) fn new(SharedLog { id, store, groups, .. }: &SharedLog) -> Self {
+        Self {
+            id: *id,
+            cache: store.cache_figures(),
+            written: store.log().written(),
+            repairs: store.repair_figures(),
+            elections: groups.elections(),
+            file_bytes: store.log().total_bytes(),
+            awaits_cleaning: store.log().awaits_cleaning(),
+        }
+    }
+
+    /// Those of some shards.
+    pub(super) fn all(shards: &[ShardSnapshot]) -> impl Iterator<Item = &Self> {
+        shards.iter().filter_map(ServiceReport::of).flat_map(|report| &report.logs)
+    }
 }
 
 impl From<ServiceWant> for Opaque {

@@ -53,6 +53,7 @@ mod report;
 mod restore;
 pub(super) mod sourcing;
 mod streams;
+mod summaries;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

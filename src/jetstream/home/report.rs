@@ -46,7 +46,7 @@ impl Home {
     }
 
     /// The record of a stream, if its replica here follows.
-    fn follower(&self, context: &Context<'_>, of: Incarnation) -> Option<KnownStream> {
+    pub(super) fn follower(&self, context: &Context<'_>, of: Incarnation) -> Option<KnownStream> {
         let follows = self.assigned.contains_key(&of) && !self.streams.contains_key(&of);
         KnownStream::decode(context.store.stream_meta(of).filter(|_| follows)?).filter(|known| !known.is_restoring)
     }

@@ -39,7 +39,8 @@ use super::pages::jsz::JszParams;
 use super::pages::leafz::LeafzParams;
 use super::pages::raftz::RaftzParams;
 use super::pages::subsz::SubszParams;
-use super::{Page, Reporter, Unmade, streaming};
+use super::sampler::Sampler;
+use super::{Page, Reporter, Unmade, live, metrics, streaming};
 use crate::config::Options;
 use crate::wire::tls::Current;
 
@@ -87,6 +88,9 @@ pub(crate) fn serve(
 ) -> io::Result<MonitorServer> {
     let options = reporter.source.facts().options;
     let shared = Arc::new(Shared {
+        sampler: Sampler::new(Arc::clone(&reporter.source)),
+        documents: live::Documents::default(),
+        sampling: Semaphore::new(1),
         reporter,
         questions: Semaphore::new(QUESTIONS_MAX),
         answers: Arc::new(Semaphore::new(ANSWERS_KIB_MAX as usize)),
@@ -148,6 +152,10 @@ fn run(runtime: Runtime, listener: BoundedListener, router: Router, mut stopped:
 /// What all requests share.
 pub(crate) struct Shared {
     pub(crate) reporter: Arc<Reporter>,
+    pub(super) sampler: Sampler,
+    pub(super) documents: live::Documents,
+    /// Those who use the sampler take turns, so that a thread is left for probes however many pages are open.
+    sampling: Semaphore,
     questions: Semaphore,
     answers: Arc<Semaphore>,
 }
@@ -185,7 +193,9 @@ fn router(base: &str, has_streaming: bool, shared: Arc<Shared>) -> Router {
     let mut router = Router::new()
         .without_v07_checks()
         .route(&at("/"), any(async move |shared: SharedState| get_index(&last, has_streaming, &shared)))
-        .route(&at("/healthz"), any(get_healthz));
+        .route(&at("/healthz"), any(get_healthz))
+        .route(&at("/metrics"), any(get_metrics));
+    router = live::routes(router, at);
     for endpoint in ENDPOINTS {
         router = router.route(&at(endpoint.0), any(move |shared, query| get_page(*endpoint, shared, query)));
     }
@@ -216,6 +226,14 @@ async fn get_page((path, parse): Endpoint, State(shared): SharedState, RawQuery(
     let make =
         move |shared: &Shared| Ok(Made { content_type: JSON, bytes: shared.reporter.page(&page, Layout::Indented)? });
     from_shards(shared, make).await
+}
+
+async fn get_metrics(State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
+    shared.reporter.count("/metrics");
+    match metrics::Params::parse(&Query::parse(&query.unwrap_or_default())) {
+        Ok(params) => from_sampler(shared, move |shared| metrics::scrape(&shared.sampler, params)).await,
+        Err(text) => bad_request(text),
+    }
 }
 
 async fn get_healthz(State(shared): SharedState, RawQuery(query): RawQuery) -> Response {
@@ -282,6 +300,17 @@ pub(crate) async fn from_shards(
         }
         Err(_) => internal_error(),
     }
+}
+
+/// As [`from_shards`], for an answer that is made of what the sampler has.
+pub(super) async fn from_sampler(
+    shared: Arc<Shared>,
+    make: impl FnOnce(&Shared) -> Result<Made, Unmade> + Send + 'static,
+) -> Response {
+    let Ok(_turn) = shared.sampling.acquire().await else {
+        return internal_error();
+    };
+    from_shards(Arc::clone(&shared), make).await
 }
 
 fn document(status: StatusCode, content_type: HeaderValue, body: Bytes) -> Response {

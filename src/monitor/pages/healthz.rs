@@ -16,7 +16,7 @@ use crate::monitor::{Readiness, ServiceReport, ServiceWant};
 use crate::shard::snapshot::{ShardSnapshot, Want};
 
 /// Parameters of `/healthz`. Those about JetStream change nothing while there is none, but bad ones are refused.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct HealthzParams {
     details: bool,
     /// Accounts and streams do not matter.
@@ -65,6 +65,21 @@ struct HealthzError {
     #[serde(skip_serializing_if = "Option::is_none")]
     consumer: Option<String>,
     error: String,
+}
+
+impl Health {
+    /// What is wrong, or the first of it.
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.body.error.as_deref().or(self.body.errors.first().map(|first| &*first.error))
+    }
+
+    /// Leaves the line in the log that a probe causes when it fails.
+    pub(crate) fn logged(self) -> Self {
+        if let Some(reason) = self.reason() {
+            tracing::warn!("Healthcheck failed: {reason:?}");
+        }
+        self
+    }
 }
 
 /// What is wrong.
@@ -231,7 +246,7 @@ pub(crate) fn healthz(
 /// Judges a request that comes during the import of a first start.
 pub(crate) fn while_importing(params: &HealthzParams) -> Health {
     let problem = (!params.only_enabled).then(|| Problem::unavailable(JETSTREAM, IMPORTING));
-    answer(params, Vec::from_iter(problem))
+    answer(params, Vec::from_iter(problem)).logged()
 }
 
 fn answer(params: &HealthzParams, problems: Vec<Problem>) -> Health {
@@ -239,7 +254,6 @@ fn answer(params: &HealthzParams, problems: Vec<Problem>) -> Health {
     let Some(Problem { http, status, error }) = problems.next() else {
         return Health { status: 200, body: HealthzBody { status: "ok", error: None, errors: Vec::new() } };
     };
-    tracing::warn!("Healthcheck failed: {:?}", error.error);
     let body = if params.details {
         HealthzBody {
             status: "error",

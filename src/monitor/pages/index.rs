@@ -4,6 +4,7 @@ use crate::base::version::VERSION;
 
 /// Title and path of each endpoint.
 const LINKS: &[Link] = &[
+    ("Live Page", "live"),
     ("General", "varz"),
     ("JetStream", "jsz"),
     ("Connections", "connz"),
@@ -14,6 +15,7 @@ const LINKS: &[Link] = &[
     ("Accounts", "accountz"),
     ("Account Stats", "accstatz"),
     ("Health Probe", "healthz"),
+    ("Prometheus Metrics", "metrics"),
 ];
 
 /// The same, where NATS Streaming is switched on.

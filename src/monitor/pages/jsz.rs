@@ -404,6 +404,28 @@ impl Overview {
     }
 }
 
+/// What JetStream stores and may store on this server, in bytes, and its requests.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Totals {
+    pub(crate) memory: u64,
+    pub(crate) storage: u64,
+    /// -1 is no limit.
+    pub(crate) max_memory: i64,
+    pub(crate) max_storage: i64,
+    pub(crate) requests: u64,
+    pub(crate) errors: u64,
+}
+
+impl Totals {
+    /// `None` without JetStream.
+    pub(crate) fn new(facts: &Facts, all: &Everything) -> Option<Self> {
+        facts.options.jetstream.as_ref()?;
+        let Stats { memory, storage, api, .. } = Stats::of_server(&served(&all.accounts), all);
+        let Config { max_memory, max_storage, .. } = Config::new(facts);
+        Some(Self { memory, storage, max_memory, max_storage, requests: api.total, errors: api.errors })
+    }
+}
+
 /// What all shards have said.
 #[derive(Default)]
 pub(crate) struct Everything {

@@ -13,7 +13,7 @@ use crate::base::version::{COMPATIBLE_WITH, VERSION};
 use crate::config::IoMethod;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::elapsed;
-use crate::monitor::{Facts, ServiceReport};
+use crate::monitor::{Facts, LogReport, ServiceReport};
 use crate::shard::memory::{Figures, Use};
 use crate::shard::snapshot::{ConnKind, Counters, Flow, PerKind, ShardSnapshot, Want};
 use crate::storage::log::Written;
@@ -207,11 +207,10 @@ struct Store {
 
 impl Store {
     fn new(shards: &[ShardSnapshot]) -> Option<Self> {
-        let reports = || shards.iter().filter_map(ServiceReport::of);
-        let caches = || reports().flat_map(|report| &report.caches);
-        let repairs = || reports().flat_map(|report| &report.repairs);
-        reports().next()?;
-        let written = || reports().flat_map(|report| &report.written).map(|(_, written)| written);
+        shards.iter().find_map(ServiceReport::of)?;
+        let caches = || LogReport::all(shards).map(|log| &log.cache);
+        let repairs = || LogReport::all(shards).map(|log| &log.repairs);
+        let written = || LogReport::all(shards).map(|log| &log.written);
         let sum = |count: fn(&Written) -> u64| written().map(count).sum::<u64>();
         let (published_bytes, written_bytes) = (sum(|written| written.fresh), sum(|written| written.all));
         Some(Self {
@@ -231,7 +230,7 @@ impl Store {
 
 /// The memory budget, and what is used for what; bytes.
 #[derive(Serialize)]
-struct Memory {
+pub(crate) struct Memory {
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<usize>,
     connections: usize,
@@ -244,7 +243,19 @@ struct Memory {
 }
 
 impl Memory {
-    fn new(facts: &Facts, shards: &[ShardSnapshot], resident: u64) -> Self {
+    /// What is used, by the names of the fields.
+    pub(crate) fn by_purpose(&self) -> [(&'static str, u64); 6] {
+        [
+            ("connections", self.connections as u64),
+            ("unflushed", self.unflushed as u64),
+            ("batches", self.batches as u64),
+            ("streams", self.streams as u64),
+            ("caches", self.caches as u64),
+            ("other", self.other),
+        ]
+    }
+
+    pub(crate) fn new(facts: &Facts, shards: &[ShardSnapshot], resident: u64) -> Self {
         let mut used = Figures::default();
         shards.iter().for_each(|shard| used += shard.memory);
         Self {
@@ -378,13 +389,12 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
 impl From<&ShardSnapshot> for Shard {
     fn from(snapshot: &ShardSnapshot) -> Self {
         let counters = snapshot.counters;
-        let logs =
-            ServiceReport::of(snapshot).into_iter().flat_map(|report| &report.written).map(|(log, written)| Log {
-                log: log.0,
-                written_bytes: written.all,
-                commits: written.commits,
-                commit_seconds: written.commit_ns as f64 / 1e9,
-            });
+        let logs = LogReport::all(std::slice::from_ref(snapshot)).map(|LogReport { id, written, .. }| Log {
+            log: id.0,
+            written_bytes: written.all,
+            commits: written.commits,
+            commit_seconds: written.commit_ns as f64 / 1e9,
+        });
         Self {
             shard: snapshot.shard,
             cpu: snapshot.cpu,
@@ -404,7 +414,7 @@ impl From<&ShardSnapshot> for Shard {
 }
 
 /// Each counter over all shards.
-pub(super) fn total(shards: &[ShardSnapshot]) -> Counters {
+pub(crate) fn total(shards: &[ShardSnapshot]) -> Counters {
     let mut sum = Counters::default();
     for ShardSnapshot { counters, .. } in shards {
         sum.in_msgs += counters.in_msgs;

@@ -9,7 +9,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::jetstream::{self, JetStream};
-use crate::monitor::{ServiceReport, ServiceWant};
+use crate::monitor::{LogReport, ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::memory::{Budget, Figures, Use};
 use crate::shard::service::{
@@ -294,12 +294,8 @@ impl Persistence {
         let streaming = self.streaming.as_ref().filter(|_| want.streaming);
         let jetstream = self.jetstream.as_mut().zip(want.jetstream.as_ref());
         let jetstream = jetstream.map(|(jetstream, want)| jetstream.snapshot(now, &mut self.logs, want));
-        let caches = self.logs.iter().map(|log| log.store.cache_figures()).collect();
-        let written = self.logs.iter().map(|log| (log.id, log.store.log().written())).collect();
         ServiceReport {
-            caches,
-            written,
-            repairs: self.logs.iter().map(|log| log.store.repair_figures()).collect(),
+            logs: self.logs.iter().map(LogReport::new).collect(),
             node_fault: self.streaming.as_ref().filter(|_| want.node_fault).and_then(|it| it.fault(&self.logs)),
             streaming: streaming.map(|streaming| streaming.snapshot(now, &self.logs)),
             jetstream,

@@ -1,11 +1,15 @@
 //! Copies out what monitoring asks for.
 
 use crate::base::clock::Tick;
+use crate::base::sys::thread_cpu_time;
 use crate::shard::Shard;
 use crate::shard::connection::conn::{Conn, Sub};
 use crate::shard::io::Io;
 use crate::shard::slots::{ConnSlot, SlotKey, SubSlot};
-use crate::shard::snapshot::{ConnSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
+use crate::shard::snapshot::{
+    CONNECTIONS_AT_ONCE, ConnSnapshot, ListedSubscription, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want,
+};
+use crate::wire::errors::CloseReason;
 
 /// Memoised subjects whose receivers are counted for one snapshot.
 const MEMO_SAMPLE_MAX: usize = 4096;
@@ -14,6 +18,7 @@ impl Shard {
     /// Answers a monitoring request with plain values.
     #[must_use]
     pub(crate) fn snapshot<I: Io>(&mut self, io: &mut I, want: &Want) -> ShardSnapshot {
+        let began = thread_cpu_time();
         let wanted = |cid: u64| want.cid.is_none_or(|only| only == cid);
         let is_of_account = |name: &str| want.account.as_deref().is_none_or(|only| only == name);
         let open = || {
@@ -32,15 +37,24 @@ impl Shard {
                 self.closed.iter().filter(|record| wanted(record.cid) && is_of_account(&record.account)).cloned(),
             );
         }
+        if let Some(from) = want.connections_from {
+            let slots = (from..from.saturating_add(CONNECTIONS_AT_ONCE)).map(ConnSlot::at);
+            let live = slots.filter(|slot| self.local.conns.get(*slot).is_some_and(|conn| conn.closing.is_none()));
+            connections.extend(live.map(|slot| self.named_conn_snapshot(slot, want)));
+        }
+        connections.extend(self.cut_off(want.cut_off).cloned());
         let mut entries_max = MEMO_SAMPLE_MAX;
         let used = self.accounts.iter().filter(|account| want.indexes && account.is_used());
         let indexes = used.map(|account| account.index_snapshot(&mut entries_max)).collect();
         let listed = want.places_from.map(|from| self.listed(from)).unwrap_or_default();
         let service = self.service_snapshot(io, &want.service);
+        let neighbours = if want.neighbours { self.neighbour_snapshots(want) } else { Vec::new() };
+        let cpu_time = thread_cpu_time();
         ShardSnapshot {
             shard: self.id(),
             cpu: self.cpu,
-            cpu_time: crate::base::sys::thread_cpu_time(),
+            cpu_time,
+            cost: cpu_time.saturating_sub(began),
             counters: self.local.counters,
             memory: self.local.meter.figures(),
             closed: self.ledger.closed,
@@ -49,9 +63,28 @@ impl Shard {
             indexes,
             listed,
             places: self.local.subs.capacity(),
-            neighbours: if want.neighbours { self.neighbour_snapshots(want) } else { Vec::new() },
+            connection_places: self.local.conns.capacity(),
+            neighbours,
             service,
         }
+    }
+
+    /// Calls another server by its name, where `/routez` and `/gatewayz` want its id.
+    fn named_conn_snapshot(&self, slot: ConnSlot, want: &Want) -> ConnSnapshot {
+        let mut snapshot = self.conn_snapshot(slot, want);
+        if let Some(neighbour) = &self.local.conns[slot].neighbour {
+            snapshot.name.clone_from(&neighbour.card.settings.server_name);
+        }
+        snapshot
+    }
+
+    /// The records of the last slow consumers, newest first.
+    fn cut_off(&self, count_max: usize) -> impl Iterator<Item = &ConnSnapshot> {
+        let reasons =
+            [CloseReason::SlowConsumerPending, CloseReason::SlowConsumerDeadline].map(|it| Some(it.monitor_text()));
+        // Most servers have never had one, and need not look.
+        let count = count_max.min(self.local.counters.slow_consumers as usize);
+        self.closed.iter().rev().filter(move |record| reasons.contains(&record.reason)).take(count)
     }
 
     /// Subscriptions of clients from some places of the list.

@@ -42,6 +42,10 @@ pub struct Want {
     pub(crate) indexes: bool,
     /// Include the subscriptions in [`PLACES_AT_ONCE`] places of the shard's list from this one on.
     pub(crate) places_from: Option<usize>,
+    /// Include the live connections of all kinds in [`CONNECTIONS_AT_ONCE`] places of the shard's list from this one on.
+    pub(crate) connections_from: Option<usize>,
+    /// Include the records of so many connections that were last cut off as slow consumers.
+    pub(crate) cut_off: usize,
     /// What to tell of the services inside the shard.
     pub(crate) service: Opaque,
 }
@@ -49,6 +53,9 @@ pub struct Want {
 /// Places of a shard's list of subscriptions that one snapshot shows: copying them out holds up messages for well under
 /// a millisecond.
 pub const PLACES_AT_ONCE: usize = 1024;
+
+/// The same for its list of connections.
+pub(crate) const CONNECTIONS_AT_ONCE: usize = 512;
 
 /// Counters of one shard since start. Sums over shards give `/varz`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,6 +95,8 @@ pub struct ShardSnapshot {
     pub(crate) cpu: usize,
     /// What its thread has used since start.
     pub(crate) cpu_time: std::time::Duration,
+    /// The part of that which this answer has taken.
+    pub(crate) cost: std::time::Duration,
     /// Counters since start.
     pub(crate) counters: Counters,
     /// What it takes of the memory budget.
@@ -104,6 +113,8 @@ pub struct ShardSnapshot {
     pub(crate) listed: Vec<ListedSubscription>,
     /// Places that the list has, those without a subscription included.
     pub(crate) places: usize,
+    /// Likewise of the list of connections.
+    pub(crate) connection_places: usize,
     /// The services inside it; `None` if it has none.
     pub(crate) service: Option<ServiceSnapshot>,
     /// Connections to other servers, if wanted.

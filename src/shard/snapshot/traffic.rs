@@ -27,9 +27,9 @@ pub(crate) struct Flow {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct PerKind {
     clients: u64,
-    routes: u64,
+    pub(crate) routes: u64,
     gateways: u64,
-    leafs: u64,
+    pub(crate) leafs: u64,
 }
 
 /// What connections that have been closed leave behind for the whole server.
@@ -107,6 +107,11 @@ impl PerKind {
             ConnKind::Gateway => &mut self.gateways,
             ConnKind::Leafnode => &mut self.leafs,
         } += 1;
+    }
+
+    /// Each count with the name that metrics give its kind.
+    pub(crate) fn by_name(self) -> [(&'static str, u64); 4] {
+        [("client", self.clients), ("route", self.routes), ("gateway", self.gateways), ("leafnode", self.leafs)]
     }
 }
 

@@ -58,6 +58,7 @@ mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 pub(crate) use answers::WaitingAnswers;
@@ -484,6 +485,18 @@ impl Store {
     /// All streams, in the order of their numbers.
     pub fn streams(&self) -> impl Iterator<Item = Incarnation> {
         self.streams.keys().copied()
+    }
+
+    /// The same from a bound on.
+    pub(crate) fn streams_from(&self, from: Bound<Incarnation>) -> impl Iterator<Item = Incarnation> {
+        self.streams.range((from, Bound::Unbounded)).map(|(of, _)| *of)
+    }
+
+    /// The numbers of a stream's consumers from a bound on, in order.
+    pub(crate) fn consumers_from(&self, of: Incarnation, from: Bound<u32>) -> impl Iterator<Item = u32> {
+        let slots =
+            self.streams.get(&of).into_iter().flat_map(move |slot| slot.consumers.range((from, Bound::Unbounded)));
+        slots.map(|(number, _)| *number)
     }
 }
 

@@ -1,0 +1,91 @@
+//! Copies out the numbers of streams and consumers, a page at a time. A page costs the same wherever it begins.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::{Context, Home};
+use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
+use crate::jetstream::report::{ConsumerSummary, PLACES_AT_ONCE, Place, StreamSummary, Summaries};
+use crate::storage::log::{Incarnation, LogId};
+use crate::storage::store::ConsumerKey;
+
+impl Home {
+    /// Adds the first page. With `resumed` it adds the page behind the place of this log, if it has one there.
+    pub(in crate::jetstream) fn summarize(
+        &self,
+        context: &mut Context<'_>,
+        resumed: Option<&[(LogId, Place)]>,
+        summaries: &mut Summaries,
+    ) {
+        let after = resumed.into_iter().flatten().find(|(log, _)| *log == self.log).map(|(_, place)| *place);
+        if resumed.is_some() && after.is_none() {
+            return;
+        }
+        let store = &*context.store;
+        let streams = store.streams_from(after.map_or(Bound::Unbounded, |after| Bound::Included(after.stream)));
+        let places = streams.flat_map(|stream| {
+            let begun = after.filter(|after| after.stream == stream);
+            let from = begun.and_then(|after| after.consumer).map_or(Bound::Unbounded, Bound::Excluded);
+            let numbers =
+                begun.is_none().then_some(None).into_iter().chain(store.consumers_from(stream, from).map(Some));
+            numbers.map(move |consumer| Place { stream, consumer })
+        });
+        let places: Vec<_> = places.take(PLACES_AT_ONCE).collect();
+        summaries.more.extend(places.get(PLACES_AT_ONCE - 1).map(|last| (self.log, *last)));
+        for Place { stream, consumer } in places {
+            match consumer {
+                None => summaries.streams.extend(self.stream_summary(context, stream)),
+                Some(number) => {
+                    summaries.consumers.extend(self.consumer_summary(context, ConsumerKey { stream, number }))
+                }
+            }
+        }
+    }
+
+    fn stream_summary(&self, context: &Context<'_>, of: Incarnation) -> Option<StreamSummary> {
+        let state = context.store.stream(of)?.rough_state();
+        let summary = |account: Arc<str>, config: &StreamConfig, consumers| {
+            let status = context.groups.status(context.now, &context.store, of);
+            StreamSummary {
+                account,
+                name: config.name.clone(),
+                is_memory: config.storage == StorageType::Memory,
+                max_msgs: config.max_msgs,
+                max_bytes: config.max_bytes,
+                messages: state.messages,
+                bytes: state.bytes,
+                first_seq: state.first_seq,
+                last_seq: state.last_seq,
+                consumers,
+                is_current: status.is_none() || context.groups.is_current(of),
+                status,
+            }
+        };
+        if let Some(entry) = self.streams.get(&of) {
+            return entry.account.map(|_| summary(entry.account_name.clone(), &entry.config, Some(entry.listed)));
+        }
+        match &self.assigned.get(&of)?.assignment {
+            Some(assignment) => Some(summary(assignment.account.as_str().into(), &assignment.config, None)),
+            // Only until the meta group has caught up after a start.
+            None => self.follower(context, of).map(|known| summary(known.account.into(), &known.config, None)),
+        }
+    }
+
+    fn consumer_summary(&self, context: &mut Context<'_>, key: ConsumerKey) -> Option<ConsumerSummary> {
+        let stream = self.streams.get(&key.stream).filter(|stream| stream.account.is_some())?;
+        let entry = self.consumers.get(&key).filter(|entry| entry.config.is_listed())?;
+        let info = context.store.consumer_info(key)?;
+        Some(ConsumerSummary {
+            account: stream.account_name.clone(),
+            stream: stream.config.clone(),
+            name: entry.name.clone(),
+            is_durable: entry.config.is_durable(),
+            delivered: info.delivered,
+            ack_floor: info.ack_floor,
+            num_pending: info.num_pending,
+            num_ack_pending: info.num_ack_pending,
+            num_redelivered: info.num_redelivered,
+            num_waiting: info.num_waiting,
+        })
+    }
+}

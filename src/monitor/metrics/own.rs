@@ -1,0 +1,199 @@
+//! Leat's own metrics. The manual's page `monitoring` lists them, and a test holds it against them.
+
+use std::fmt;
+use std::time::SystemTime;
+
+use super::Scrape;
+use super::families::{Column, Families};
+use crate::base::version::VERSION;
+use crate::jetstream::api::answers::PeerInfo;
+use crate::jetstream::report::ConsumerSummary;
+use crate::monitor::LogReport;
+use crate::monitor::sampler::{State, StreamRow, Vitals};
+use crate::shard::snapshot::{PerKind, ShardSnapshot};
+use crate::storage::replication::Role;
+
+const CORE_COUNTERS: &[Column<ShardSnapshot>] = &[
+    ("leat_core_received_messages", "Messages from clients and other servers.", |it| it.counters.in_msgs),
+    ("leat_core_received_bytes", "Payload of the received messages.", |it| it.counters.in_bytes),
+    ("leat_core_sent_messages", "Messages to clients and other servers.", |it| it.counters.out_msgs),
+    ("leat_core_sent_bytes", "Payload of the sent messages.", |it| it.counters.out_bytes),
+    ("leat_core_stalls", "Times that a publisher had to wait for a slow subscriber.", |it| it.counters.stalled_clients),
+];
+
+const CORE_GAUGES: &[Column<ShardSnapshot>] = &[
+    ("leat_core_clients", "Open connections of clients.", |it| it.counters.connections),
+    ("leat_core_subscriptions", "Subscriptions of clients.", |it| it.counters.subscriptions),
+    ("leat_core_storage_faults", "Full, failed or blocked disks among the core's logs.", |it| {
+        it.service.as_ref().map_or(0, |service| service.faults.len() as u64)
+    }),
+];
+
+const LOG_COUNTERS: &[Column<LogReport>] = &[
+    ("leat_log_published_bytes", "Records of new messages.", |it| it.written.fresh),
+    ("leat_log_written_bytes", "All that was written, with checkpoints, copies and padding.", |it| it.written.all),
+    ("leat_cache_hits", "Reads that the cache has served.", |it| it.cache.hits),
+    ("leat_cache_misses", "Reads that had to wait for the disk.", |it| it.cache.misses),
+    ("leat_cleaning_segments", "Segments that cleaning has emptied.", |it| it.written.cleaned_segments),
+    ("leat_cleaning_moved_bytes", "Messages that cleaning has written again.", |it| it.written.moved),
+    ("leat_cleaning_reclaimed_bytes", "Garbage in the segments that were emptied.", |it| it.written.reclaimed),
+    ("leat_elections_won", "Elections that a replica here has won.", |it| it.elections.won),
+    ("leat_leaders_lost", "Times that a replica here has lost its leader or its lead.", |it| it.elections.leaders_lost),
+    ("leat_repaired_messages", "Damaged messages that were restored from another replica.", |it| it.repairs.repaired),
+    ("leat_lost_messages", "Messages that were removed because no replica could read them.", |it| it.repairs.lost),
+];
+
+const LOG_GAUGES: &[Column<LogReport>] = &[
+    ("leat_log_file_bytes", "Size of the log's files.", |it| it.file_bytes),
+    ("leat_cache_bytes", "What the cache holds.", |it| it.cache.bytes as u64),
+    ("leat_cache_limit_bytes", "What the cache may hold at the moment.", |it| it.cache.limit as u64),
+    ("leat_cleaning_holds_publishers", "1 while publishers wait for cleaning.", |it| it.awaits_cleaning.into()),
+    ("leat_damaged_messages", "Messages of replicas that are unreadable and wait for repair.", |it| it.repairs.damaged),
+];
+
+const STREAM_GAUGES: &[Column<StreamRow>] = &[
+    ("leat_stream_messages", "Messages in the replica here.", |it| it.summary.messages),
+    ("leat_stream_bytes", "Size of the messages in the replica here.", |it| it.summary.bytes),
+    ("leat_stream_is_leader", "1 if this server leads the stream.", |it| it.is_led_here().into()),
+    ("leat_stream_has_leader", "1 if it has a leader that reaches a majority.", |it| {
+        (it.state != State::Leaderless).into()
+    }),
+];
+
+const REPLICA_GAUGES: &[Column<PeerInfo>] = &[
+    ("leat_replica_lag_entries", "Committed entries that a follower lacks, as the leader knows.", |it| it.lag),
+    ("leat_replica_current", "1 if a follower can be reached and keeps up.", |it| it.current.into()),
+];
+
+const CONSUMER_GAUGES: &[Column<ConsumerSummary>] = &[
+    ("leat_consumer_pending_messages", "Messages that are not delivered yet: the lag.", |it| it.num_pending),
+    ("leat_consumer_unacknowledged_messages", "Delivered messages that wait for their answer.", |it| {
+        it.num_ack_pending
+    }),
+    ("leat_consumer_redelivered_messages", "Those that were delivered more than once.", |it| it.num_redelivered),
+    ("leat_consumer_ack_floor_sequence", "Number in the stream up to which all is acknowledged.", |it| {
+        it.ack_floor.stream_seq
+    }),
+];
+
+pub(super) fn encode(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
+    server(scrape, out)?;
+    cores(&scrape.vitals, out)?;
+    connections(scrape, out)?;
+    logs(&scrape.vitals, out)?;
+    jetstream(&scrape.vitals, out)?;
+    streams(scrape, out)
+}
+
+fn server(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
+    let (vitals, facts) = (&scrape.vitals, &scrape.vitals.facts);
+    let unix = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    let labels = [("version", VERSION), ("server_name", &*facts.server_name), ("cluster_name", facts.cluster_name())];
+    out.gauges("leat_server_info", "Always 1; the labels describe the server.", [(labels, 1_u64)])?;
+    out.gauge("leat_healthy", "1 if /healthz succeeds and all cores answer.", u64::from(scrape.is_healthy))?;
+    let expiry = facts.certificate_not_after.map(unix);
+    out.optional("leat_certificate_expiry_timestamp_seconds", "When a certificate for clients expires.", expiry)?;
+    out.gauge("process_start_time_seconds", "When the server was started.", unix(facts.start.label))?;
+    out.counter("process_cpu_seconds", "Processor time of all threads.", vitals.processor_seconds)?;
+    out.gauge("process_resident_memory_bytes", "Resident size of the process.", vitals.resident_bytes)?;
+    let memory = vitals.memory_by_purpose().map(|(purpose, bytes)| ([("purpose", purpose)], bytes));
+    out.gauges("leat_memory_bytes", "Memory by what it is used for.", memory)?;
+    out.optional("leat_memory_limit_bytes", "The memory budget of the process.", facts.options.memory_limit())?;
+    let ages = [
+        scrape.streams.as_ref().map(|sample| ([("sample", "streams")], sample.age().as_secs_f64())),
+        scrape.connections.as_ref().map(|sample| ([("sample", "connections")], sample.age().as_secs_f64())),
+    ];
+    out.gauges("leat_sample_age_seconds", "Age of the numbers that scrapes share.", ages.into_iter().flatten())
+}
+
+fn cores(Vitals { facts, shards, .. }: &Vitals, out: &mut Families<'_>) -> fmt::Result {
+    let is_up = |core| u64::from(shards.iter().any(|shard| usize::from(shard.shard) == core));
+    let up = (0..facts.options.cores.len()).map(|core| ([("core", core)], is_up(core)));
+    out.gauges("leat_core_up", "1 if the core has answered within two seconds.", up)?;
+    let cpu = shards.iter().map(|shard| ([("core", shard.shard)], shard.cpu_time.as_secs_f64()));
+    out.counters("leat_core_cpu_seconds", "Processor time of the core's thread.", cpu)?;
+    let of_each = |value: fn(&ShardSnapshot) -> u64| shards.iter().map(move |it| ([("core", it.shard)], value(it)));
+    CORE_COUNTERS.iter().try_for_each(|(name, help, value)| out.counters(name, help, of_each(*value)))?;
+    CORE_GAUGES.iter().try_for_each(|(name, help, value)| out.gauges(name, help, of_each(*value)))
+}
+
+fn connections(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
+    let Vitals { facts, shards, .. } = &scrape.vitals;
+    out.counter("leat_accepted_clients", "Connections of clients since the start.", facts.total_connections)?;
+    out.gauge("leat_clients_limit", "Clients that may be connected.", facts.options.max_connections)?;
+    // A sum without some cores would look like a counter that began again.
+    let Some(all) = scrape.connections() else { return Ok(()) };
+    let by_kind = |counts: PerKind| counts.by_name().map(|(kind, count)| ([("kind", kind)], count));
+    out.gauges("leat_connections", "Open connections.", by_kind(all.counts))?;
+    out.gauge("leat_slow_connections", "Open connections that are behind with reading.", all.slow_count)?;
+    out.gauge("leat_queued_bytes", "Output that connections have not taken yet.", all.queued_bytes)?;
+    let slow = by_kind(shards.iter().map(|shard| shard.closed.slow).sum());
+    out.counters("leat_slow_consumers", "Connections that were cut off for reading too slowly.", slow)?;
+    let stale = by_kind(shards.iter().map(|shard| shard.closed.stale).sum());
+    out.counters("leat_stale_connections", "Connections that were cut off for not answering pings.", stale)
+}
+
+fn logs(Vitals { shards, .. }: &Vitals, out: &mut Families<'_>) -> fmt::Result {
+    let times = LogReport::all(shards).map(|log| ([("log", log.id.0)], log.written));
+    out.commit_times("leat_flush_duration_seconds", "From the start of a write until it is on disk.", times)?;
+    let of_each = |value: fn(&LogReport) -> u64| LogReport::all(shards).map(move |it| ([("log", it.id.0)], value(it)));
+    LOG_COUNTERS.iter().try_for_each(|(name, help, value)| out.counters(name, help, of_each(*value)))?;
+    LOG_GAUGES.iter().try_for_each(|(name, help, value)| out.gauges(name, help, of_each(*value)))
+}
+
+fn jetstream(vitals: &Vitals, out: &mut Families<'_>) -> fmt::Result {
+    let Some(totals) = vitals.jetstream.filter(|_| vitals.is_complete()) else { return Ok(()) };
+    let (memory, file) = ([("storage", "memory")], [("storage", "file")]);
+    let stored = [(memory, totals.memory), (file, totals.storage)];
+    out.gauges("leat_jetstream_stored_bytes", "Size of the messages on this server.", stored)?;
+    let limits = [(memory, totals.max_memory), (file, totals.max_storage)].into_iter().filter(|(_, limit)| *limit >= 0);
+    out.gauges("leat_jetstream_limit_bytes", "What the messages on this server may take.", limits)?;
+    out.counter("leat_jetstream_requests", "Requests of the JetStream API.", totals.requests)?;
+    out.counter("leat_jetstream_request_errors", "Requests that were answered with an error.", totals.errors)?;
+    let Some(cluster) = &vitals.cluster else { return Ok(()) };
+    let has_leader = cluster.meta.as_ref().is_some_and(|status| status.has_quorum);
+    out.gauge(
+        "leat_meta_has_leader",
+        "1 if the meta group has a leader that reaches a majority.",
+        u64::from(has_leader),
+    )?;
+    let leads = cluster.meta.as_ref().is_some_and(|status| status.role == Role::Leader);
+    out.gauge("leat_meta_is_leader", "1 if this server leads the meta group.", u64::from(leads))
+}
+
+fn streams(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
+    let Some(all) = scrape.streams() else { return Ok(()) };
+    let by_state = State::ALL.map(|state| ([("state", state.name())], all.stream_counts[state as usize]));
+    out.gauges("leat_streams", "Streams with a replica here.", by_state)?;
+    out.gauge("leat_consumers", "Consumers of the streams that this server leads.", all.consumer_count)?;
+    out.gauge("leat_pending_messages", "The lag of all those consumers together.", all.pending)?;
+    let omitted = [
+        ([("kind", "stream")], all.stream_count() - scrape.chosen_streams().count()),
+        ([("kind", "consumer")], all.durable_count - scrape.chosen_consumers().count()),
+    ];
+    out.gauges("leat_omitted", "Streams and durable consumers that have no series because of the limit.", omitted)?;
+    for (name, help, value) in STREAM_GAUGES {
+        out.gauges(name, help, scrape.chosen_streams().map(|row| (stream_labels(row), value(row))))?;
+    }
+    for (name, help, value) in REPLICA_GAUGES {
+        let led = scrape.chosen_streams().filter(|row| row.is_led_here());
+        let peers = led.flat_map(|row| row.peers.iter().map(move |peer| (row, peer)));
+        out.gauges(name, help, peers.map(|(row, it)| ((stream_labels(row), [("peer", peer_name(it))]), value(it))))?;
+    }
+    for (name, help, value) in CONSUMER_GAUGES {
+        let series = scrape
+            .chosen_consumers()
+            .map(|it| ([("account", &*it.account), ("stream", &*it.stream.name), ("consumer", &*it.name)], value(it)));
+        out.gauges(name, help, series)?;
+    }
+    Ok(())
+}
+
+fn stream_labels(row: &StreamRow) -> [(&str, &str); 2] {
+    [("account", &row.summary.account), ("stream", &row.summary.name)]
+}
+
+/// Two servers whose names are not known yet must not share a series.
+fn peer_name(peer: &PeerInfo) -> &str {
+    if peer.name.is_empty() { &peer.peer } else { &peer.name }
+}

@@ -1,0 +1,123 @@
+//! The streams and consumers of all shards.
+
+use super::keep_highest;
+use crate::jetstream::api::answers::PeerInfo;
+use crate::jetstream::cluster::Membership;
+use crate::jetstream::report::{ConsumerSummary, JetStreamWant, StreamSummary};
+use crate::monitor::reporter::all_shards;
+use crate::monitor::{ServiceReport, ServiceWant, Source};
+use crate::shard::snapshot::Want;
+
+/// The streams with a replica here, and the consumers of those that are led here.
+#[derive(Debug, Default)]
+pub(in crate::monitor) struct Streams {
+    /// Those in trouble first, then the largest.
+    pub(in crate::monitor) streams: Vec<StreamRow>,
+    /// The longest backlogs first.
+    pub(in crate::monitor) consumers: Vec<ConsumerSummary>,
+    /// The counts and sums include those for which the lists have no room. This one is by [`State`].
+    pub(in crate::monitor) stream_counts: [usize; State::ALL.len()],
+    pub(in crate::monitor) consumer_count: usize,
+    pub(in crate::monitor) durable_count: usize,
+    pub(in crate::monitor) messages: u64,
+    pub(in crate::monitor) bytes: u64,
+    /// Messages that consumers have yet to deliver.
+    pub(in crate::monitor) pending: u64,
+}
+
+/// A stream, with the names of its servers.
+#[derive(Debug)]
+pub(in crate::monitor) struct StreamRow {
+    pub(in crate::monitor) summary: StreamSummary,
+    pub(in crate::monitor) state: State,
+    /// Empty while there is none.
+    pub(in crate::monitor) leader: String,
+    /// The replicas on other servers. Only the leader knows how far they are.
+    pub(in crate::monitor) peers: Vec<PeerInfo>,
+}
+
+/// How a stream is doing, as this server sees it. Worse ones are greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::monitor) enum State {
+    Ok,
+    /// A replica on another server is offline or behind.
+    Degraded,
+    /// The replica here is behind.
+    CatchingUp,
+    /// It has no leader that reaches a majority.
+    Leaderless,
+}
+
+impl State {
+    pub(in crate::monitor) const ALL: [Self; 4] = [Self::Ok, Self::Degraded, Self::CatchingUp, Self::Leaderless];
+
+    pub(in crate::monitor) fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::CatchingUp => "catching_up",
+            Self::Leaderless => "leaderless",
+        }
+    }
+}
+
+impl Streams {
+    /// `None` if a shard does not answer.
+    pub(super) fn gather(source: &dyn Source) -> Option<Self> {
+        let (mut all, mut membership, mut streams) = (Self::default(), Membership::default(), Vec::new());
+        let mut resumed = None;
+        while resumed.as_ref().is_none_or(|logs: &Vec<_>| !logs.is_empty()) {
+            let service = ServiceWant { jetstream: Some(JetStreamWant::Summaries(resumed)), ..ServiceWant::default() };
+            let mut shards = all_shards(source, Want { service: service.into(), ..Want::default() }).ok()?;
+            let mut more = Vec::new();
+            for part in shards.iter_mut().filter_map(|shard| ServiceReport::take(shard)?.jetstream) {
+                membership = part.cluster.map_or(membership, |cluster| cluster.membership);
+                streams.extend(part.summaries.streams);
+                all.consumers.extend(part.summaries.consumers);
+                more.extend(part.summaries.more);
+            }
+            resumed = Some(more);
+        }
+        let here = source.facts().server_name;
+        for row in streams.into_iter().map(|summary| StreamRow::new(summary, &membership, &here)) {
+            all.stream_counts[row.state as usize] += 1;
+            all.messages += row.summary.messages;
+            all.bytes += row.summary.bytes;
+            all.streams.push(row);
+        }
+        all.consumer_count = all.consumers.len();
+        all.durable_count = all.consumers.iter().filter(|consumer| consumer.is_durable).count();
+        all.pending = all.consumers.iter().map(|consumer| consumer.num_pending).sum();
+        keep_highest(&mut all.streams, |row| (row.state, row.summary.bytes));
+        keep_highest(&mut all.consumers, |consumer| consumer.num_pending + consumer.num_ack_pending);
+        Some(all)
+    }
+
+    pub(in crate::monitor) fn stream_count(&self) -> usize {
+        self.stream_counts.iter().sum()
+    }
+}
+
+impl StreamRow {
+    fn new(mut summary: StreamSummary, membership: &Membership, here: &str) -> Self {
+        let Some(status) = summary.status.take() else {
+            return Self { summary, state: State::Ok, leader: here.to_owned(), peers: Vec::new() };
+        };
+        let info = membership.cluster_info(&status, None);
+        let is_led_here = summary.consumers.is_some();
+        let state = if !status.has_quorum {
+            State::Leaderless
+        } else if !summary.is_current {
+            State::CatchingUp
+        } else if info.replicas.iter().any(|peer| peer.offline || is_led_here && !peer.current) {
+            State::Degraded
+        } else {
+            State::Ok
+        };
+        Self { summary, state, leader: info.leader.to_owned(), peers: info.replicas }
+    }
+
+    pub(in crate::monitor) fn is_led_here(&self) -> bool {
+        self.summary.consumers.is_some()
+    }
+}
