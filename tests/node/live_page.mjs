@@ -1,0 +1,139 @@
+// Cases for the live page in Chromium: `live_page.mjs CASE URL EXPECTED`, where the last is JSON. In each of them the
+// page must load nothing from elsewhere, and cause no error and no violation of its policy.
+
+import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
+
+import { launch } from "./browser.mjs";
+import { PATIENCE, ask, pass } from "./common.mjs";
+
+const [caseName, url, argument] = process.argv.slice(2);
+const expected = JSON.parse(argument);
+
+const cases = {
+  async cluster() {
+    const { leader, clients, state, consumer } = expected;
+    await page.goto(url);
+    await shows("#name", leader);
+    await shows("#health", "Healthy");
+    await shows("#clients strong", String(clients));
+    const replicas = `★ ${leader}${["n0", "n1", "n2"].filter((name) => name !== leader).join("")}`;
+    const size = `${Number((state.bytes / 1024).toPrecision(3))} KiB`;
+    await lists({ Stream: "ORDERS", Account: "A", Messages: String(state.messages), Size: size, State: "ok" });
+    await lists({ Consumers: String(state.consumer_count), "Replicas (★ leader)": replicas });
+    await open("Consumers");
+    await lists({ Consumer: "billing", Lag: String(consumer.num_pending), Unacked: String(consumer.num_ack_pending) });
+
+    await open("Connections");
+    for (const name of ["n0", "n1", "n2"].filter((it) => it !== leader)) await shows("td.title", `route ${name}`);
+
+    await open("Streams");
+    await ask("kill a follower");
+    await lists({ State: "degraded" });
+    await shows("#list .bad", /^n\d offline$/);
+    await ask("kill a follower");
+    await lists({ State: "no leader" });
+    await shows("#health", "Unhealthy");
+    await shows("#problem", "JetStream has not established contact with a meta leader");
+  },
+
+  async names() {
+    await page.goto(url);
+    await page.getByRole("link", { name: "Live Page" }).click();
+    await lists({ Stream: expected.stream });
+    await open("Consumers");
+    await lists({ Consumer: expected.stream, Lag: "0" });
+    await open("Slow clients");
+    await lists({ Name: expected.client, State: "behind" });
+    await page.locator("tbody tr[tabindex]").press("Enter");
+    await shows("dialog[open] dd >> nth=0", expected.client);
+    assert.deepEqual([await page.locator("img").count(), await page.locator("h1").count()], [1, 1]);
+    await page.keyboard.press("Escape");
+
+    await shows("#throughput .legend", /^core 0.+core 1.+$/);
+    await ask("store");
+    await until("a flush is drawn", async () => /^M\d/.test(await page.locator("#flushes .line").first().getAttribute("d")));
+    await open("Consumers");
+    await lists({ Lag: "20" });
+
+    const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor.match(/\d+/)[0]);
+    assert.ok((await background()) > 200);
+    await page.emulateMedia({ colorScheme: "dark" });
+    assert.ok((await background()) < 50);
+
+    await ask("kill");
+    await shows("#health", "Unreachable");
+    await ask("start");
+    await shows("#health", "Healthy");
+    await shows("#clients strong", "0");
+  },
+
+  async many() {
+    await page.setViewportSize({ width: 360, height: 740 });
+    await page.goto(`${url}#consumers`);
+    await shows('nav a[aria-current] b', "10,000");
+    await lists({ Consumer: "C0", Lag: "1" });
+    const overflow = () => [document.documentElement, document.getElementById("list")].map((it) => it.scrollWidth - it.clientWidth);
+    assert.deepEqual(await page.evaluate(overflow), [0, 0], "nothing is wider than the screen");
+
+    await page.getByRole("button", { name: "Consumer" }).click();
+    await page.locator("#list").evaluate((list) => list.scrollTo(0, list.scrollHeight));
+    await shows('tr[aria-rowindex="10001"] td >> nth=0', "C499");
+    assert.ok((await rows()).length < 60, "only the rows in sight are elements");
+    await page.locator('tr[aria-rowindex="10001"]').click();
+    await shows("dialog[open] dd >> nth=1", "S19");
+    await page.getByRole("button", { name: "Close" }).click();
+
+    await page.getByRole("searchbox").fill("c123");
+    await shows("#scope", /20 of them match/);
+    assert.deepEqual((await rows()).map((row) => row.Consumer), Array(20).fill("C123"));
+  },
+};
+
+async function until(what, holds) {
+  for (const deadline = performance.now() + PATIENCE; !(await holds()); await sleep(50)) {
+    if (performance.now() > deadline) assert.fail(`waited in vain until ${what}:\n${await page.innerText("body")}`);
+  }
+}
+
+function shows(selector, text) {
+  const fits = (found) => (text instanceof RegExp ? text.test(found) : found === text);
+  return until(`${selector} shows ${text}`, async () => (await page.locator(selector).allTextContents()).some(fits));
+}
+
+function open(list) {
+  return page.getByRole("link", { name: list }).click();
+}
+
+/** The rows that are elements, as texts by the titles of the columns. */
+function rows() {
+  return page.evaluate(() => {
+    const titles = [...document.querySelectorAll("th")].map((heading) => heading.textContent);
+    const cells = (row) => Object.fromEntries([...row.cells].map((cell, at) => [titles[at], cell.textContent]));
+    return [...document.querySelectorAll("tbody tr[tabindex]")].map(cells);
+  });
+}
+
+/** Waits until the first row has these cells. */
+function lists(cells) {
+  const fits = ([first]) => first && isDeepStrictEqual(first, { ...first, ...cells });
+  return until(`the list has ${JSON.stringify(cells)}`, async () => fits(await rows()));
+}
+
+const browser = await launch(process.env.CLIENT_DIR);
+const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
+const problems = [];
+page.setDefaultTimeout(PATIENCE);
+page.on("pageerror", (error) => problems.push(error));
+page.on("dialog", (dialog) => problems.push(dialog.message()));
+// The browser tells of a server that is down, and of the icon that `/` lacks.
+page.on("console", (line) => line.text().startsWith("Failed to load resource") || problems.push(line.text()));
+page.on("request", (request) => new URL(request.url()).origin === new URL(url).origin || problems.push(request.url()));
+try {
+  await cases[caseName]();
+  assert.deepEqual(problems, []);
+} finally {
+  await browser.close();
+}
+pass(caseName);
