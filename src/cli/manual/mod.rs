@@ -12,7 +12,7 @@ macro_rules! pages {
             // The first definition of a link counts: here that is the module, in the repository the file.
             #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
-                     [logins]: crate::cli::manual::logins\n[migrate]: crate::cli::manual::migrate\n\
+                     [logins]: crate::cli::manual::logins\n[migrate]: crate::cli::manual::migrate\n[monitoring]: crate::cli::manual::monitoring\n\
                      [tracing]: crate::cli::manual::tracing\n[tuning]: crate::cli::manual::tuning\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
@@ -45,8 +45,10 @@ pages! {
     logins
     /// certificates that are accepted, users by certificate, revocation by OCSP
     tls
-    /// requirements, cores, signals, monitoring, limits
+    /// requirements, cores, signals, limits
     operating
+    /// the live page, metrics for Prometheus, health probes, JSON documents
+    monitoring
     /// which core or disk is the limit, and what each flag does
     tuning
     /// streams, consumers, key-value and object stores: guarantees, settings
