@@ -63,6 +63,17 @@ impl Arguments {
     }
 }
 
+/// The last value of a flag among arguments that [`Arguments::read`] may refuse.
+pub(super) fn last_value<'a>(args: &'a [OsString], flag: &str) -> Option<&'a str> {
+    let place = flags::find(flag)?;
+    args.iter().enumerate().rev().find_map(|(at, arg)| {
+        let given = strip_dashes(arg.to_str()?)?;
+        let next = || if flags::all()[place].is_boolean() { Some("true") } else { args.get(at + 1)?.to_str() };
+        let (name, value) = given.split_once('=').map_or((given, next()), |(name, value)| (name, Some(value)));
+        value.filter(|_| flags::find(name) == Some(place))
+    })
+}
+
 impl FlagValue {
     /// The error about a value that cannot be used.
     pub(super) fn unusable(&self, reason: &str) -> CliError {

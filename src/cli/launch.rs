@@ -8,9 +8,9 @@ use std::ffi::OsString;
 use crate::base::sys;
 use crate::cli::store_tool;
 use crate::cli::{self, CliError, Command};
-use crate::config::Options;
+use crate::config::{LogFormat, Options};
 use crate::host;
-use crate::host::logging::{LogConfig, Logging};
+use crate::host::logging::{self, LogConfig, Logging};
 use crate::server::control;
 
 /// Runs the broker, or whatever else `arguments` (without the program's name) ask for.
@@ -24,7 +24,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(Command::Run { options, warnings }) => serve(*options, &warnings, &|| read_again(&arguments)),
         Ok(Command::Signal(signal)) => match signal.send() {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => refuse(&error),
+            Err(error) => refuse(&error, LogFormat::Text),
         },
         Ok(Command::Store(command)) => ExitCode::from(store_tool::run(&command, std::io::stdout().lock()) as u8),
         Ok(Command::Migrate(arguments)) => cli::migrate::run(&arguments),
@@ -38,7 +38,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("{error}");
+            refuse(error.reason(), cli::parse::format_of_refusal(&arguments));
             ExitCode::from(error.exit_code())
         }
     }
@@ -59,7 +59,7 @@ fn serve(mut options: Options, warnings: &[String], read_again: control::ReadAga
     let prepared = host::prepare(&mut options);
     let logging = match Logging::install(&LogConfig::from(&options)) {
         Ok(logging) => logging,
-        Err(error) => return refuse(&error),
+        Err(error) => return refuse(&error.to_string(), options.log_format),
     };
     match control::run(options, prepared, warnings, &logging, read_again, store_tool::plan_import) {
         Ok(()) => ExitCode::SUCCESS,
@@ -68,7 +68,10 @@ fn serve(mut options: Options, warnings: &[String], read_again: control::ReadAga
     }
 }
 
-fn refuse(error: &dyn std::fmt::Display) -> ExitCode {
-    eprintln!("leat: {error}");
+fn refuse(reason: &str, format: LogFormat) -> ExitCode {
+    match format {
+        LogFormat::Text => eprintln!("leat: {reason}"),
+        LogFormat::Json => eprint!("{}", logging::fatal_json_line(reason)),
+    }
     ExitCode::from(CliError::EXIT_CODE)
 }

@@ -3,13 +3,13 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::arguments::{Arguments, FlagValue};
+use super::arguments::{Arguments, FlagValue, last_value};
 use super::flags::{self, Action, Effect};
 use super::signal::SignalCommand;
 use super::{CliError, Command, help, migrate, store};
 use crate::cli::manual;
 use crate::config::grammar::System;
-use crate::config::{self, Loaded, Options, SecretOrigin, values};
+use crate::config::{self, Loaded, LogFormat, Options, SecretOrigin, values};
 
 /// Reads arguments, the program's name not among them.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command, CliError> {
@@ -41,6 +41,18 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     warnings.extend(of_flags);
     warnings.extend(options.advice(origin));
     Ok(Command::Run { options: Box::new(options), warnings })
+}
+
+/// The format in which to say why [`parse`] has refused these arguments: that of the log, if they were to start a server.
+pub(super) fn format_of_refusal(args: &[OsString]) -> LogFormat {
+    let is_subcommand = args.first().is_some_and(|first| !first.as_encoded_bytes().starts_with(b"-"));
+    if is_subcommand || last_value(args, "t").is_some_and(|value| values::boolean(value) == Ok(true)) {
+        return LogFormat::Text;
+    }
+    let by_flag = last_value(args, "log_format").and_then(|name| LogFormat::named(name).ok());
+    // A pipe has been read to its end, and opening it again would wait for ever.
+    let file = last_value(args, "config").map(Path::new).filter(|file| file.is_file());
+    by_flag.or_else(|| LogFormat::in_file(file?, &System)).unwrap_or_default()
 }
 
 /// `leat manual [PAGE]`.

@@ -37,3 +37,4 @@ pub use load::{ConfigError, Loaded, load, load_with_streaming};
 pub use options::{IoMethod, Options, PortSpec, Secret, SecretOrigin};
 pub(crate) use reload::diff;
 pub(crate) use sample::sample;
+pub use server::logging::LogFormat;

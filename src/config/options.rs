@@ -16,6 +16,7 @@ use crate::config::listeners::address::{ListenAddress, advertised};
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::machine::{MEMORY_LIMIT_MIN, Machine};
 use crate::config::reload::LogValue as _;
+use crate::config::server::logging::LogFormat;
 use crate::config::values::{self, duration};
 use crate::config::{jetstream, streaming};
 use crate::wire::tls::TlsOptions;
@@ -69,6 +70,8 @@ pub struct Options {
     pub trace: bool,
     /// Those lines must not show payloads, which this version cannot do.
     pub trace_headers: bool,
+    /// How log lines are written.
+    pub log_format: LogFormat,
     /// Put the time into log lines.
     pub logtime: bool,
     /// Log times in UTC instead of local time.
@@ -286,6 +289,7 @@ impl Default for Options {
             debug: false,
             trace: false,
             trace_headers: false,
+            log_format: LogFormat::Text,
             logtime: true,
             logtime_utc: false,
             log_size_limit: 0,

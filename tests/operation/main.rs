@@ -6,6 +6,7 @@ mod config_differential;
 mod config_file;
 mod contract;
 mod jetstream_monitoring;
+mod json_log;
 mod live_page;
 mod load_generator;
 mod load_report;

@@ -63,6 +63,7 @@ pub(crate) fn sections() -> Vec<(&'static str, Vec<Flag>)> {
     vec![
         ("Addresses", of_server(server::addresses::KEYS)),
         (LOGGING, of_server(server::logging::KEYS)),
+        (LOGGING, of_server(server::logging::OWN_KEYS)),
         ("Limits", of_server(server::limits::KEYS)),
         ("Who may connect", access),
         ("Cores", of_server(server::cores::KEYS)),

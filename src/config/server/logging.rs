@@ -1,9 +1,61 @@
 //! The log.
 
+use std::path::Path;
+
 use super::{or_zero, u32_value};
 use crate::config::Options;
-use crate::config::keys::{Comparison, Key, compare, switch};
+use crate::config::grammar::{self, Map, Node, Sources, Value};
+use crate::config::keys::{Comparison, Key, compare, read, switch};
 use crate::config::reload::LogValue as _;
+
+/// How log lines are written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    /// As nats-server writes them.
+    #[default]
+    Text,
+    /// One JSON object for each line.
+    Json,
+}
+
+impl LogFormat {
+    /// The format of this name.
+    pub(crate) fn named(name: &str) -> Result<Self, String> {
+        let found = [Self::Text, Self::Json].into_iter().find(|format| format.name().eq_ignore_ascii_case(name));
+        found.ok_or_else(|| "the log format is text or json".to_owned())
+    }
+
+    /// The format that a well-formed file asks for, whatever is wrong with its other keys.
+    pub(crate) fn in_file(path: &Path, sources: &dyn Sources) -> Option<Self> {
+        fn find<'a>(map: &'a Map, key: &str) -> Option<&'a Node> {
+            map.entries().find(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, entry)| &entry.node)
+        }
+        let root = grammar::parse(path, sources).ok()?.root;
+        let Value::Map(own) = &find(&root, "leat")?.value else { return None };
+        read::text(find(own, "log_format")?).and_then(Self::named).ok()
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Json => "json",
+        }
+    }
+}
+
+/// Those of the `leat` block.
+pub(crate) const OWN_KEYS: &[Key<Options>] = &[Key::<Options>::text(
+    &["log_format"],
+    "text",
+    "How log lines are written: text, or json for one object per line",
+    |options, name| LogFormat::named(name).map(|format| options.log_format = format),
+)
+.compared(Comparison {
+    differ: |old: &Options, new| old.log_format != new.log_format,
+    show: |options| options.log_format.name().to_owned(),
+})
+.live()
+.flag(&[], "format")];
 
 pub(crate) const KEYS: &[Key<Options>] = &[
     switch!(&["debug"], "false", "Write debug lines", debug).live().switch(&["-D"]),

@@ -105,15 +105,15 @@ const STREAMING_HINT: &str =
 
 /// Changed values, in the order of the tables.
 pub(crate) fn changes(old: &Options, new: &Options) -> Vec<KeyChange> {
-    let keys = SECTIONS.iter().flat_map(|section| section.keys).chain(cores::KEYS);
+    let keys = SECTIONS.iter().flat_map(|section| section.keys).chain(cores::KEYS).chain(logging::OWN_KEYS);
     keys.filter_map(|key| key.change(old, new)).collect()
 }
 
 const CORES: &[Key<Options>] = &[Key::block(
     &["leat"],
     "Settings that the reference server does not have",
-    |options, _, map, reader| reader.keys(map, cores::KEYS, options),
-    || rows(cores::KEYS),
+    |options, _, map, reader| reader.keys_of("", map, &[cores::KEYS, logging::OWN_KEYS], options),
+    || [cores::KEYS, logging::OWN_KEYS].into_iter().flat_map(rows).collect(),
 )];
 
 /// A negative number counts as zero.

@@ -1,4 +1,4 @@
-//! One event to one line: `[<pid>] 2006/01/02 15:04:05.000000 [LVL] text key=value`.
+//! One event to one line: `[<pid>] 2006/01/02 15:04:05.000000 [LVL] text key=value`, or that of [`json`].
 
 use std::fmt::{self, Write as _};
 use std::time::SystemTime;
@@ -8,10 +8,14 @@ use jiff::tz::TimeZone;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level as TracingLevel};
 
+use super::json;
+use crate::config::LogFormat;
+
 /// What is the same for all lines of a process.
 #[derive(Clone, Debug)]
 pub(super) struct Style {
     pub(super) pid: u32,
+    pub(super) format: LogFormat,
     pub(super) time: bool,
     /// Of the times in lines, with its changes in the course of the year.
     pub(super) zone: TimeZone,
@@ -57,6 +61,9 @@ impl Level {
 impl Style {
     /// A line of the log's own, without fields.
     pub(super) fn line(&self, now: SystemTime, level: Level, text: impl fmt::Display) -> String {
+        if self.format == LogFormat::Json {
+            return json::line(self, now, level, text.to_string());
+        }
         let mut line = self.prefix(now, level);
         let _ = write!(Escaped(&mut line), "{text}");
         line.push('\n');
@@ -66,7 +73,11 @@ impl Style {
     /// The line of an event: its message, then its fields.
     pub(super) fn event_line(&self, now: SystemTime, event: &Event<'_>) -> String {
         let metadata = event.metadata();
-        let mut line = self.prefix(now, Level::of(*metadata.level(), metadata.target()));
+        let level = Level::of(*metadata.level(), metadata.target());
+        if self.format == LogFormat::Json {
+            return json::event_line(self, now, level, event);
+        }
+        let mut line = self.prefix(now, level);
         let mut fields = String::new();
         event.record(&mut FieldWriter { line: &mut line, fields: &mut fields });
         line.push_str(&fields);
@@ -158,7 +169,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    const STYLE: Style = Style { pid: 77, time: true, zone: TimeZone::UTC, colour: false };
+    const STYLE: Style = Style { pid: 77, format: LogFormat::Text, time: true, zone: TimeZone::UTC, colour: false };
 
     fn at() -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(1_795_486_318_225_912_345)

@@ -12,6 +12,7 @@ use tracing_subscriber::layer::{Context, Layer};
 use super::LogConfig;
 use super::format::Style;
 use super::queue::Queue;
+use crate::config::LogFormat;
 
 pub(super) struct LineLayer {
     settings: Arc<Settings>,
@@ -33,6 +34,7 @@ const TRACE: u8 = 2;
 const TIME: u8 = 4;
 const UTC: u8 = 8;
 const COLOUR: u8 = 16;
+const JSON: u8 = 128;
 /// DBG and TRC lines of the streaming service.
 const STREAMING_DEBUG: u8 = 32;
 const STREAMING_TRACE: u8 = 64;
@@ -53,6 +55,7 @@ impl Settings {
             (config.time, TIME),
             (config.utc, UTC),
             (colour, COLOUR),
+            (config.format == LogFormat::Json, JSON),
             (config.streaming_debug, STREAMING_DEBUG),
             (config.streaming_trace, STREAMING_TRACE),
         ];
@@ -64,7 +67,8 @@ impl Settings {
     pub(super) fn style(&self) -> Style {
         let is_on = |bit| self.is_on(bit);
         let zone = self.zone(is_on(UTC));
-        Style { pid: self.pid, time: is_on(TIME), zone, colour: is_on(COLOUR) }
+        let format = if is_on(JSON) { LogFormat::Json } else { LogFormat::Text };
+        Style { pid: self.pid, format, time: is_on(TIME), zone, colour: is_on(COLOUR) }
     }
 
     /// The time zone of the times in lines.
@@ -162,6 +166,16 @@ mod tests {
                 "[1] [FTL] Gone\n",
             ]
         );
+    }
+
+    /// In JSON, fields keep their types and cannot take the place of the line's own members.
+    #[test]
+    fn fields_in_json() {
+        let lines = lines_of(&LogConfig { format: LogFormat::Json, ..LogConfig::default() }, || {
+            tracing::warn!(level = "a b", seq = 5_u64, ok = true, addr = %"[::1]:2", "Odd {}", 3);
+        });
+        let fields = r#"{"addr":"[::1]:2","level":"a b","ok":true,"seq":5}"#;
+        assert_eq!(lines, [format!("{{\"level\":\"warn\",\"pid\":1,\"message\":\"Odd 3\",\"fields\":{fields}}}\n")]);
     }
 
     /// -D and -V are independent, and libraries do not fill the log.

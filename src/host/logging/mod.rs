@@ -1,4 +1,4 @@
-//! Log lines in the reference's format, without ever blocking the thread that logs.
+//! Log lines in the reference's format or as JSON, without ever blocking the thread that logs.
 //!
 //! An event is formatted on the thread it happens on and queued for the logger thread, the only one that writes. The
 //! queue holds at most [`queue::QUEUE_LINES`] lines and about [`queue::QUEUE_BYTES`] bytes. **When it is full the line
@@ -10,22 +10,25 @@
 //! before it prepares a line.
 
 mod format;
+mod json;
 mod layer;
 mod output;
 mod queue;
 mod thread;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use jiff::tz::TimeZone;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use crate::config::Options;
+use crate::config::{LogFormat, Options};
+use format::{Level, Style};
 use layer::{LineLayer, Settings};
 use output::Output;
 use thread::LogThread;
@@ -55,6 +58,8 @@ pub(crate) fn traced_bytes_max() -> usize {
 pub(crate) struct LogConfig {
     /// File to append to; standard error if absent.
     pub(crate) file: Option<PathBuf>,
+    /// Text or JSON.
+    pub(crate) format: LogFormat,
     /// Write DBG lines.
     pub(crate) debug: bool,
     /// Write TRC lines.
@@ -79,6 +84,7 @@ impl From<&Options> for LogConfig {
     fn from(options: &Options) -> Self {
         Self {
             file: options.log_file.clone(),
+            format: options.log_format,
             debug: options.debug,
             trace: options.trace,
             streaming_debug: options.streaming.as_ref().is_some_and(|streaming| streaming.debug),
@@ -136,6 +142,7 @@ impl Logging {
         tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer))
             .map_err(|_| LogError::AlreadyInstalled)?;
         switch(config);
+        report_panics(settings.clone());
         Ok(Self { thread, settings })
     }
 
@@ -176,6 +183,33 @@ pub(crate) struct LogChange {
     config: LogConfig,
     /// If it is another one.
     output: Option<Output>,
+}
+
+/// A fatal line of JSON, for a start that is refused before there is a log.
+pub(crate) fn fatal_json_line(reason: &str) -> String {
+    let (pid, zone) = (std::process::id(), TimeZone::system());
+    Style { pid, format: LogFormat::Json, time: true, zone, colour: false }.line(
+        SystemTime::now(),
+        Level::Fatal,
+        reason,
+    )
+}
+
+/// A panic is written to standard error at once, as the process may end before the logger thread runs. Those who read
+/// JSON there get it as one object.
+fn report_panics(settings: Arc<Settings>) {
+    let as_text = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let style = settings.style();
+        if style.format == LogFormat::Text {
+            return as_text(panic);
+        }
+        let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
+        let trace = trace.map(|trace| format!("\n{trace}")).unwrap_or_default();
+        let line = style.line(SystemTime::now(), Level::Fatal, format_args!("{panic}{trace}"));
+        // There is no other place to say it.
+        let _ = io::stderr().write_all(line.as_bytes());
+    }));
 }
 
 /// Sets what code that logs asks for.

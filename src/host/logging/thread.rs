@@ -181,11 +181,12 @@ const BATCH_BYTES: usize = 64 << 10;
 mod tests {
     use super::super::LogConfig;
     use super::*;
+    use crate::config::LogFormat;
     use jiff::tz::TimeZone;
     use std::fs;
     use std::path::Path;
 
-    const STYLE: Style = Style { pid: 5, time: false, zone: TimeZone::UTC, colour: false };
+    const STYLE: Style = Style { pid: 5, format: LogFormat::Text, time: false, zone: TimeZone::UTC, colour: false };
 
     fn start(file: &Path, size_limit: u64) -> LogThread {
         start_with(LogConfig { file: Some(file.to_owned()), utc: true, size_limit, ..LogConfig::default() })
