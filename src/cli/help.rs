@@ -21,10 +21,7 @@ pub(super) fn version() -> String {
 
 /// Text of `--help`.
 pub(super) fn help() -> String {
-    let mut text = "\nUsage: leat [options]\n       leat store <command> (see leat store --help)\n\
-                    \x20      leat migrate <step> (see leat migrate --help)\n\
-                    \x20      leat manual [page]\n"
-        .to_owned();
+    let mut text = format!("\nUsage: {USAGE}\n");
     let (without_effect, flags): (Vec<_>, Vec<_>) =
         flags::all().iter().partition(|flag| matches!(flag.effect, Effect::Ignored(_)));
     let mut sections: Vec<&str> = Vec::new();
@@ -38,7 +35,7 @@ pub(super) fn help() -> String {
         let _ = writeln!(text, "\n{section}:");
         flags.iter().filter(|flag| flag.section == section).for_each(|flag| write_flag(&mut text, flag));
     }
-    text.push_str("\nAccepted without effect:\n");
+    let _ = writeln!(text, "\n{WITHOUT_EFFECT}:");
     for flag in without_effect {
         write_flag(&mut text, flag);
     }
@@ -84,7 +81,18 @@ fn write_flag(text: &mut String, flag: &Flag) {
     text.push('\n');
 }
 
-const NOTES: &str = "
+/// The forms of the command line, indented for a place behind `Usage: `.
+pub(super) const USAGE: &str = "leat [options]
+       leat check [options] (see leat check --help)
+       leat store <command> (see leat store --help)
+       leat migrate <step> (see leat migrate --help)
+       leat manual [page]";
+
+/// Title of the flags that are only accepted.
+pub(super) const WITHOUT_EFFECT: &str = "Accepted without effect";
+
+/// What holds for all flags.
+pub(super) const NOTES: &str = "
 Flags take one dash or two, and a value after a space or \"=\" (booleans only after \"=\").
 Sizes: 4096, 64KB, 8MiB. Durations: 300ms, 1.5s, 2m; a bare number means seconds.
 ";

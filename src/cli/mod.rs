@@ -1,7 +1,7 @@
 //! The executable: its command line, and the commands beside serving.
 //!
-//! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, [`migrate`] is `leat migrate`, and
-//! [`manual`] has the pages for operators.
+//! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, [`migrate`] is `leat migrate`,
+//! [`check`] is `leat check`, and [`manual`] has the pages for operators.
 //!
 //! [`parse()`] makes a [`Command`] of the arguments. It owns the table of flags, most of which come from the tables of
 //! keys of the configuration file, and by it reads arguments in Go's style and writes the help text. It never acts: it
@@ -9,6 +9,7 @@
 //! at. (The signal command lives in [`signal`] and is run by `main`.)
 
 mod arguments;
+mod check;
 mod flags;
 mod help;
 pub mod launch;
@@ -47,6 +48,8 @@ pub(crate) enum Command {
         /// One line for each flag or key that was accepted but has no effect or is unwise.
         warnings: Vec<String>,
     },
+    /// Say whether this host is fit for a server with these options.
+    Check(Box<Options>),
     /// The configuration file passed its test. Print this to standard error and exit with success.
     Tested(String),
     /// Send a signal to a running server.

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::arguments::{Arguments, FlagValue, last_value};
 use super::flags::{self, Action, Effect};
 use super::signal::SignalCommand;
-use super::{CliError, Command, help, migrate, store};
+use super::{CliError, Command, check, help, migrate, store};
 use crate::cli::manual;
 use crate::config::grammar::System;
 use crate::config::{self, Loaded, LogFormat, Options, SecretOrigin, values};
@@ -23,7 +23,30 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     if args.next_if(|first| first == "manual").is_some() {
         return manual_page(args);
     }
+    if args.next_if(|first| first == check::WORD).is_some() {
+        return host_check(args).map_err(|error| CliError::with_exit_code(error.reason, store::USAGE_EXIT_CODE));
+    }
+    server(&Arguments::read(args)?)
+}
+
+/// `leat check [FLAGS]`.
+fn host_check(args: impl Iterator<Item = OsString>) -> Result<Command, CliError> {
     let arguments = Arguments::read(args)?;
+    if arguments.asks(Action::Help) {
+        return Ok(Command::Help(check::help()));
+    }
+    let Command::Run { mut options, .. } = server(&arguments)? else {
+        return Err(CliError::new("check takes the flags that start a server (see leat check --help)"));
+    };
+    // Whoever names nothing, or only a directory, wants to hear of the disk.
+    if arguments.given.is_empty() || (options.store_dir.is_some() && options.streaming.is_none()) {
+        options.jetstream.get_or_insert_default();
+    }
+    Ok(Command::Check(options))
+}
+
+/// What the flags of a server ask for.
+fn server(arguments: &Arguments) -> Result<Command, CliError> {
     if let Some(command) = arguments.question()? {
         return Ok(command);
     }

@@ -12,7 +12,7 @@ use super::{CliError, Command};
 pub(super) const WORD: &str = "store";
 
 /// Exit code of arguments that make no sense: another than that of damage.
-const USAGE_EXIT_CODE: u8 = 2;
+pub(super) const USAGE_EXIT_CODE: u8 = 2;
 
 /// Command about a store.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -65,7 +65,7 @@ pub(crate) enum StoreCommand {
 /// Looks at a stopped store without changing it, or takes the streams of another server into one
 #[derive(Parser)]
 #[command(name = "leat store", bin_name = "leat store", no_binary_name = true, disable_help_subcommand = true, after_help = EXIT_CODES)]
-struct Arguments {
+pub(super) struct Arguments {
     #[command(subcommand)]
     command: StoreCommand,
 }

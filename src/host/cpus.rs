@@ -1,6 +1,6 @@
 //! How many shards there are, and on which processors.
 
-use super::Problem;
+use super::{Problem, Verdict};
 use crate::config::{Options, values};
 
 /// Refuses processors that shards could not be pinned to.
@@ -40,6 +40,20 @@ pub(super) fn shards_within(quota: f64) -> usize {
     (quota as usize).max(1)
 }
 
+/// Whether busy shards would use up the quota of processor time.
+pub(super) fn judge_quota(quota: Option<f64>, shards: usize) -> Verdict {
+    let Some(quota) = quota else { return Verdict::Fine("none".to_owned()) };
+    let what = format!("the time of {quota:.2} processors, and shards can use {shards}");
+    if shards as f64 <= quota {
+        return Verdict::Fine(what);
+    }
+    let fewer = if shards > 1 { ", or name fewer --cores" } else { "" };
+    Verdict::Warning(Problem::new(
+        format!("{what}: under load all threads stand still for a part of each period"),
+        format!("raise the limit to {shards} or more (docker run --cpus, the pod's CPU limit, CPUQuota=){fewer}"),
+    ))
+}
+
 /// How many shards run where and why, for the log.
 pub(super) fn describe(options: &Options, allowed: usize, reason: Reason) -> String {
     let count = |count, what| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
@@ -73,6 +87,13 @@ mod tests {
     fn quotas_are_rounded_down() {
         let cases = [(0.01, 1), (0.5, 1), (1.0, 1), (1.99, 1), (2.0, 2), (2.5, 2), (32.0, 32), (1e30, usize::MAX)];
         assert_eq!(cases.map(|(quota, _)| shards_within(quota)), cases.map(|(_, shards)| shards));
+    }
+
+    #[test]
+    fn each_shard_needs_a_whole_processor() {
+        let is_fine = |(quota, shards)| matches!(judge_quota(quota, shards), Verdict::Fine(_));
+        let cases = [(None, 64), (Some(2.0), 2), (Some(2.5), 3), (Some(0.5), 1)];
+        assert_eq!(cases.map(is_fine), [true, true, false, false]);
     }
 
     #[test]

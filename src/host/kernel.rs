@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 
-use super::{Problem, sandbox};
+use super::{Problem, Verdict, sandbox};
 use crate::base::sys;
 use crate::config::IoMethod;
 
@@ -56,6 +56,15 @@ pub(super) fn without_io_uring(problem: &Problem) -> Problem {
         ),
         format!("for io_uring, {remedy}"),
     )
+}
+
+/// The kernel's version, which is too old only for those who want io_uring.
+pub(super) fn judge(wanted: Option<IoMethod>) -> Verdict {
+    let release = sys::kernel_release().unwrap_or_else(|_| "of an unknown version".to_owned());
+    match judge_release(&release) {
+        Err(problem) if wanted != Some(IoMethod::Epoll) => Verdict::Warning(problem),
+        _ => Verdict::Fine(format!("Linux {release} on {}", std::env::consts::ARCH)),
+    }
 }
 
 fn judge_release(release: &str) -> Result<(), Problem> {

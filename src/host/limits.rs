@@ -89,6 +89,26 @@ pub(crate) fn check_open_files(max_connections: usize) -> Option<Problem> {
     judge_open_files(raise(Resource::OpenFiles, needed), max_connections)
 }
 
+/// What the shards lock, and the limit in force.
+pub(super) fn describe_locked_memory(options: &Options) -> String {
+    let needed = (bytes_per_shard(options) * options.cores.len() as u64) >> 10;
+    format!("{needed} KiB are needed, {}", in_force(Resource::LockedMemory, |bytes| format!("{} KiB", bytes >> 10)))
+}
+
+/// The files that so many connections need, and the limit in force.
+pub(super) fn describe_open_files(max_connections: usize) -> String {
+    let (needed, limit) =
+        (max_connections as u64 + OTHER_FILES, in_force(Resource::OpenFiles, |files| files.to_string()));
+    format!("{needed} are needed for {max_connections} connections, {limit}")
+}
+
+fn in_force(resource: Resource, show: fn(u64) -> String) -> String {
+    match sys::limit(resource).map_or(UNLIMITED, |limit| limit.soft) {
+        UNLIMITED => "there is no limit".to_owned(),
+        soft => format!("the limit is {}", show(soft)),
+    }
+}
+
 /// Bytes that a file may have; an error if `needed` are more.
 pub(crate) fn largest_file(needed: u64) -> Result<u64, Problem> {
     // It is left as it is: who sets it wants small files.

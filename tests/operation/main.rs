@@ -5,6 +5,7 @@ mod command_line;
 mod config_differential;
 mod config_file;
 mod contract;
+mod host_check;
 mod jetstream_monitoring;
 mod json_log;
 mod live_page;

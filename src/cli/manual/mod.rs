@@ -83,6 +83,11 @@ pages! {
     verify
 }
 
+/// The names of the pages.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    PAGES.iter().map(|page| page.name)
+}
+
 /// The text of a page, or the list of pages.
 ///
 /// # Errors
@@ -98,7 +103,7 @@ pub(crate) fn page(name: Option<&str>) -> Result<String, String> {
     };
     let found = PAGES.iter().find(|page| page.name == name);
     found.map(|page| page.text.to_owned()).ok_or_else(|| {
-        let names: Vec<&str> = PAGES.iter().map(|page| page.name).collect();
+        let names: Vec<&str> = names().collect();
         format!("the manual has no page \"{}\": choose from {}", name.escape_debug(), names.join(", "))
     })
 }

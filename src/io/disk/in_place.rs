@@ -39,7 +39,7 @@ impl Overwrites {
 }
 
 /// The number of the file system that a file is on.
-fn kind(file: &File) -> Option<u64> {
+pub(crate) fn kind(file: &File) -> Option<u64> {
     // SAFETY: `statfs` is plain data, for which zeros are a value.
     let mut stats: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is that of an open file, and the place for the answer outlives the call.
