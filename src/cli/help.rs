@@ -86,7 +86,8 @@ pub(super) const USAGE: &str = "leat [options]
        leat check [options] (see leat check --help)
        leat store <command> (see leat store --help)
        leat migrate <step> (see leat migrate --help)
-       leat manual [page]";
+       leat manual [page]
+       leat generate <command> (see leat generate --help)";
 
 /// Title of the flags that are only accepted.
 pub(super) const WITHOUT_EFFECT: &str = "Accepted without effect";

@@ -28,6 +28,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         },
         Ok(Command::Store(command)) => ExitCode::from(store_tool::run(&command, std::io::stdout().lock()) as u8),
         Ok(Command::Check(options)) => cli::check::run(*options, std::io::stdout().lock()),
+        Ok(Command::Generate(product)) => match product.make() {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => refuse(&error, LogFormat::Text),
+        },
         Ok(Command::Migrate(arguments)) => cli::migrate::run(&arguments),
         Ok(Command::Help(text) | Command::Version(text)) => {
             // The reader may be `head`, and gone.

@@ -1,7 +1,7 @@
 //! The executable: its command line, and the commands beside serving.
 //!
 //! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, [`migrate`] is `leat migrate`,
-//! [`check`] is `leat check`, and [`manual`] has the pages for operators.
+//! [`check`] is `leat check`, [`generate`] is `leat generate`, and [`manual`] has the pages for operators.
 //!
 //! [`parse()`] makes a [`Command`] of the arguments. It owns the table of flags, most of which come from the tables of
 //! keys of the configuration file, and by it reads arguments in Go's style and writes the help text. It never acts: it
@@ -11,6 +11,7 @@
 mod arguments;
 mod check;
 mod flags;
+mod generate;
 mod help;
 pub mod launch;
 pub mod manual;
@@ -50,6 +51,8 @@ pub(crate) enum Command {
     },
     /// Say whether this host is fit for a server with these options.
     Check(Box<Options>),
+    /// Make shell completions or manual pages.
+    Generate(generate::Product),
     /// The configuration file passed its test. Print this to standard error and exit with success.
     Tested(String),
     /// Send a signal to a running server.

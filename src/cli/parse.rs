@@ -6,7 +6,7 @@ use std::path::Path;
 use super::arguments::{Arguments, FlagValue, last_value};
 use super::flags::{self, Action, Effect};
 use super::signal::SignalCommand;
-use super::{CliError, Command, check, help, migrate, store};
+use super::{CliError, Command, check, generate, help, migrate, store};
 use crate::cli::manual;
 use crate::config::grammar::System;
 use crate::config::{self, Loaded, LogFormat, Options, SecretOrigin, values};
@@ -22,6 +22,9 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     }
     if args.next_if(|first| first == "manual").is_some() {
         return manual_page(args);
+    }
+    if args.next_if(|first| first == generate::WORD).is_some() {
+        return generate::parse(args);
     }
     if args.next_if(|first| first == check::WORD).is_some() {
         return host_check(args).map_err(|error| CliError::with_exit_code(error.reason, store::USAGE_EXIT_CODE));
