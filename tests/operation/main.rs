@@ -15,6 +15,7 @@ mod metrics;
 mod monitoring;
 #[path = "../support/node_scripts.rs"]
 mod node_scripts;
+mod package;
 mod prometheus;
 mod reload;
 mod reload_access;
