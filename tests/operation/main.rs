@@ -4,6 +4,7 @@
 mod command_line;
 mod config_differential;
 mod config_file;
+mod containers;
 mod contract;
 mod host_check;
 mod jetstream_monitoring;
