@@ -68,7 +68,7 @@ pub struct Options {
     pub debug: bool,
     /// Write TRC lines, the raw protocol.
     pub trace: bool,
-    /// Those lines must not show payloads, which this version cannot do.
+    /// Write them, and show of messages only the headers.
     pub trace_headers: bool,
     /// How log lines are written.
     pub log_format: LogFormat,
@@ -559,7 +559,6 @@ impl Options {
         let has_tpm = self.jetstream.as_ref().is_some_and(|jetstream| jetstream.has_tpm);
         missing.extend(has_tpm.then_some("the encryption key of a TPM"));
         missing.extend(self.has_trusted_proxies.then_some("the trusted keys of proxies"));
-        missing.extend((self.trace && self.trace_headers).then_some("trace_headers while trace is on"));
         missing.extend(self.tls_blocks().find_map(|tls| tls.store_key));
         let mut errors: Vec<String> = missing
             .into_iter()

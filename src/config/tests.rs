@@ -365,11 +365,11 @@ fn findings() {
         ]
     );
     let loaded = read(
-        "jetstream: enabled\nstore_dir: x\ncluster { name: c }\nsyslog: false\ntrace_headers: true\nsystem_account: S",
+        "jetstream: enabled\nstore_dir: x\ncluster { name: c }\nsyslog: false\nprof_block_rate: 1\nsystem_account: S",
     )
     .unwrap();
     let notices: Vec<String> = loaded.notices.iter().map(ToString::to_string).collect();
-    assert_eq!(notices, ["x.conf:5:1: \"trace_headers\" has no effect in this version"]);
+    assert_eq!(notices, ["x.conf:5:1: \"prof_block_rate\" has no effect in this version"]);
     assert!(loaded.warnings.is_empty() && !loaded.is_empty);
     let loaded = read("write_deadline: 5").unwrap();
     assert_eq!(loaded.warnings.len(), 1);

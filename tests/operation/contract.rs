@@ -407,6 +407,17 @@ fn refusals_are_logged(shards: usize) {
     }
 }
 
+#[test]
+fn trace_headers_keeps_payloads_out_of_the_log() {
+    let config = crate::support::config::Config::new("trace_headers: true");
+    let server = config.server().start();
+    let mut client = server.requester();
+    client.subscribe("a", "1");
+    client.send("PUB a 6\r\nsecret\r\nHPUB a 18 24\r\nNATS/1.0\r\nK: v\r\n\r\nsecret\r\n");
+    server.await_stderr(r#"->> MSG_PAYLOAD: ["NATS/1.0\r\nK: v"]"#);
+    assert!(!server.stderr().contains("secret"));
+}
+
 /// Each kind of delivery and of removal has its line; payloads are cut to `--max_traced_msg_len` bytes, headers
 /// included.
 fn traces_are_complete_and_cut(shards: usize) {

@@ -310,7 +310,7 @@ fn security_settings_without_effect_refuse_the_start_and_a_reload() {
     let responder = Responder::start();
     let tls = |keys| responder.tls("server", keys);
     let off = tls("ocsp_peer: false, cert_match: \"\", ca_certs_match: []")
-        + "ocsp: false, ocsp_cache: false, proxies { trusted: [] }, trace_headers: true";
+        + "ocsp: false, ocsp_cache: false, proxies { trusted: [] }";
     let config = Config::new(&off);
     let server = config.server().start();
     let key = nkeys::KeyPair::new_user().public_key();
@@ -319,7 +319,6 @@ fn security_settings_without_effect_refuse_the_start_and_a_reload() {
         (tls("verify: true, ca_certs_match: [ Company ]"), "cannot enforce ca_certs_match"),
         (format!("leafnodes {{ listen: \"127.0.0.1:-1\"\n{} }}", tls("cert_match: x")), "cannot enforce cert_match"),
         (format!("proxies {{ trusted: [ {{ key: {key} }} ] }}"), "cannot enforce the trusted keys of proxies"),
-        ("trace: true, trace_headers: true".to_owned(), "cannot enforce trace_headers"),
     ] {
         let said = config.reload(&server, &text);
         assert!(said.contains("Failed to reload") && said.contains(name), "{said}");

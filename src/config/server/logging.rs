@@ -63,11 +63,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::boolean(&["trace_verbose"], "false", "Trace the system account as well", |_, _| ())
         .live()
         .without_effect(),
-    Key::<Options>::boolean(&["trace_headers"], "false", "Trace headers only", |options, on| {
-        options.trace_headers = on
-    })
-    .live()
-    .without_effect(),
+    switch!(&["trace_headers"], "false", "As trace, but of messages only the headers", trace_headers).live(),
     switch!(&["logtime"], "true", "Put the time into log lines", logtime).live().switch(&["-T"]),
     switch!(&["logtime_utc"], "false", "Log times in UTC", logtime_utc).live().switch(&[]),
     path!(&["log_file", "logfile"], "\"\"", "Log file; standard error if empty", log_file)

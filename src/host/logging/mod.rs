@@ -40,12 +40,18 @@ pub(crate) const FATAL: &str = "fatal";
 pub(crate) const CONTROL_PATIENCE: Duration = Duration::from_secs(5);
 
 static TRACE: AtomicBool = AtomicBool::new(false);
+static TRACES_HEADERS_ONLY: AtomicBool = AtomicBool::new(false);
 static TRACED_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Whether TRC lines are written.
 #[inline]
 pub(crate) fn trace_enabled() -> bool {
     TRACE.load(Ordering::Relaxed)
+}
+
+/// Whether TRC lines show of messages only the headers.
+pub(crate) fn traces_headers_only() -> bool {
+    TRACES_HEADERS_ONLY.load(Ordering::Relaxed)
 }
 
 /// Bytes of a payload that a TRC line shows at most.
@@ -64,6 +70,8 @@ pub(crate) struct LogConfig {
     pub(crate) debug: bool,
     /// Write TRC lines.
     pub(crate) trace: bool,
+    /// They show of messages only the headers.
+    pub(crate) trace_headers: bool,
     /// Write the DBG lines of the streaming service, which has a switch of its own.
     pub(crate) streaming_debug: bool,
     /// Write its TRC lines.
@@ -86,7 +94,8 @@ impl From<&Options> for LogConfig {
             file: options.log_file.clone(),
             format: options.log_format,
             debug: options.debug,
-            trace: options.trace,
+            trace: options.trace || options.trace_headers,
+            trace_headers: options.trace_headers,
             streaming_debug: options.streaming.as_ref().is_some_and(|streaming| streaming.debug),
             streaming_trace: options.streaming.as_ref().is_some_and(|streaming| streaming.trace),
             traced_bytes_max: options.max_traced_msg_len,
@@ -214,6 +223,7 @@ fn report_panics(settings: Arc<Settings>) {
 
 /// Sets what code that logs asks for.
 fn switch(config: &LogConfig) {
+    TRACES_HEADERS_ONLY.store(config.trace_headers, Ordering::Relaxed);
     TRACE.store(config.trace, Ordering::Relaxed);
     let traced = if config.traced_bytes_max == 0 { usize::MAX } else { config.traced_bytes_max };
     TRACED_BYTES_MAX.store(traced, Ordering::Relaxed);

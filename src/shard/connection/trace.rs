@@ -1,8 +1,8 @@
 //! Protocol traces (`-V`): `<<- [PUB foo 5]`, `->> [MSG foo 1 5]`, `<-> [DELSUB 1]`. Passwords, tokens and signatures
-//! are not shown, payloads up to `max_traced_msg_len`.
+//! are not shown, payloads up to `max_traced_msg_len`, and with `trace_headers` only their headers.
 
 use super::conn::{Conn, Sub};
-use crate::host::logging::traced_bytes_max;
+use crate::host::logging::{traced_bytes_max, traces_headers_only};
 use crate::wire::cluster::{self, Dialect, Envelope};
 use crate::wire::connect;
 use crate::wire::errors::Quoted;
@@ -31,7 +31,7 @@ pub(crate) fn command(conn: &Conn, command: &Command<'_>) {
     };
     tracing::trace!("{} - <<- [{line}]", conn.label());
     if let Command::Publish(publish) = command {
-        payload(conn, "<<-", &publish.body[..publish.size()]);
+        payload(conn, "<<-", &publish.body[..publish.size()], publish.header_bytes);
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn delivery(conn: &Conn, sub: &Sub, message: &Message<'_>) {
         (joined(&[b"MSG", message.subject, &sub.sid, message.reply(), size.as_bytes()]), rest)
     };
     tracing::trace!("{} - ->> [{head}]", conn.label());
-    payload(conn, "->>", shown);
+    payload(conn, "->>", shown, if conn.options.headers { message.header_bytes } else { 0 });
 }
 
 /// What another server sent: `text` begins with it.
@@ -60,7 +60,7 @@ pub(crate) fn from_server(conn: &Conn, command: &cluster::Command<'_>, text: &[u
     }
     tracing::trace!("{} - <<- [{}]", conn.label(), first_line(text));
     if let cluster::Command::Message(routed) = command {
-        payload(conn, "<<-", &routed.body[..routed.body.len() - 2]);
+        payload(conn, "<<-", &routed.body[..routed.body.len() - 2], routed.header_bytes);
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn to_server(conn: &Conn, dialect: Dialect, account: &[u8], envelope:
     let mut text = Vec::new();
     envelope.write(&mut text, dialect, account, message);
     tracing::trace!("{} - ->> [{}]", conn.label(), first_line(&text));
-    payload(conn, "->>", &message.body()[..message.size()]);
+    payload(conn, "->>", &message.body()[..message.size()], message.header_bytes);
 }
 
 fn first_line(text: &[u8]) -> std::borrow::Cow<'_, str> {
@@ -96,7 +96,8 @@ pub(crate) fn text(conn: &Conn, text: &[u8]) {
     }
 }
 
-fn payload(conn: &Conn, arrow: &str, payload: &[u8]) {
+fn payload(conn: &Conn, arrow: &str, body: &[u8], header_bytes: usize) {
+    let payload = if traces_headers_only() { body[..header_bytes].trim_ascii_end() } else { body };
     if !payload.is_empty() {
         tracing::trace!("{} - {arrow} MSG_PAYLOAD: [{}]", conn.label(), shown(payload, traced_bytes_max()));
     }
