@@ -91,7 +91,7 @@ pub(super) fn bad_request(request: &SubscriptionRequest, error: &str, cluster_id
         errors::INVALID_ACK_WAIT => ("AckWait", &format_args!("({})", request.ack_wait_in_secs)),
         errors::INVALID_MAX_IN_FLIGHT => ("MaxInflight", &format_args!("({})", request.max_in_flight)),
         errors::INVALID_START => ("StartPosition", &format_args!("({})", request.start_position)),
-        _ => ("channel", &format_args!("{:?}", Text(request.subject.as_bytes()))),
+        _ => ("channel", &format!("{:?}", Text(request.subject.as_bytes()))),
     };
     tracing::error!("STREAM: [Client:{client}] Invalid {what} {value} in subscription request from {from}");
 }
