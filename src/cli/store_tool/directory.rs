@@ -142,7 +142,7 @@ impl StoreDirectory {
                     linked::check_owner(path, &entry).map_err(|why| Unusable::Linked(why.to_string()))?;
                     logs.push(log);
                 }
-                None if layout::is_in_store(&name) => {}
+                None if layout::is_in_store(&name) || layout::is_beside_store(&name) => {}
                 None => oddities.push(Oddity::Foreign(entry)),
             }
         }

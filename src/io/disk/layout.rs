@@ -37,9 +37,17 @@ pub(crate) const PROBE: &str = "probe";
 /// Behind the name of a file that is on its way to its name.
 pub(crate) const ON_ITS_WAY: &str = ".new";
 
+/// The folder of the OCSP responses about the server's own certificates.
+pub(crate) const OCSP: &str = "ocsp";
+
 /// Whether a file of this name may be beside the logs.
 pub(crate) fn is_in_store(name: &str) -> bool {
     [LOCK, LEASE].contains(&name) || [IDENTITY, KEY, IMPORTED].contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+}
+
+/// Whether something of this name is no part of a store, and yet no surprise in its directory.
+pub(crate) fn is_beside_store(name: &str) -> bool {
+    ["lost+found", OCSP].contains(&name)
 }
 
 /// Whether a file of this name may be beside the segments of a log.

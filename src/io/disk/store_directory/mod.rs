@@ -460,7 +460,8 @@ fn foreign(path: &Path, named: Named, data_dirs: &DataDirs, oddities: &mut Vec<O
                 let strangers = strangers.filter(|entry| !is_segment(entry) && !has_name(entry, layout::is_in_log));
                 oddities.extend(strangers.map(Oddity::Foreign));
             }
-            None if is_shared || has_name(&entry, layout::is_in_store) => {}
+            None if is_shared || has_name(&entry, layout::is_in_store) || has_name(&entry, layout::is_beside_store) => {
+            }
             None if is_vacant(&entry, named.store) || data_dirs.lie_in(&entry) => {}
             None => oddities.push(Oddity::Foreign(entry)),
         }

@@ -21,6 +21,7 @@ use crossbeam_channel::{Receiver, never};
 pub(crate) use peers::check_peer;
 
 use crate::config::Options;
+use crate::io::disk::layout;
 use crate::wire::tls::ocsp::{Cache, OwnCertificate, PeerCheck, StaplingMode, StaplingOptions};
 use crate::wire::tls::{ClientContext, Context, LoadError, TlsOptions};
 use stapling::{Renewal, Renewals};
@@ -71,7 +72,7 @@ impl Ocsp {
         let of_jetstream = options.jetstream.as_ref().and_then(|jetstream| jetstream.store_dir.as_ref());
         Self {
             options: options.ocsp.clone(),
-            directory: of_jetstream.or(options.store_dir.as_ref()).map(|store| store.join("ocsp")),
+            directory: of_jetstream.or(options.store_dir.as_ref()).map(|store| store.join(layout::OCSP)),
             cache,
             staples: Vec::new(),
             inherited: before.map(|before| before.staples.clone()).unwrap_or_default(),
