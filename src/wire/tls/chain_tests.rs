@@ -240,6 +240,8 @@ fn names_of_all_kinds_are_constrained() {
         (dns("a.org"), "ba.org", false, false),
         (dns(".a.org"), "a.org", false, false),
         (dns("x.a.org"), "*.a.org", false, true),
+        (dns("a.org"), "node.1", false, false),
+        (dns("a.org"), "-x.a.org", true, true),
         (ten.clone(), "10.1.2.3", true, true),
         (ten, "11.1.2.3", false, false),
         (mail.clone(), "joe@a.org", true, true),

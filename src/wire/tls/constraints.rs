@@ -1,5 +1,5 @@
 //! The names that an authority may vouch for (RFC 5280, section 4.2.1.10), of the kinds that webpki cannot judge:
-//! e-mail addresses, URIs, and permitted directory names.
+//! e-mail addresses, URIs, directory names, and DNS names that it finds malformed.
 //!
 //! Where the ways to read the rules differ, the stricter one holds: a permitted host of an address or URI means that
 //! host alone, an excluded one means those below it too.
@@ -7,6 +7,7 @@
 use std::mem::discriminant;
 use std::net::IpAddr;
 
+use rustls_pki_types::DnsName;
 use x509_parser::prelude::{GeneralName, GeneralSubtree, NameConstraints, ParsedExtension, X509Name};
 
 use super::link::Link;
@@ -32,6 +33,7 @@ pub(super) fn are_kept(path: &[&Link<'_>]) -> bool {
 /// A name that cannot be read is never allowed.
 fn allow(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
     let is_readable = match name {
+        GeneralName::DNSName(name) if is_odd_dns_name(name.as_bytes()) => is_domain(name),
         GeneralName::DNSName(name) => return is_domain(name),
         GeneralName::IPAddress(address) => return matches!(address.len(), 4 | 16),
         GeneralName::RFC822Name(name) => mailbox(name).is_some(),
@@ -57,6 +59,7 @@ fn covers(limit: &GeneralName<'_>, name: &GeneralName<'_>, of: Use) -> bool {
                 None => is_host(own_host, limit, of),
             })
         }
+        (GeneralName::DNSName(limit), GeneralName::DNSName(name)) => is_below(name, limit),
         (GeneralName::URI(limit), GeneralName::URI(name)) => host_of(name).is_some_and(|host| is_host(host, limit, of)),
         (GeneralName::DirectoryName(limit), GeneralName::DirectoryName(name)) => parts(name).starts_with(&parts(limit)),
         _ => false,
@@ -69,6 +72,11 @@ fn parts(name: &X509Name<'_>) -> Vec<Vec<[Vec<u8>; 2]>> {
         part.iter().map(|pair| [pair.attr_type().as_bytes().to_vec(), pair.as_slice().to_ascii_lowercase()]).collect()
     });
     parts.collect()
+}
+
+/// Whether webpki refuses to compare a name that is no wildcard with constraints.
+pub(super) fn is_odd_dns_name(name: &[u8]) -> bool {
+    !name.contains(&b'*') && DnsName::try_from(name).is_err()
 }
 
 fn is_domain(name: &str) -> bool {
