@@ -47,6 +47,8 @@ const EXPIRY_SLACK: usize = 1024;
 const TRACES_MAX: usize = 16 << 10;
 /// Services that lead on to another service, at most. The configuration refuses circles.
 const CHAIN_MAX: usize = 16;
+/// Is set in the ids under which other servers send the events of a trace.
+const FOR_EVENTS: u64 = 2;
 /// Begins the reply subjects of requests to imported services.
 pub(crate) const ANSWER_PREFIX: &[u8] = b"_R_.";
 /// Begins the headers of a status that only says that the answer is still to come.
@@ -591,7 +593,7 @@ impl Shard {
     /// The subject in the account of a service from which events of other servers get back to the `destination` of a
     /// trace.
     pub(super) fn await_events(&mut self, asking: AccountNo, service: &ServiceCrossing, destination: &[u8]) -> Vec<u8> {
-        let id = self.request_id(asking, destination);
+        let id = self.request_id(asking, destination) | FOR_EVENTS;
         let Awaited { traces, by_id, .. } = &mut self.awaited;
         if traces.len() >= TRACES_MAX {
             traces.pop_front().and_then(|oldest| by_id.remove(&oldest));
@@ -625,7 +627,7 @@ impl Shard {
                 crossings.is_some_and(|crossings| !crossings.services.matching(reply).is_empty())
             }
         };
-        self.rng.u64(1..1 << 63) << 1 | u64::from(leads_on)
+        self.rng.u64(1..1 << 62) << 2 | u64::from(leads_on)
     }
 
     /// All that there is to say of a connection of this shard, as JSON; little if it has gone.
@@ -683,6 +685,12 @@ impl Shard {
             return 0;
         }
         let Some((shard, id)) = self.awaited.address(message.destination()) else { return 0 };
+        // The service sees where events go, but may not publish in the account that asks.
+        let is_client =
+            publisher.here.and_then(|slot| self.local.conns.get(slot)).is_some_and(|it| it.neighbour.is_none());
+        if id & FOR_EVENTS != 0 && is_client {
+            return 0;
+        }
         if self.local.tracer.is_on() {
             // The account that asks has not shared its inbox, nor who listens there.
             return self.leave_trace(message, |shard, message| shard.answer_by(by, account, publisher, message, depth));
@@ -716,7 +724,9 @@ impl Shard {
             // A consumer may deliver an empty message, which is no end mark.
             ResponseType::Stream | ResponseType::Chunked => message.size() == 0 && !message.reply().starts_with(ACKS),
         };
-        request.expires = now.saturating_add(request.timeout_ns);
+        if id & FOR_EVENTS == 0 {
+            request.expires = now.saturating_add(request.timeout_ns);
+        }
         if is_last {
             self.awaited.by_id.remove(&id);
             if is_measured {

@@ -89,3 +89,33 @@ fn what_is_only_traced_stays_away_from_a_server_that_cannot_trace() {
         assert_eq!(String::from_utf8_lossy(&old.fence()).matches("HMSG A plain").count(), count);
     }
 }
+
+#[test]
+fn a_traced_message_of_the_largest_size_closes_no_leafnode() {
+    let start = |text: String| Site::start(Leat(1), &format!("max_payload: 8192\n{ACCOUNTS}{text}"));
+    let (port, first) = (free_port(), start(cluster("", &[])));
+    let _hub = start(cluster("", &[first.route]) + &format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}"));
+    let leaf = start(format!("leafnodes {{ remotes: [{{url: \"nats://A:x@127.0.0.1:{port}\", account: A}}] }}"));
+    let mut sender = client(&first.server, 0, "A", "sender", &[]);
+    let mut receiver = client(&leaf.server, 0, "A", "edge", &["plain"]);
+    talk(&mut sender, &mut receiver);
+    for field in [TRACED[0], PARENT] {
+        let block = format!("NATS/1.0\r\n{field}\r\n\r\n");
+        sender.send(format!("HPUB plain {} 8192\r\n{block:x<8192}\r\n", block.len()));
+        assert_eq!(receiver.next_msg().payload.len(), 8192 - block.len());
+    }
+}
+
+#[test]
+fn a_service_cannot_publish_where_the_events_of_its_importer_go() {
+    let site = Site::start(Leat(2), ACCOUNTS);
+    let mut sender = client(&site.server, 0, "A", "sender", &["trace"]);
+    let mut services = [0, 1].map(|shard| client(&site.server, shard, "B", "service", &["open"]));
+    trace(&mut sender, "open", TRACED);
+    for service in &mut services {
+        let destination = super::field(&service.next_msg(), "Nats-Trace-Dest").unwrap();
+        service.publish(&destination, "forged");
+        service.fence();
+    }
+    sender.expect_nothing();
+}

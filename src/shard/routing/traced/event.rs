@@ -21,6 +21,8 @@ use crate::shard::service::StreamOutcome;
 use crate::shard::snapshot::ConnKind;
 use crate::wire::s2;
 
+/// Some hundred receivers. A few bytes of a sender cause the event, and it is not slowed down for it.
+const RECORD_BYTES_MAX: usize = 64 << 10;
 const SERIALISES: &str = "plain strings and numbers always serialise";
 
 /// The trace of one message, shared by the shards that handle it.
@@ -182,12 +184,15 @@ impl Trace {
         self.progress().refusal = Some(why);
     }
 
-    /// Adds a record. Records may fill half of the event.
+    /// Adds a record. Records may fill half of the event, up to [`RECORD_BYTES_MAX`].
     pub(super) fn note(&self, record: &Record<'_>) {
-        let record = stamped(record);
         let mut progress = self.progress();
+        if progress.left_out > 0 {
+            return progress.left_out += 1;
+        }
+        let record = stamped(record);
         let bytes = progress.record_bytes + record.get().len() + 1;
-        if bytes > self.max_payload / 2 {
+        if bytes > RECORD_BYTES_MAX.min(self.max_payload / 2) {
             progress.left_out += 1;
         } else {
             progress.record_bytes = bytes;
@@ -201,7 +206,7 @@ impl Trace {
         let mut events = vec![self.first_record(refusal)];
         events.extend(records);
         if left_out > 0 {
-            let error = format!("{left_out} more records are left out, since the event would exceed max_payload");
+            let error = format!("{left_out} more records are left out, since the event would be too large");
             events.push(stamped(&Record::Egress(Egress { error: Some(&error), ..Egress::default() })));
         }
         let mut request = Request { header: BTreeMap::new(), msgsize: self.size };

@@ -46,7 +46,7 @@ pub(crate) fn wish(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
 #[inline(never)]
 fn read(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
     let destinations = || values(headers, DESTINATION);
-    let is_well_formed = headers.starts_with(STATUS_LINE);
+    let is_well_formed = headers.starts_with(STATUS_LINE) && headers.ends_with(b"\r\n\r\n");
     let Some(first) = destinations().next() else {
         let is_sampled = |(name, value): (&[u8], &[u8])| name.eq_ignore_ascii_case(b"traceparent") && is_sampled(value);
         return (samples && is_well_formed && fields(headers).any(is_sampled)).then_some(Wish::Sampled);
@@ -115,11 +115,15 @@ pub(crate) fn rewritten(
     (changed, header_bytes)
 }
 
-/// The same for a message that no server is to trace. Where it has no room to say so, it only loses its destination:
+/// The same for a message that no server is to trace. Where it has no room to say so, it loses destination and hop:
 /// a leafnode connection is closed for a message above `max_payload`.
 pub(super) fn disabled(body: &[u8], header_bytes: usize, max_payload: usize) -> (Vec<u8>, usize) {
     let marked = with_field(body, header_bytes, DESTINATION, DISABLED);
-    if marked.0.len() - 2 <= max_payload { marked } else { with_field(body, header_bytes, DESTINATION, b"") }
+    if marked.0.len() - 2 <= max_payload {
+        return marked;
+    }
+    let (body, header_bytes) = with_field(body, header_bytes, DESTINATION, b"");
+    with_field(&body, header_bytes, HOP, b"")
 }
 
 #[cfg(test)]

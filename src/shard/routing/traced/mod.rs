@@ -143,10 +143,10 @@ impl Tracer {
         let hop = trace.next_hop();
         note(Some(&hop), None);
         let (body, header_bytes) = headers::with_field(message.body(), message.header_bytes, HOP, hop.as_bytes());
-        if card.side.is_leaf() && body.len() - 2 > trace.max_payload {
-            // The other end would close the connection.
-            return Departure::Unchanged;
-        }
+        // A leafnode on the way would close its connection for a message above the limit.
+        let is_too_large = body.len() - 2 > trace.max_payload;
+        let (body, header_bytes) =
+            if is_too_large { headers::with_field(&body, header_bytes, HOP, b"") } else { (body, header_bytes) };
         Departure::Changed(Owned::with_body(body, header_bytes, message.reply()))
     }
 }
