@@ -227,12 +227,17 @@ fn the_keys_of_ocsp_peer_say_who_gets_in() {
         assert_eq!(gets_in(&responder, &server, "new"), without_answer, "{keys}");
     }
     server.kill();
-    let server = config.server().start();
+    let mut server = config.server().start();
     assert_eq!(all(&server), [true, true, false, true], "a revocation outlives the process");
+    responder.set_good("revoked", None);
+    responder.answer(Answer::SignedBy("ca"));
+    reload(&config, &server, &(checking(&responder, "unknown_is_good: true") + &store));
+    assert_eq!(all(&server), [true, true, false, true], "and a responder that has forgotten the certificate");
 
     // Until the authority takes it back.
+    server.kill();
+    let server = config.server().start();
     responder.set_good("revoked", Some(true));
-    responder.answer(Answer::SignedBy("ca"));
     assert!(gets_in(&responder, &server, "revoked"));
     assert_eq!(std::fs::read_dir(responder.authority.path("cache")).expect("it has been made").count(), 0);
 

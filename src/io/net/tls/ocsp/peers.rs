@@ -46,8 +46,14 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
     let (options, subject) = (&check.options, &query.subject);
     let (began, entry) = (Instant::now(), check.cache.entry(query));
     let mut entry = entry.lock().await;
+    if let Some(file) = check.cache.file(query).filter(|_| entry.response.is_none()) {
+        // A revocation from before the start has to be compared with what a responder says now.
+        let stored = spawn_blocking(move || fs::read(file)).await.ok().and_then(Result::ok);
+        entry.response = stored.and_then(|der| query.read(&der, SystemTime::now()).ok());
+    }
     let is_current = |response: &Response| response.is_current(SystemTime::now(), options);
-    let kept = entry.response.filter(|response| check.cache.options.is_on && is_current(response));
+    let was_answered = matches!(entry.attempt, Some((_, Ok(_))));
+    let kept = entry.response.filter(|response| check.cache.options.is_on && was_answered && is_current(response));
     // Whoever has waited for another one's request shares its outcome, or each would wait for all before it.
     let shared = entry.attempt.clone().filter(|(ended, _)| *ended > began).map(|(_, outcome)| outcome);
     let outcome = match kept.map(Ok).or(shared) {
@@ -59,7 +65,7 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
             Err(format!("New OCSP CA response obtained for [{subject}] but not current"))
         }
         Ok(Response { status: Status::Good, .. }) => Ok(()),
-        Ok(Response { status: Status::Unknown, .. }) if options.unknown_is_good => Ok(()),
+        Ok(Response { status: Status::Unknown, .. }) if options.unknown_is_good && !entry.is_revoked() => Ok(()),
         Ok(Response { status, .. }) => Err(format!("OCSP verify fail for [{subject}] with CA status [{status}]")),
         Err(Failure::Invalid(reason)) => Err(format!("Could not parse OCSP CA response for [{subject}]: {reason}")),
         Err(Failure::Unreachable(reason)) => {
