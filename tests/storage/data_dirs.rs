@@ -138,7 +138,7 @@ fn the_setting_is_checked_and_needs_a_restart() {
 fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
     with_right_to_mount(|| {
         let Some(machine) = Machine::new() else { return };
-        let [large, small] = [64, 48].map(|size| SmallDisk::of_mebibytes(size));
+        let [large, small] = [64, 48].map(SmallDisk::of_mebibytes);
         let store = format!("{}/store", large.path());
         let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
         assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 84 << 20);
