@@ -14,6 +14,16 @@ shard_suite!(one_shard = 1, three_shards = 3 => {
     a_refusal_of_a_streaming_service_is_no_measurement,
 });
 
+#[test]
+fn the_publishes_that_fill_a_bucket_do_not_count_as_gets() {
+    let server = Server::builder().args(&["-js", "-sd", "data"]).start();
+    let output = Command::new(env!("CARGO_BIN_EXE_leat-bench"))
+        .args(["js", "kv-get", "--keys", "100", "-n", "100", "--json", "--quiet", "--url", &server.url()])
+        .output();
+    let report: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+    assert!(report["results"][0]["runs_a"][0]["figures"]["rate_per_s"].as_f64().unwrap() > 0.0, "{report:#}");
+}
+
 /// Runs `leat-bench handshakes` for a moment, or for longer where the machine has done no handshake meanwhile.
 fn handshakes(server: &Server, authority: &Authority) -> Output {
     let run = |duration: &str| {

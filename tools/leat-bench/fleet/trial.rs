@@ -60,8 +60,10 @@ impl<'a, S: Session> Trial<'a, S> {
                 let first = self.moment()?;
                 self.fleet.start(pace, total);
                 self.await_progress(u64::MAX, |fleet| {
-                    let both = fleet.tally.acknowledged.min(fleet.tally.delivered / copies.max(1));
-                    (if copies == 0 { fleet.tally.acknowledged } else { both }, total)
+                    // Preparing a run may have taken publishes too.
+                    let acknowledged = fleet.tally.acknowledged - first.acknowledged;
+                    let both = acknowledged.min((fleet.tally.delivered - first.delivered) / copies.max(1));
+                    (if copies == 0 { acknowledged } else { both }, total)
                 })?;
                 (first, self.moment()?)
             }
