@@ -11,7 +11,7 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
 use tempfile::TempDir;
 
 use crate::support::{PATIENCE, Server, ServerBuilder};
@@ -72,6 +72,16 @@ impl Authority {
         let text = format!("tls {{\n cert_file: \"{cert}\"\n key_file: \"{key}\"\n {keys}\n}}\n{more}\n");
         fs::write(self.path("server.conf"), text).expect("the configuration file should be written");
         self.file("server.conf")
+    }
+
+    /// A server's side of TLS, with the certificate of `name`.
+    pub(crate) fn server_config(&self, name: &str) -> Arc<ServerConfig> {
+        let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().expect("there are protocol versions");
+        let key = PrivateKeyDer::from_pem_file(self.path(&format!("{name}-key.pem"))).expect("the key is readable");
+        let config =
+            builder.with_no_client_auth().with_single_cert(certificates(&self.path(&format!("{name}.pem"))), key);
+        Arc::new(config.expect("certificate and key should fit"))
     }
 
     /// A client's side of TLS, with the certificate of `name` if there is one.

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::tls::handshakes::not_pinned;
+use super::tls::handshakes::{describe, not_pinned};
 use crate::wire::tls::{ClientContext, TlsFacts};
 
 /// Sends a request whose URI is a whole URL. A user and password in that go into the `Authorization` header.
@@ -50,7 +50,8 @@ pub(crate) async fn send(
     let socket = TcpStream::connect((host, authority.port_u16().unwrap_or(default_port))).await?;
     let Some(tls) = tls else { return exchange(socket, request, body_bytes_max).await };
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let session = TlsConnector::from(tls.config.clone()).connect(name, socket).await?;
+    let session = TlsConnector::from(tls.config.clone()).connect(name, socket).await;
+    let session = session.map_err(|error| io::Error::other(describe(&error).text))?;
     match not_pinned(&TlsFacts::of(session.get_ref().1, false), &tls.pinned) {
         Some(failure) => Err(io::Error::other(failure.text)),
         None => exchange(session, request, body_bytes_max).await,

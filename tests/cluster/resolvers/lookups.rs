@@ -1,11 +1,12 @@
 //! Resolvers that have only the accounts in use: the cache, which asks other servers, and the one with a URL.
 
 use std::collections::HashMap;
-use std::io::Write as _;
-use std::net::{SocketAddr, TcpListener};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use nkeys::KeyPair;
+use rustls::{ServerConnection, StreamOwned};
 use serde_json::json;
 
 use super::{Realm, stored};
@@ -13,6 +14,7 @@ use crate::logins::read_through;
 use crate::nodes::Kind::{Leat, Reference};
 use crate::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::tls::Authority;
 use crate::support::{PATIENCE, side_by_side, wait_until};
 
 /// A web server that has JWTs below `/jwt/`, for the user `u` with the password `p`.
@@ -24,11 +26,16 @@ struct AccountServer {
 
 impl AccountServer {
     fn start() -> Self {
+        Self::start_inside(|socket| socket)
+    }
+
+    /// Speaks through what `wrap` makes of each socket.
+    fn start_inside<S: Read + Write>(wrap: impl Fn(TcpStream) -> S + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let server = Self { address: listener.local_addr().expect("it is bound"), jwts: Arc::default() };
         let jwts = server.jwts.clone();
         std::thread::spawn(move || {
-            for mut socket in listener.incoming().map_while(Result::ok) {
+            for mut socket in listener.incoming().map_while(Result::ok).map(wrap) {
                 let Some(head) = read_through(&mut socket, "\r\n\r\n") else { continue };
                 let (key, jwts) =
                     (head.split([' ', '/']).nth(3).unwrap_or_default(), jwts.lock().expect("nobody has panicked"));
@@ -112,6 +119,29 @@ fn accounts_are_fetched_from_a_url_and_updated_by_request() {
         assert_eq!(answer["data"]["message"], "jwt updated");
         client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
     });
+}
+
+#[test]
+fn accounts_come_only_from_a_web_server_that_resolver_tls_trusts() {
+    let (realm, authority, account) = (Realm::new(), Authority::new(), KeyPair::new_account());
+    let text = |name: &str, trusted: &Authority| {
+        let config = authority.server_config(name);
+        let web = AccountServer::start_inside(move |socket| {
+            StreamOwned::new(ServerConnection::new(config.clone()).unwrap(), socket)
+        });
+        web.put(&account, &realm.account(&account, &json!({})));
+        let tls = format!("resolver_tls {{ ca_file: {:?} }}", trusted.file("ca.pem"));
+        web.text(&realm, &tls).replace("http://", "https://")
+    };
+    for (text, reason) in [
+        (text("server", &Authority::new()), "x509: certificate signed by unknown authority"),
+        (text("client", &authority), "x509: certificate is not valid for 127.0.0.1"),
+    ] {
+        let site = Site::start(Leat(1), &text);
+        site.server.await_stderr(reason);
+        realm.expect_refused(&site.server, &account);
+    }
+    realm.log_in(&Site::start(Leat(1), &text("server", &authority)).server, &account);
 }
 
 #[test]
