@@ -178,7 +178,7 @@ fn exceptions() -> Vec<CertificateParams> {
 fn only_exceptions_are_shown_as_copies() {
     let ca = root(authority("ca"));
     let is_copied = |one: &Issuer, role| Shown::new(Link::read(one.der()).unwrap(), role).unwrap().der != *one.der();
-    let limited = constrained(authority("middle"), &[GeneralSubtree::DnsName("a.org".to_owned())], &[]);
+    let limited = constrained(authority("middle"), &[GeneralSubtree::IpAddress("10.0.0.0/8".parse().unwrap())], &[]);
     assert!(!is_copied(&below(&ca, named(params("joe"), "joe@a.org")), Role::Peer));
     assert!(!is_copied(&ca, Role::Authority) && !is_copied(&below(&ca, limited), Role::Authority));
     let (anchors, algorithms) =
@@ -241,6 +241,9 @@ fn names_of_all_kinds_are_constrained() {
         (dns(".a.org"), "a.org", false, false),
         (dns("x.a.org"), "*.a.org", false, true),
         (dns("a.org"), "node.1", false, false),
+        (dns("nats"), "*.nats", true, true),
+        (dns("a.org"), "*.*.a.org", true, true),
+        (dns("127.0.0.1"), "localhost", false, false),
         (dns("a.org"), "-x.a.org", true, true),
         (ten.clone(), "10.1.2.3", true, true),
         (ten, "11.1.2.3", false, false),

@@ -1,5 +1,6 @@
 //! The names that an authority may vouch for (RFC 5280, section 4.2.1.10), of the kinds that webpki cannot judge:
-//! e-mail addresses, URIs, directory names, and DNS names that it finds malformed.
+//! e-mail addresses, URIs and directory names. DNS names too, since it gives up at a name or a constraint such as
+//! `*.nats` or `127.0.0.1`.
 //!
 //! Where the ways to read the rules differ, the stricter one holds: a permitted host of an address or URI means that
 //! host alone, an excluded one means those below it too.
@@ -7,7 +8,6 @@
 use std::mem::discriminant;
 use std::net::IpAddr;
 
-use rustls_pki_types::DnsName;
 use x509_parser::prelude::{GeneralName, GeneralSubtree, NameConstraints, ParsedExtension, X509Name};
 
 use super::link::Link;
@@ -33,8 +33,7 @@ pub(super) fn are_kept(path: &[&Link<'_>]) -> bool {
 /// A name that cannot be read is never allowed.
 fn allow(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
     let is_readable = match name {
-        GeneralName::DNSName(name) if is_odd_dns_name(name.as_bytes()) => is_domain(name),
-        GeneralName::DNSName(name) => return is_domain(name),
+        GeneralName::DNSName(name) => is_domain(name),
         GeneralName::IPAddress(address) => return matches!(address.len(), 4 | 16),
         GeneralName::RFC822Name(name) => mailbox(name).is_some(),
         GeneralName::URI(name) => host_of(name).is_some(),
@@ -59,7 +58,11 @@ fn covers(limit: &GeneralName<'_>, name: &GeneralName<'_>, of: Use) -> bool {
                 None => is_host(own_host, limit, of),
             })
         }
-        (GeneralName::DNSName(limit), GeneralName::DNSName(name)) => is_below(name, limit),
+        (GeneralName::DNSName(limit), GeneralName::DNSName(name)) => {
+            // A wildcard may stand for a name that is excluded.
+            let parent = |name: &str| name.split_once('.').map(|(_, rest)| rest.to_ascii_lowercase());
+            is_below(name, limit) || (of == Use::Excluded && name.starts_with("*.") && parent(name) == parent(limit))
+        }
         (GeneralName::URI(limit), GeneralName::URI(name)) => host_of(name).is_some_and(|host| is_host(host, limit, of)),
         (GeneralName::DirectoryName(limit), GeneralName::DirectoryName(name)) => parts(name).starts_with(&parts(limit)),
         _ => false,
@@ -72,11 +75,6 @@ fn parts(name: &X509Name<'_>) -> Vec<Vec<[Vec<u8>; 2]>> {
         part.iter().map(|pair| [pair.attr_type().as_bytes().to_vec(), pair.as_slice().to_ascii_lowercase()]).collect()
     });
     parts.collect()
-}
-
-/// Whether webpki refuses to compare a name that is no wildcard with constraints.
-pub(super) fn is_odd_dns_name(name: &[u8]) -> bool {
-    !name.contains(&b'*') && DnsName::try_from(name).is_err()
 }
 
 fn is_domain(name: &str) -> bool {

@@ -7,8 +7,7 @@
 //! | begins before 1970, or allows more than 255 authorities below it | without these limits | |
 //! | has an extended key usage that is empty or allows any | without it | |
 //! | has critical extensions about policies | without them | `policies` |
-//! | constrains e-mail addresses, URIs or directory names, but for critical exclusions of those | without these constraints | `constraints` |
-//! | has DNS names that are none, such as `127.0.0.1` | without these names | `constraints` |
+//! | constrains DNS names, e-mail addresses, URIs or directory names, but for critical exclusions of those | without these constraints | `constraints` |
 //!
 //! webpki gives up at the first thing that it does not take, so its refusal says nothing of the rest of a chain. It is
 //! shown a copy without that thing instead, and so applies all its other rules to every chain. Signatures are checked
@@ -20,7 +19,6 @@ use rustls::CertificateError;
 use rustls_pki_types::{AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm};
 use x509_parser::prelude::{ParsedExtension, X509Extension, X509Version};
 
-use super::constraints;
 use super::der::{self, SEQUENCE, encode};
 use super::link::Link;
 
@@ -120,18 +118,6 @@ fn shown_value<'a>(extension: &X509Extension<'a>, role: Role) -> Option<Cow<'a, 
             return None;
         }
         ParsedExtension::NameConstraints(_) => shown_constraints(extension.value, extension.critical),
-        ParsedExtension::SubjectAlternativeName(_) => match der::elements(extension.value) {
-            Some(mut names) => {
-                names.retain(|name| {
-                    name[0] != DNS_NAME || !der::contents(name).is_some_and(constraints::is_odd_dns_name)
-                });
-                if names.is_empty() {
-                    return None;
-                }
-                Some(encode(SEQUENCE, &names))
-            }
-            None => None,
-        },
         _ => None,
     };
     Some(changed.map_or(extension.value.into(), Cow::Owned))
@@ -145,7 +131,7 @@ fn shown_constraints(value: &[u8], is_critical: bool) -> Option<Vec<u8>> {
         subtrees.retain(|subtree| {
             let kind = der::contents(subtree).and_then(<[u8]>::first);
             let is_directory = kind == Some(&DIRECTORY_NAME) && (list[0] == PERMITTED || !is_critical);
-            !is_directory && !matches!(kind, Some(&(EMAIL | URI)))
+            !is_directory && !matches!(kind, Some(&(DNS_NAME | EMAIL | URI)))
         });
         lists.extend(encode(list[0], &subtrees));
     }
