@@ -132,6 +132,22 @@ fn a_revocation_stops_the_server_unless_the_certificate_has_been_replaced() {
 }
 
 #[test]
+fn an_older_response_does_not_undo_a_revocation() {
+    if skip_on_peer("an_older_response_does_not_undo_a_revocation") {
+        return;
+    }
+    let responder = Responder::start();
+    responder.issue("must", must_staple);
+    let store = format!("store_dir: {:?}", responder.authority.file("store"));
+    let config = Config::new(&stapling(&responder, "must", &store));
+    responder.revoke("must");
+    config.server().start().kill();
+    responder.set_good("must", Some(true));
+    responder.answer(Answer::Timed { age: 100, lifetime: 3600 });
+    assert_eq!(staple(&responder, &config.server().start()), "revoked");
+}
+
+#[test]
 fn no_handshake_goes_without_a_current_staple() {
     if skip_on_peer("no_handshake_goes_without_a_current_staple") {
         return;

@@ -48,8 +48,11 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
     let mut entry = entry.lock().await;
     if let Some(file) = check.cache.file(query).filter(|_| entry.response.is_none()) {
         // A revocation from before the start has to be compared with what a responder says now.
-        let stored = spawn_blocking(move || fs::read(file)).await.ok().and_then(Result::ok);
-        entry.response = stored.and_then(|der| query.read(&der, SystemTime::now()).ok());
+        let stored = spawn_blocking(move || Some((fs::metadata(&file).ok()?.modified().ok()?, fs::read(file))));
+        entry.response = stored.await.ok().flatten().map(|(written, der)| {
+            let read = der.ok().and_then(|der| query.read(&der, written).ok());
+            read.unwrap_or(Response { status: Status::Revoked, this_update: written, next_update: None })
+        });
     }
     let is_current = |response: &Response| response.is_current(SystemTime::now(), options);
     let was_answered = matches!(entry.attempt, Some((_, Ok(_))));
@@ -73,9 +76,7 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
             if !options.allow_when_unreachable {
                 return Err(failed);
             }
-            if let Some(file) = check.cache.file(query)
-                && (entry.is_revoked() || spawn_blocking(move || file.exists()).await.unwrap_or(true))
-            {
+            if check.cache.options.is_on && entry.is_revoked() {
                 return Err(format!("{failed}; cached revocation exists so rejecting"));
             }
             tracing::warn!("{failed}; AllowWhenCAUnreachable set so allowing");
