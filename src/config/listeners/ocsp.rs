@@ -43,8 +43,10 @@ pub(crate) const CACHE: &[Key<CacheOptions>] = &[
         options.directory = path.unwrap_or_else(|| PathBuf::from(CacheOptions::DIRECTORY));
     }),
     Key::<CacheOptions>::boolean(&["preserve_revoked"], "true", "Keep revocations, which is always done", |_, _| ()),
-    Key::<CacheOptions>::seconds(&["save_interval"], "300", "Revocations are written at once", |_, _| ())
-        .without_effect(),
+    Key::<CacheOptions>::other(&["save_interval"], SECONDS, "300", "Revocations are written at once", |_, item, _| {
+        time(item).map(drop)
+    })
+    .without_effect(),
 ];
 
 /// `ocsp_peer` as the file has it.
@@ -126,9 +128,10 @@ fn boolean_or_map<T: Default>(
 
 /// A negative number stands for the default, as in the reference.
 fn time(item: &Item<'_>) -> Result<Option<Duration>, String> {
-    match item.node.value {
+    match &item.node.value {
         Value::Integer(..0) => Ok(None),
-        Value::Float(seconds) if seconds < 0.0 => Ok(None),
+        Value::Float(seconds) if *seconds < 0.0 => Ok(None),
+        Value::Text(text) if text.strip_prefix('-').is_some_and(|time| read::duration_text(time).is_ok()) => Ok(None),
         _ => read::seconds(item.node).map(Some).map_err(|what| format!("field \"{}\": {what}", item.key)),
     }
 }
