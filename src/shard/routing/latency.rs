@@ -351,8 +351,17 @@ impl Shard {
             document.system = elapsed.saturating_sub(service.saturating_add(responder.rtt));
             document.total = elapsed.saturating_add(requestor.rtt);
         }
-        let document = serde_json::to_vec(&document).expect("plain strings and numbers always serialise");
-        self.local.latencies.ready.push((*exporter, settings.subject.as_bytes().to_vec(), document));
+        // A leafnode closes its connection for a message above the limit, and escapes make headers longer.
+        let of_account = self.config.access.account(*exporter).limits.max_payload;
+        let max_payload = self.config.max_payload.min(of_account.unwrap_or(usize::MAX));
+        let no_header = Fields::new();
+        let fitting = [header, &no_header].into_iter().find_map(|header| {
+            document.header = header;
+            let text = serde_json::to_vec(&document).expect("plain strings and numbers always serialise");
+            (text.len() <= max_payload).then_some(text)
+        });
+        let subject = || settings.subject.as_bytes().to_vec();
+        self.local.latencies.ready.extend(fitting.map(|document| (*exporter, subject(), document)));
     }
 }
 

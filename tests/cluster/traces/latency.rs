@@ -92,6 +92,17 @@ fn each_ending_of_a_request_has_its_document() {
 }
 
 #[test]
+fn a_document_is_no_larger_than_a_message_may_be() {
+    let site = Site::start(Leat(1), &format!("max_payload: 4096\n{ACCOUNTS}"));
+    let mut listener = client(&site.server, 0, "B", "listener", &["results"]);
+    let escaped = format!("X-B3-A: {}", "\x01".repeat(1000));
+    let mut requestor = client(&site.server, 0, "A", "requestor", &[]);
+    send(&mut requestor, "marked inbox", &["X-B3-Sampled: 1", &escaped]);
+    let event = document(&listener.next_msg());
+    assert_eq!((&event["status"], &event["header"]), (&json!(503), &Value::Null));
+}
+
+#[test]
 fn the_halves_of_two_servers_make_one_document() {
     let pairs: [[Kind; 2]; 3] = [[Leat(2), Reference], [Reference, Leat(2)], [Leat(2), Leat(2)]];
     side_by_side(pairs, |[asking, answering]| {
