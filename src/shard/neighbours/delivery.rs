@@ -208,8 +208,17 @@ impl Shard {
             return;
         }
         let dialect = neighbour.dialect;
-        let (departure, changed);
+        let purpose = publisher.origin.purpose_in_cluster().filter(|_| dialect.has_purposes);
+        let (departure, changed, disabled, untraced);
         let mut message = message;
+        // The other server does not trace what has a purpose.
+        if message.header_bytes != 0 && purpose.is_none() {
+            disabled = local.tracer.disable_unchecked(message, self.config.max_payload);
+            if let Some(owned) = &disabled {
+                untraced = owned.message(message.subject, message.to);
+                message = &untraced;
+            }
+        }
         if local.traces {
             departure = local.tracer.depart(conn, message);
             match &departure {
@@ -226,7 +235,6 @@ impl Shard {
         }
         let Some(neighbour) = conn.neighbour.as_deref_mut() else { return };
         let pending = conn.out.pending();
-        let purpose = publisher.origin.purpose_in_cluster().filter(|_| dialect.has_purposes);
         if std::mem::replace(&mut neighbour.purpose_told, purpose) != purpose {
             for part in [b"PURPOSE ".as_slice(), purpose.map(Purpose::name).unwrap_or_default(), b"\r\n"] {
                 conn.out.write(&mut local.buffers, part);

@@ -686,9 +686,8 @@ impl Shard {
         }
         let Some((shard, id)) = self.awaited.address(message.destination()) else { return 0 };
         // The service sees where events go, but may not publish in the account that asks.
-        let is_client =
-            publisher.here.and_then(|slot| self.local.conns.get(slot)).is_some_and(|it| it.neighbour.is_none());
-        if id & FOR_EVENTS != 0 && is_client {
+        let is_link = |slot| self.local.conns.get(slot).is_some_and(|conn| conn.neighbour.is_some());
+        if id & FOR_EVENTS != 0 && matches!(by, Answerer::Here(_)) && !publisher.here.is_some_and(is_link) {
             return 0;
         }
         if self.local.tracer.is_on() {
@@ -756,7 +755,10 @@ impl Shard {
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
         let mut spread = self.publish_in(asking, publisher, &answer, &Passage::OWN, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
-            spread.taken += self.answer_by(by, asking, publisher, &answer, depth + 1);
+            // A service may have named the subject for events as the reply subject of a request of its own.
+            if self.awaited.address(&reply).is_none_or(|(_, next)| next & FOR_EVENTS <= id & FOR_EVENTS) {
+                spread.taken += self.answer_by(by, asking, publisher, &answer, depth + 1);
+            }
         } else {
             let caller = Caller::Answer { by, of: account, service: &service };
             spread += self.ask_services(asking, unauthorised, &answer, Status::Unwanted, caller, 0);

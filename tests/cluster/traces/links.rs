@@ -88,6 +88,13 @@ fn what_is_only_traced_stays_away_from_a_server_that_cannot_trace() {
         assert!(records(event)[1]["error"].as_str().is_some_and(|text| text.starts_with(error)), "{event}");
         assert_eq!(String::from_utf8_lossy(&old.fence()).matches("HMSG A plain").count(), count);
     }
+
+    // It has not checked the destination of what it sends.
+    let mut receiver = client(&site.server, 1, "A", "receiver", &["plain"]);
+    let block = format!("NATS/1.0\r\n{}\r\n\r\n", TRACED[0]);
+    old.send(format!("HMSG A plain {0} {0}\r\n{block}\r\n", block.len()));
+    assert_eq!(super::field(&receiver.next_msg(), "Nats-Trace-Dest").unwrap(), "trace disabled");
+    sender.expect_nothing();
 }
 
 #[test]
@@ -107,6 +114,17 @@ fn a_traced_message_of_the_largest_size_closes_no_leafnode() {
 }
 
 #[test]
+fn a_sampled_request_is_delivered_whatever_else_it_says() {
+    let first = Site::start(Leat(1), &format!("{ACCOUNTS}{}", cluster("", &[])));
+    let second = Site::start(Leat(1), &format!("{ACCOUNTS}{}", cluster("", &[first.route])));
+    let mut service = client(&second.server, 0, "B", "service", &["open"]);
+    talk(&mut first.server.user("B"), &mut service);
+    let mut sender = client(&first.server, 0, "A", "sender", &[]);
+    super::send(&mut sender, "open", &[PARENT, ONLY[1]]);
+    assert_eq!(service.next_msg().text(), "hi");
+}
+
+#[test]
 fn a_service_cannot_publish_where_the_events_of_its_importer_go() {
     let site = Site::start(Leat(2), ACCOUNTS);
     let mut sender = client(&site.server, 0, "A", "sender", &["trace"]);
@@ -115,6 +133,7 @@ fn a_service_cannot_publish_where_the_events_of_its_importer_go() {
     for service in &mut services {
         let destination = super::field(&service.next_msg(), "Nats-Trace-Dest").unwrap();
         service.publish(&destination, "forged");
+        super::send(service, "nowhere", &[&format!("Nats-Trace-Dest: {destination}")]);
         service.fence();
     }
     sender.expect_nothing();

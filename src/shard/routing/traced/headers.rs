@@ -16,7 +16,7 @@ use crate::wire::headers::header_fields;
 
 pub(super) const DESTINATION: &str = "Nats-Trace-Dest";
 pub(super) const HOP: &str = "Nats-Trace-Hop";
-const ONLY: &str = "Nats-Trace-Only";
+pub(super) const ONLY: &str = "Nats-Trace-Only";
 /// A destination that says: no trace.
 pub(super) const DISABLED: &[u8] = b"trace disabled";
 /// A header of earlier versions, with which nothing is traced.

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use self::event::{Egress, Ingress, Party, Record, Trace, text};
-use self::headers::{DESTINATION, HOP, Wish};
+use self::headers::{DESTINATION, HOP, ONLY, Wish};
 use super::crossing::{ANSWER_PREFIX, Owned};
 use super::deliver::{Publisher, Spread};
 use crate::auth::AccountNo;
@@ -122,6 +122,15 @@ impl Tracer {
         if let Some(scope) = &self.scope {
             scope.trace.refuse(violation.to_string());
         }
+    }
+
+    /// The message without its destination, if it has one although it is not being traced: a version that knew no
+    /// traces has stored it. It may have come from another account, and the next server would believe it.
+    #[inline]
+    pub(crate) fn disable_unchecked(&self, message: &Message<'_>, max_payload: usize) -> Option<Owned> {
+        headers::wish(&message.body()[..message.header_bytes], false).filter(|_| !self.is_on())?;
+        let (body, header_bytes) = headers::disabled(message.body(), message.header_bytes, max_payload);
+        Some(Owned::with_body(body, header_bytes, message.reply()))
     }
 
     /// Notes that a message is about to be written to another server.
@@ -241,8 +250,11 @@ impl Shard {
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
         let max_payload = self.config.max_payload.min(facts.limits.max_payload.unwrap_or(usize::MAX));
-        let is_client = self.local.conns[slot].neighbour.is_none();
+        let link = self.local.conns[slot].neighbour.as_ref();
+        let is_client = link.is_none();
         let (destination, is_only) = match wish {
+            // A server that cannot trace has checked no destination, and leaves it on what crosses accounts.
+            Wish::To { .. } if link.is_some_and(|link| !link.card.settings.traces) => (None, false),
             Wish::To { destination, is_only } => (destination, is_only),
             Wish::Sampled => {
                 let settings = facts.crossings.as_ref().and_then(|crossings| crossings.trace.as_ref());
@@ -389,7 +401,12 @@ impl Shard {
             return self.leave_trace(request, route);
         }
         let destination = self.await_events(asking, service, &outer.destination);
-        let (body, header_bytes) = headers::with_field(request.body(), request.header_bytes, DESTINATION, &destination);
+        let (mut body, mut header_bytes) =
+            headers::with_field(request.body(), request.header_bytes, DESTINATION, &destination);
+        if !outer.trace.is_only {
+            // That field had no effect without a destination, and must not gain one.
+            (body, header_bytes) = headers::with_field(&body, header_bytes, ONLY, b"");
+        }
         let redirected = Owned::with_body(body, header_bytes, request.reply());
         let account = Some(name).filter(|_| service.to != outer.trace.account);
         let scope = Scope { account, destination: destination.into(), ..outer };
@@ -438,5 +455,25 @@ impl Shard {
             let publisher = Publisher { origin, here: None, echo: true };
             self.publish_for(io, account, &publisher, &event.message(subject, b""), &Passage::OWN);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_destination_outside_of_a_trace_is_disabled() {
+        let disabled = |field: &str| {
+            let block = format!("NATS/1.0\r\n{field}\r\n\r\n");
+            let stored = Owned::with_body(format!("{block}hi\r\n").into(), block.len(), b"");
+            let changed = Tracer::default().disable_unchecked(&stored.message(b"a", b""), 1000)?;
+            Some(changed.message(b"a", b"").body().to_vec())
+        };
+        assert_eq!(
+            disabled("Nats-Trace-Dest: b").unwrap(),
+            b"NATS/1.0\r\nNats-Trace-Dest: trace disabled\r\n\r\nhi\r\n"
+        );
+        assert_eq!([disabled("Nats-Trace-Dest: trace disabled"), disabled("A: b")], [None, None]);
     }
 }
