@@ -166,7 +166,7 @@ fn answers() {
 fn untaken_answers_are_bounded() {
     let mut listed = conn(5);
     listed.name = "x".repeat(10 << 20);
-    let server = FakeServer::start(facts(), vec![shard(0, 1, vec![listed])]);
+    let server = FakeServer::start(Facts { stores: true, ..facts() }, vec![shard(0, 1, vec![listed])]);
     let ask = || {
         let mut stream = TcpStream::connect(server.addr).unwrap();
         stream.write_all(b"GET /connz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
@@ -180,7 +180,9 @@ fn untaken_answers_are_bounded() {
     assert!(began(&first, Duration::from_secs(10)));
     let second = ask();
     assert!(!began(&second, Duration::from_millis(300)), "two answers exceed the memory");
-    drop(first);
+    let third = ask();
+    assert_eq!(server.get("/healthz").status, 200, "a probe does not wait for them");
+    drop((first, third));
     assert!(began(&second, Duration::from_secs(8)));
     server.server.stop();
 }

@@ -1,7 +1,7 @@
 //! The HTTP server: a thread with a runtime of its own, routes, and answers in the reference's shape.
 //!
-//! Questions to the shards run on at most [`QUESTIONS_MAX`] further threads, because they may wait. Answers that
-//! slow readers have not taken yet hold at most [`ANSWERS_KIB_MAX`]. What exceeds either bound waits its turn, and
+//! Questions to the shards run on at most [`QUESTIONS_MAX`] further threads, because they may wait; probes have one more.
+//! A question keeps its place until it has ended, also if its client has left. Answers that slow readers have not taken yet hold at most [`ANSWERS_KIB_MAX`]. What exceeds either bound waits its turn, and
 //! those who wait are bounded by the number of connections and the time of a request.
 
 pub(crate) mod go_json;
@@ -47,8 +47,11 @@ use crate::wire::tls::Current;
 /// Threads that may wait for shards at the same time.
 const QUESTIONS_MAX: usize = 2;
 
-/// Memory of answers on their way, beside those being made. One answer may exceed it when it is alone.
+/// Memory of answers on their way, beside those being made. A larger one counts as [`ANSWER_KIB_MAX`].
 const ANSWERS_KIB_MAX: u32 = if cfg!(test) { 16 << 10 } else { 64 << 10 };
+
+/// Leaves room for small answers beside the largest.
+const ANSWER_KIB_MAX: u32 = ANSWERS_KIB_MAX / 8 * 7;
 
 /// How long requests in progress may take once the server is to stop.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
@@ -90,9 +93,10 @@ pub(crate) fn serve(
     let shared = Arc::new(Shared {
         sampler: Sampler::new(Arc::clone(&reporter.source)),
         documents: live::Documents::default(),
-        sampling: Semaphore::new(1),
+        sampling: Arc::new(Semaphore::new(1)),
+        probing: Arc::new(Semaphore::new(1)),
         reporter,
-        questions: Semaphore::new(QUESTIONS_MAX),
+        questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
         answers: Arc::new(Semaphore::new(ANSWERS_KIB_MAX as usize)),
     });
     start(listeners, tls, router(&base_path(options.http_base_path.as_deref()), options.streaming.is_some(), shared))
@@ -112,7 +116,7 @@ pub(crate) fn serve_while_importing(
 
 fn start(listeners: Vec<TcpListener>, tls: Option<Current>, router: Router) -> io::Result<MonitorServer> {
     listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
-    let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(QUESTIONS_MAX).build()?;
+    let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(QUESTIONS_MAX + 1).build()?;
     let listener = {
         let _inside = runtime.enter();
         let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect::<Result<_, _>>()?;
@@ -154,9 +158,10 @@ pub(crate) struct Shared {
     pub(crate) reporter: Arc<Reporter>,
     pub(super) sampler: Sampler,
     pub(super) documents: live::Documents,
-    /// Those who use the sampler take turns, so that a thread is left for probes however many pages are open.
-    sampling: Semaphore,
-    questions: Semaphore,
+    /// Those who use the sampler take turns, so that a thread is left for other documents however many pages are open.
+    sampling: Arc<Semaphore>,
+    probing: Arc<Semaphore>,
+    questions: Arc<Semaphore>,
     answers: Arc<Semaphore>,
 }
 
@@ -259,8 +264,8 @@ async fn health(shared: &Shared, params: HealthzParams) -> Option<Health> {
     if !reporter.source.facts().stores {
         return reporter.health(&params).ok();
     }
-    let _question = shared.questions.acquire().await.ok()?;
-    tokio::task::spawn_blocking(move || reporter.health(&params)).await.ok()?.ok()
+    let turn = Arc::clone(&shared.probing).acquire_owned().await.ok()?;
+    tokio::task::spawn_blocking(move || (reporter.health(&params), turn)).await.ok()?.0.ok()
 }
 
 /// A document.
@@ -280,19 +285,30 @@ pub(crate) async fn from_shards(
     shared: Arc<Shared>,
     make: impl FnOnce(&Shared) -> Result<Made, Unmade> + Send + 'static,
 ) -> Response {
+    answer(shared, None, make).await
+}
+
+/// Holds a `turn` for as long as the place of the question: until the answer is made and has its share of the memory.
+async fn answer(
+    shared: Arc<Shared>,
+    turn: Option<OwnedSemaphorePermit>,
+    make: impl FnOnce(&Shared) -> Result<Made, Unmade> + Send + 'static,
+) -> Response {
     let answers = Arc::clone(&shared.answers);
-    let asking = Arc::clone(&shared);
-    let Ok(_question) = shared.questions.acquire().await else {
+    let Ok(place) = Arc::clone(&shared.questions).acquire_owned().await else {
         return internal_error();
     };
-    let Made { content_type, bytes } = match tokio::task::spawn_blocking(move || make(&asking)).await {
-        Ok(Ok(made)) => made,
-        Ok(Err(Unmade::NotFound(text))) => return not_found(text),
-        Ok(Err(Unmade::Refused(text))) => return bad_request(text),
-        Ok(Err(Unmade::NotLeader)) => return bad_request("filtered response: not leader".to_owned()),
-        Ok(Err(Unmade::Failed)) | Err(_) => return internal_error(),
+    let Ok((made, _held)) = tokio::task::spawn_blocking(move || (make(&shared), (turn, place))).await else {
+        return internal_error();
     };
-    let kib = u32::try_from(bytes.len() >> 10).map_or(ANSWERS_KIB_MAX, |kib| kib.min(ANSWERS_KIB_MAX));
+    let Made { content_type, bytes } = match made {
+        Ok(made) => made,
+        Err(Unmade::NotFound(text)) => return not_found(text),
+        Err(Unmade::Refused(text)) => return bad_request(text),
+        Err(Unmade::NotLeader) => return bad_request("filtered response: not leader".to_owned()),
+        Err(Unmade::Failed) => return internal_error(),
+    };
+    let kib = u32::try_from(bytes.len() >> 10).map_or(ANSWER_KIB_MAX, |kib| kib.min(ANSWER_KIB_MAX));
     match answers.acquire_many_owned(kib).await {
         Ok(share) => {
             let body = Bytes::from_owner(Answer { bytes, _share: share });
@@ -307,10 +323,10 @@ pub(super) async fn from_sampler(
     shared: Arc<Shared>,
     make: impl FnOnce(&Shared) -> Result<Made, Unmade> + Send + 'static,
 ) -> Response {
-    let Ok(_turn) = shared.sampling.acquire().await else {
+    let Ok(turn) = Arc::clone(&shared.sampling).acquire_owned().await else {
         return internal_error();
     };
-    from_shards(Arc::clone(&shared), make).await
+    answer(shared, Some(turn), make).await
 }
 
 fn document(status: StatusCode, content_type: HeaderValue, body: Bytes) -> Response {
