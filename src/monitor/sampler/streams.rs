@@ -1,5 +1,8 @@
 //! The streams and consumers of all shards.
 
+use std::collections::HashSet;
+use std::hash::Hash;
+
 use super::keep_highest;
 use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::cluster::Membership;
@@ -13,7 +16,7 @@ use crate::shard::snapshot::Want;
 pub(in crate::monitor) struct Streams {
     /// Those in trouble first, then the largest.
     pub(in crate::monitor) streams: Vec<StreamRow>,
-    /// The longest backlogs first.
+    /// Durable ones first, since only those get series; then the longest backlogs.
     pub(in crate::monitor) consumers: Vec<ConsumerSummary>,
     /// The counts and sums include those for which the lists have no room. This one is by [`State`].
     pub(in crate::monitor) stream_counts: [usize; State::ALL.len()],
@@ -78,6 +81,8 @@ impl Streams {
             }
             resumed = Some(more);
         }
+        keep_last(&mut streams, |it| (it.account.clone(), it.name.clone()));
+        keep_last(&mut all.consumers, |it| (it.account.clone(), it.stream.name.clone(), it.name.clone()));
         let here = source.facts().server_name;
         for row in streams.into_iter().map(|summary| StreamRow::new(summary, &membership, &here)) {
             all.stream_counts[row.state as usize] += 1;
@@ -89,13 +94,21 @@ impl Streams {
         all.durable_count = all.consumers.iter().filter(|consumer| consumer.is_durable).count();
         all.pending = all.consumers.iter().map(|consumer| consumer.num_pending).sum();
         keep_highest(&mut all.streams, |row| (row.state, row.summary.bytes));
-        keep_highest(&mut all.consumers, |consumer| consumer.num_pending + consumer.num_ack_pending);
+        keep_highest(&mut all.consumers, |it| (it.is_durable, it.num_pending + it.num_ack_pending));
         Some(all)
     }
 
     pub(in crate::monitor) fn stream_count(&self) -> usize {
         self.stream_counts.iter().sum()
     }
+}
+
+/// Leaves one row of each name: what is deleted and made again between two pages is on both.
+fn keep_last<T, N: Hash + Eq>(rows: &mut Vec<T>, name: impl Fn(&T) -> N) {
+    let mut seen = HashSet::with_capacity(rows.len());
+    rows.reverse();
+    rows.retain(|row| seen.insert(name(row)));
+    rows.reverse();
 }
 
 impl StreamRow {
@@ -119,5 +132,17 @@ impl StreamRow {
 
     pub(in crate::monitor) fn is_led_here(&self) -> bool {
         self.summary.consumers.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_later_of_two_namesakes_stays() {
+        let mut rows = vec![("a", 1), ("b", 2), ("a", 3), ("c", 4)];
+        keep_last(&mut rows, |row| row.0);
+        assert_eq!(rows, [("b", 2), ("a", 3), ("c", 4)]);
     }
 }
