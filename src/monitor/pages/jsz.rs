@@ -315,7 +315,8 @@ impl MetaCluster {
 impl Stats {
     /// Those of the whole server.
     fn of_server(accounts: &[&Account], all: &Everything) -> Self {
-        let sum = |number: fn(&Account) -> u64| accounts.iter().map(|account| number(account)).sum();
+        // Counters must not fall when an account loses JetStream.
+        let sum = |number: fn(&Account) -> u64| all.accounts.iter().map(number).sum();
         // Replicas that follow are charged to no account here.
         let stored = |is_memory| match all.accounts.first().filter(|_| all.cluster.is_some()) {
             Some(any) => count(any.usage.stored_by_all(is_memory)),
