@@ -1,6 +1,8 @@
 //! What the scripts of the page ask for. Counters are those since the start, with the time of the sample; the scripts make
 //! rates of them.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::to_raw_value;
@@ -75,7 +77,7 @@ pub(super) fn server(sampler: &Sampler) -> Text {
         "jetstream": vitals.jetstream,
         "meta": vitals.cluster.as_ref().map(meta_group),
     });
-    to_raw_value(&document).ok()
+    Some((to_raw_value(&document).ok()?, Duration::ZERO))
 }
 
 fn meta_group(ClusterSnapshot { membership, meta, .. }: &ClusterSnapshot) -> serde_json::Value {
@@ -128,7 +130,7 @@ pub(super) fn streams(sampler: &Sampler) -> Text {
             total: all.consumer_count,
         },
     };
-    to_raw_value(&document).ok()
+    Some((to_raw_value(&document).ok()?, sample.pause))
 }
 
 pub(super) fn connections(sampler: &Sampler) -> Text {
@@ -144,7 +146,7 @@ pub(super) fn connections(sampler: &Sampler) -> Text {
         connections: Table { columns: COLUMNS, rows: all.open.iter().map(row).collect(), total: open_count },
         slow: Table { columns: COLUMNS, rows: slow.map(row).collect(), total: all.slow_count + all.cut_off.len() },
     };
-    to_raw_value(&document).ok()
+    Some((to_raw_value(&document).ok()?, sample.pause))
 }
 
 /// `seconds` are those since it was opened, or since it was cut off.

@@ -7,6 +7,7 @@
 mod documents;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -39,8 +40,8 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/live/text.js", SCRIPT, include_str!("page/text.js")),
 ];
 
-/// A document as JSON; `None` if the shards have not answered.
-type Text = Option<Box<RawValue>>;
+/// A document as JSON, and the pause of the sample that it shows; `None` if the shards have not answered.
+type Text = Option<(Box<RawValue>, Duration)>;
 
 /// A path, and what makes the document there.
 type Document = (&'static str, fn(&Sampler) -> Text);
@@ -78,10 +79,11 @@ pub(super) fn routes(mut router: Router<Arc<Shared>>, at: impl Fn(&str) -> Strin
 async fn get_document(index: usize, State(shared): SharedState) -> Response {
     let make = move |Shared { sampler, documents, .. }: &Shared| {
         let sample = sampler.paced(&documents.0[index], || DOCUMENTS[index].1(sampler));
+        let (data, pause) = sample.value.as_ref().ok_or(Unmade::Failed)?;
         let envelope = Envelope {
-            interval_ms: sample.pause.as_millis(),
+            interval_ms: sample.pause.max(*pause).as_millis(),
             next_ms: sample.pause.saturating_sub(sample.age()).as_millis() + 1,
-            data: sample.value.as_deref().ok_or(Unmade::Failed)?,
+            data,
         };
         Ok(Made { content_type: JSON, bytes: serde_json::to_vec(&envelope).map_err(|_| Unmade::Failed)? })
     };
