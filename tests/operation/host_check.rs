@@ -124,6 +124,8 @@ fn each_lack_has_its_remedy() {
     fs::set_permissions(&closed, fs::Permissions::from_mode(0o500)).expect("it is ours");
     let unprivileged = Sandbox { is_unprivileged: true, ..Sandbox::default() };
     check(&unprivileged, &["-sd", "closed/store"]).expect("FAIL", "Store", "chown");
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("it is ours");
+    check(&unprivileged, &["-sd", "store", "--data_dirs", "closed"]).expect("FAIL", "Store", "closed");
 }
 
 #[test]

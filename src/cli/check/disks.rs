@@ -10,8 +10,8 @@ use super::scratch::{FILE_BYTES, Scratch};
 use crate::config::Options;
 use crate::host::{self, Finding, Problem, Verdict};
 use crate::io::disk::in_place::Overwrites;
-use crate::io::disk::layout::log_named;
-use crate::io::disk::log_directory::{Access, free_bytes};
+use crate::io::disk::layout::{LOCK, log_named};
+use crate::io::disk::log_directory::{Access, free_bytes, may_write};
 use crate::server::store_directory;
 
 /// With less free space nothing is written: a server that runs may need it.
@@ -40,9 +40,13 @@ pub(super) fn examine(options: &Options) -> Vec<Finding> {
         let examined = directory.metadata().and_then(|about| match about.is_dir() {
             false => Err(io::ErrorKind::NotADirectory.into()),
             true if devices.insert(about.dev()) => examine_disk(&shown, &directory, options),
-            true => Ok(Vec::new()),
+            true => may_write(&directory).map(|()| Vec::new()),
         });
         findings.extend(examined.unwrap_or_else(|error| about_store(Verdict::Failure(unusable(&directory, &error)))));
+    }
+    let lock = store.join(LOCK);
+    if let Some(error) = may_write(&lock).err().filter(|_| lock.exists()) {
+        findings.extend(about_store(Verdict::Failure(unusable(&store, &error))));
     }
     findings
 }
@@ -61,7 +65,7 @@ fn directories(store: &Path, options: &Options) -> Vec<(PathBuf, PathBuf)> {
 
 fn unusable(directory: &Path, error: &io::Error) -> Problem {
     let remedy = match error.kind() {
-        io::ErrorKind::PermissionDenied => "give the directory to the server's user (chown), or run as that user",
+        io::ErrorKind::PermissionDenied => "give the directory to the server's user (chown -R), or run as that user",
         io::ErrorKind::ReadOnlyFilesystem => "mount it for writing, or allow that in the unit (ReadWritePaths=)",
         io::ErrorKind::NotFound => "mount its disk, or make the directory",
         _ => "mend that, or choose another directory",

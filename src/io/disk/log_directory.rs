@@ -248,6 +248,14 @@ pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     (outcome == 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
+/// Asks for the right to read and write at a path, and opens nothing.
+pub(crate) fn may_write(path: &Path) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    // SAFETY: a terminated path, which outlives the call.
+    let outcome = unsafe { libc::access(path.as_ptr(), libc::R_OK | libc::W_OK) };
+    if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Bytes that a store at `path` can have: those of its files, and those that are free on the file systems of its logs and
 /// of `data_dirs`. It need not exist yet.
 pub(crate) fn space_for_store(path: &Path, data_dirs: &[PathBuf]) -> Option<u64> {
