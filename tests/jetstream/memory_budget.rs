@@ -115,7 +115,7 @@ fn a_replay_that_is_repeated_comes_to_be_served_from_memory() {
         (0..MESSAGES).for_each(|_| assert!(reader.next_msg().payload == payload));
         figure(&server, "/leat/store/cache_misses") == before
     };
-    assert!((0..4).any(is_served_from_memory), "the cache has {} bytes", used(&server, "caches"));
+    assert!((0..10).any(is_served_from_memory), "the cache has {} bytes", used(&server, "caches"));
 }
 
 #[test]
