@@ -341,8 +341,11 @@ impl Session<'_, '_> {
 
     fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
         let site = Site::Preferred(self.client_cluster.unwrap_or(&self.desk.server.membership.cluster_name));
-        let servers = self.place(&config, site, &[], room, |_| true)?;
         let (account, created) = (self.account_name(&asker), self.desk.now.time());
+        // A single replica has nobody to hand over to. But the news that a server has the account may be on its way.
+        let has_account = |id| self.peers.hello(id).is_none_or(|hello| hello.accounts.contains(&account));
+        let servers = self.place(&config, site, &[], room, |it| config.replicas() > 1 || has_account(it.id));
+        let servers = servers.or_else(|_| self.place(&config, site, &[], room, |_| true))?;
         let number = self.assign(Assignment::new(account, config, created, servers, origin));
         self.draft.unborn.insert(number);
         let purpose = if origin == Origin::Restoring { Purpose::Restore(asker) } else { Purpose::Create(asker) };

@@ -187,6 +187,9 @@ fn a_new_stream_is_confirmed_although_its_first_leader_lacks_the_account() {
     for name in ["S", "T", "U"] {
         create(&mut cluster.caller(meta_leader), name, &json!({}));
     }
+    for name in ["V", "W", "X"] {
+        create(&mut cluster.caller(meta_leader), name, &json!({"num_replicas": 1}));
+    }
 }
 
 #[test]
