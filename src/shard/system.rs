@@ -109,7 +109,7 @@ pub(crate) enum Task {
     /// Subscribe, and use this mailbox from now on.
     Attach(Arc<Mailbox>),
     /// Subscribe to this pattern for good, and leave the messages in this queue.
-    Listen(AccountNo, String, Arc<Queue<Mail>>),
+    Listen(AccountNo, String, Arc<FairQueue<Mail>>),
     /// Say whether anybody listens to this subject.
     IsHeard(AccountNo, &'static str, Sender<bool>),
     /// Publish these messages; answered after a turn that has left nothing waiting for other shards.
@@ -127,8 +127,8 @@ pub(super) struct Attached {
     shard: u16,
     /// The subscriptions, in the order of [`Mailbox::patterns`].
     slots: Vec<SubSlot>,
-    /// Those of [`Task::Listen`].
-    listeners: HashMap<SubSlot, Arc<Queue<Mail>>>,
+    /// Those of [`Task::Listen`], with their accounts.
+    listeners: HashMap<SubSlot, (AccountNo, Arc<FairQueue<Mail>>)>,
     unconfirmed: Vec<Sender<()>>,
 }
 
@@ -180,8 +180,8 @@ impl Attached {
             Mail { pattern, cid: source.cid, shard: self.shard, subject, reply, headers, payload }
         };
         // An answer that comes through an import is published by another shard than the one that it was brought to.
-        if let Some(queue) = self.listeners.get(&slot) {
-            return queue.push(bytes, || mail(0));
+        if let Some((account, queue)) = self.listeners.get(&slot) {
+            return queue.push(account.index().to_string(), bytes, || mail(0));
         }
         let is_brought = source.shard == self.shard && source.purpose().is_none();
         let Some(pattern) = self.slots.iter().position(|known| *known == slot).filter(|_| is_brought) else {
@@ -227,7 +227,7 @@ impl Shard {
                 if let Some(system) = &mut self.local.system {
                     let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
                     self.accounts[account.index()].subscribe_here(pattern.as_bytes(), None, slot);
-                    system.listeners.insert(slot, queue);
+                    system.listeners.insert(slot, (account, queue));
                 }
             }
             Task::IsHeard(account, subject, answer) => {

@@ -19,13 +19,16 @@ use crate::auth::{AccountNo, Grant, Refusal};
 use crate::base::server_id::name_hash;
 use crate::monitor::system::Broker as _;
 use crate::monitor::{Facts, Source};
+use crate::shard::fair_queue::FairQueue;
 use crate::shard::service::{Letter, Outbox};
-use crate::shard::system::{Mail, Queue, Task};
+use crate::shard::system::{Mail, QUEUE_BYTES_MAX, Task};
 
 /// Logins that wait at a time. Further ones are refused at once.
 const PENDING_MAX: usize = 1 << 16;
-/// Requests that are signed before answers are looked at again, and the reverse.
+/// Requests that are signed before answers are looked at again.
 const BATCH_MAX: usize = 64;
+/// For so long answers are judged before requests are looked at again. A service can make each take milliseconds.
+const HEAR_TIME: Duration = Duration::from_millis(5);
 /// How often it is looked whether a service has come, while logins wait for one.
 const LOOK_GAP: Duration = Duration::from_millis(50);
 /// Longest wait for a service, whatever the configuration allows.
@@ -51,7 +54,7 @@ impl CalloutThread {
             facts,
             shards,
             keys,
-            answers: Arc::default(),
+            answers: Arc::new(FairQueue::new(2 * QUEUE_BYTES_MAX)),
             resolved: unbounded(),
             listening: HashSet::new(),
             pending: HashMap::new(),
@@ -89,7 +92,8 @@ struct Callouts {
     keys: Arc<ServerKeys>,
     /// Begins the reply subjects. They end with the key of the login, which those who do not see requests cannot guess.
     inbox: String,
-    answers: Arc<Queue<Mail>>,
+    /// Shared fairly, so that the service of one account cannot crowd out that of another.
+    answers: Arc<FairQueue<Mail>>,
     resolved: (Sender<Resolved>, Receiver<Resolved>),
     /// Accounts in which the shards take answers.
     listening: HashSet<AccountNo>,
@@ -110,8 +114,13 @@ impl Callouts {
             self.facts = self.source.facts();
             self.listen();
             resolved.iter().for_each(|(key, answer)| self.judge(key, answer));
-            let answers = self.answers.clone();
-            std::iter::from_fn(|| answers.pop()).take(BATCH_MAX).for_each(|mail| self.hear(&mail));
+            let (answers, until) = (self.answers.clone(), Instant::now() + HEAR_TIME);
+            while let Some(mail) = answers.pop() {
+                self.hear(&mail);
+                if Instant::now() > until {
+                    break;
+                }
+            }
             logins.try_iter().take(BATCH_MAX).for_each(|login| self.add(login));
             let now = Instant::now();
             while let Some((_, key)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned() {
@@ -123,7 +132,7 @@ impl Callouts {
             let mut select = Select::new();
             select.recv(new_tables);
             select.recv(&logins);
-            select.recv(answers.waiting());
+            select.recv(answers.ready());
             select.recv(&self.resolved.1);
             match self.deadlines.first().map(|(at, _)| *at).into_iter().chain(self.next_look).min() {
                 Some(deadline) => _ = select.ready_deadline(deadline),
