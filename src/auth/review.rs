@@ -126,6 +126,10 @@ impl AccessTable {
         if user.admitted_by.is_some_and(|callout_account| !self.may_place(callout_account, &user.account)) {
             return Review::Denied;
         }
+        match user.presented.as_ref().map(|presented| self.review_token(presented, now)) {
+            None | Some(Review::Stays(_)) => {}
+            Some(end) => return end,
+        }
         let now = unix_seconds(now);
         match account.signer_by_key(&user.issuer) {
             _ if account.has_expired(now) => Review::Lapsed(Lapse::Account),

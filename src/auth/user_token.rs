@@ -65,6 +65,8 @@ pub struct TokenUser {
     pub(crate) account: String,
     /// The callout account whose service has made the token.
     pub(super) admitted_by: Option<AccountNo>,
+    /// The user of that account as whom the client has come, with an operator.
+    pub(super) presented: Option<Arc<Self>>,
     /// Seconds since 1970.
     pub(super) issued_at: i64,
     pub(super) is_bearer: bool,
@@ -115,6 +117,7 @@ impl TokenUser {
             jwt: String::new(),
             account,
             admitted_by: None,
+            presented: None,
             issued_at: token.issued_at,
             is_bearer: rules.bearer_token,
             scope: None,

@@ -99,7 +99,9 @@ impl Callout {
         let [max_subscriptions, max_payload] =
             [user.limits.max_subscriptions, user.limits.max_payload].map(|limit| limit.filter(|limit| *limit > 0));
         let limits = UserLimits { max_subscriptions, max_payload };
-        Ok(TokenUser { admitted_by: Some(self.account), is_bearer: false, limits, ..user })
+        let (admitted_by, presented) = (Some(self.account), self.user.clone());
+        let expires = user.expires.into_iter().chain(presented.as_ref().and_then(|it| it.expires)).min();
+        Ok(TokenUser { admitted_by, presented, is_bearer: false, limits, expires, ..user })
     }
 }
 

@@ -214,12 +214,18 @@ fn with_an_operator_the_service_places_users_in_the_accounts_that_it_may() {
         let realm = Realm::new();
         let [auth, signing_key, app, closed] = std::array::from_fn(|_| KeyPair::new_account());
         let of_service = KeyPair::new_user();
-        let callout = |allowed: &KeyPair| {
+        let revoking = |allowed: &KeyPair, revocations: Value| {
             let authorization = json!({"auth_users": [of_service.public_key()], "allowed_accounts": [allowed.public_key()],
                                        "xkey": xkey.as_ref().map(XKey::public_key)});
-            realm.account(&auth, &json!({"authorization": authorization, "signing_keys": [signing_key.public_key()]}))
+            realm.account(
+                &auth,
+                &json!({"authorization": authorization, "signing_keys": [signing_key.public_key()],
+                                         "revocations": revocations}),
+            )
         };
-        let sentinel = jwt::user_jwt(&auth, &KeyPair::new_user(), &json!({"bearer_token": true}));
+        let callout = |allowed: &KeyPair| revoking(allowed, json!({}));
+        let of_sentinel = KeyPair::new_user();
+        let sentinel = jwt::user_jwt(&auth, &of_sentinel, &json!({"bearer_token": true}));
         let more = format!("default_sentinel: \"{sentinel}\"\nauthorization {{ timeout: 10 }}");
         let site = Site::start(kind, &realm.text("type: full", &more));
         let mut admin = realm.admin(&site.server);
@@ -254,6 +260,11 @@ fn with_an_operator_the_service_places_users_in_the_accounts_that_it_may() {
             client = admitted(knock(&site.server, json!({"auth_token": "app"})));
             realm.push(&mut admin, &callout(&closed));
             client.expect_then_close(REFUSED);
+
+            realm.push(&mut admin, &callout(&app));
+            client = admitted(knock(&site.server, json!({"auth_token": "app"})));
+            realm.push(&mut admin, &revoking(&app, json!({of_sentinel.public_key(): jwt::now() + 1000})));
+            client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
         }
     });
 }
