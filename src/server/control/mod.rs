@@ -29,6 +29,7 @@ use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 use tokio::sync::watch;
 
 use crate::auth::AccessTable;
+use crate::auth::accounts::trust::AccountTokens;
 use crate::base::clock::Moment;
 use crate::base::version;
 use crate::config::{Options, host_and_port};
@@ -354,8 +355,6 @@ impl Running {
             };
             tracing::info!("Trapped {:?} signal", event.signal_name());
             if event.is_last() {
-                // Whoever asks for a reload from now on finds nobody there.
-                self.reloads = never();
                 self.role.stop_waiting();
             }
             match event {
@@ -363,6 +362,7 @@ impl Running {
                 ControlEvent::Reload => _ = self.reload(logging, read_again),
                 ControlEvent::Stop => break,
                 ControlEvent::Drain => {
+                    self.reloads = never();
                     // While the clients here can still hear it.
                     self.system.announce(Announcement::Shutdown);
                     self.server.drain(DRAIN_TIME);
@@ -370,11 +370,13 @@ impl Running {
                 }
                 ControlEvent::LameDuck => {
                     self.system.announce(Announcement::LameDuck);
-                    lame_duck::run(&self.server, &self.options, &self.events, logging);
+                    self.run_as_lame_duck(logging);
                     break;
                 }
             }
         }
+        // Whoever asks for a reload from now on finds nobody there.
+        self.reloads = never();
         tracing::info!("Initiating Shutdown...");
         self.system.announce(Announcement::Shutdown);
         drop(self.ports_file.take());
@@ -400,14 +402,7 @@ impl Running {
         plan_import: PlanImport,
     ) -> Result<Option<ControlEvent>, String> {
         loop {
-            let left = self.server.next_change().map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
-            if left == Some(Duration::ZERO) {
-                tracing::debug!("The JWT of an account begins or ceases to be in force");
-                self.server.reload(&self.options);
-                self.show_accounts();
-                self.system.announce(Announcement::AccountsChanged);
-                continue;
-            }
+            let left = self.follow_calendar();
             select! {
                 recv(self.events) -> event => return Ok(event.ok()),
                 recv(self.server.ocsp.revocations()) -> reason => return Err(reason.map_err(|error| error.to_string())?),
@@ -417,16 +412,32 @@ impl Running {
                 }
                 recv(self.reloads) -> request => match request {
                     Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(logging, read_again)),
-                    Ok(ReloadRequest::Accounts(tokens, done)) => {
-                        self.server.set_accounts(&self.options, tokens);
-                        self.show_accounts();
-                        let _ = done.send(());
-                    }
+                    Ok(ReloadRequest::Accounts(tokens, done)) => self.set_accounts(tokens, &done),
                     Err(_) => self.reloads = never(),
                 },
                 recv(left.map_or_else(never, |left| after(left.min(CLOCK_TRUST)))) -> _ => {}
             }
         }
+    }
+
+    /// Lets accounts come and go whose time it is, and gives how long it is until the next.
+    fn follow_calendar(&mut self) -> Option<Duration> {
+        loop {
+            let left = self.server.next_change()?.duration_since(SystemTime::now()).unwrap_or_default();
+            if !left.is_zero() {
+                return Some(left);
+            }
+            tracing::debug!("The JWT of an account begins or ceases to be in force");
+            self.server.reload(&self.options);
+            self.show_accounts();
+            self.system.announce(Announcement::AccountsChanged);
+        }
+    }
+
+    fn set_accounts(&mut self, tokens: Arc<AccountTokens>, done: &Sender<()>) {
+        self.server.set_accounts(&self.options, tokens);
+        self.show_accounts();
+        let _ = done.send(());
     }
 
     /// Lets the other threads see the access table that the shards have got.
