@@ -15,6 +15,7 @@ use crate::jetstream::cluster::Mode;
 use crate::jetstream::records::KnownConsumer;
 use crate::jetstream::start::KnownChannel;
 use crate::jetstream::twins::streams_of;
+use crate::storage::consumer::RequestId;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::store::{ConsumerKey, Store};
 
@@ -130,7 +131,10 @@ impl Home {
             names.remove(config.name.as_bytes());
         }
         for key in self.consumers_of(of) {
-            self.forget_consumer(context, key);
+            let requests = self.forget_consumer(context, key).map(|entry| entry.requests).unwrap_or_default();
+            for id in requests.into_keys() {
+                context.store.with_consumer(key, |consumer| consumer.cancel(RequestId(id)));
+            }
         }
         if is_replica {
             self.drop_work(context, of);
@@ -164,6 +168,10 @@ impl Home {
                 self.remove_consumer(context, older);
             }
             self.add_consumer(context, key, &name, of_consumer, created);
+            if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
+                // No client could come while it was withheld, and the engine tells only once.
+                context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
+            }
             if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut()) {
                 push.is_told = true;
             }
