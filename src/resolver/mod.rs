@@ -17,7 +17,7 @@ mod lookups;
 mod store;
 mod url;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -43,6 +43,9 @@ const SYNC_GAP_MIN: Duration = Duration::from_millis(250);
 /// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. An access
 /// table costs as much as it has accounts, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
+/// For so long after a deletion a cache believes no answer about the account: one may have been on its way. After that the
+/// full resolvers decide again, which may have refused the deletion.
+const QUARANTINE: Duration = Duration::from_secs(30);
 
 /// What other servers are to be asked.
 #[derive(Debug)]
@@ -74,6 +77,8 @@ pub(crate) struct Resolver {
     rests_until: Instant,
     /// Accounts of packs that were rejected, of which the log has told.
     rejected: HashSet<String>,
+    /// When a cache has heard of the last deletions.
+    quarantined: HashMap<String, Instant>,
 }
 
 impl Resolver {
@@ -104,6 +109,7 @@ impl Resolver {
             next_sync: None,
             rests_until: Instant::now(),
             rejected: HashSet::new(),
+            quarantined: HashMap::new(),
         };
         resolver.reload(options)?;
         let system = options.access.system_account();
@@ -191,6 +197,9 @@ impl Resolver {
     /// # Errors
     /// See [`Rejection`].
     pub(crate) fn push(&mut self, token: AccountToken) -> Result<bool, Rejection> {
+        if self.store.trusts(&token.issuer) {
+            self.quarantined.remove(&token.subject);
+        }
         if !self.is_full() && self.get(&token.subject).is_none() && !self.lookups.has(&token.subject) {
             return Ok(false);
         }
@@ -220,6 +229,10 @@ impl Resolver {
         if self.system_account.as_deref().is_some_and(|system| keys.contains(&system)) {
             return Err("not allowed to delete system account");
         }
+        if !self.is_full() {
+            self.quarantined.retain(|_, since| since.elapsed() < QUARANTINE);
+            self.quarantined.extend(keys.iter().map(|key| ((*key).to_owned(), Instant::now())));
+        }
         Ok((keys.len(), keys.iter().filter_map(|key| self.remove(key).err()).collect()))
     }
 
@@ -236,7 +249,8 @@ impl Resolver {
         if !self.lookups.has(key) && self.get(key).is_none() {
             return;
         }
-        let has_it = !answer.is_empty() && self.take_copy(key, answer).is_some();
+        let is_quarantined = self.quarantined.get(key).is_some_and(|since| since.elapsed() < QUARANTINE);
+        let has_it = !answer.is_empty() && !is_quarantined && self.take_copy(key, answer).is_some();
         if !has_it && self.lookups.count_misses(key, 1).is_some_and(|misses| misses >= servers) {
             self.fail(key, Instant::now());
         }
@@ -273,7 +287,7 @@ impl Resolver {
 
     fn put(&mut self, token: AccountToken, origin: Origin) -> Result<bool, Rejection> {
         let outcome = self.store.put(token.clone(), origin);
-        if matches!(outcome, Ok(_) | Err(Rejection::Outdated | Rejection::Unsaved(_))) {
+        if matches!(outcome, Ok(_) | Err(Rejection::Outdated | Rejection::Ahead | Rejection::Unsaved(_))) {
             let in_force = self.get(&token.subject).cloned().expect("it was taken, or a later one is there");
             self.keep(&in_force, Instant::now());
         }

@@ -24,6 +24,8 @@ const SUFFIX: &str = ".jwt";
 const DELETED: &str = ".jwt.deleted";
 /// JWTs of an account's last second that are remembered as replaced.
 const SUPERSEDED_MAX: usize = 64;
+/// Seconds by which clocks may differ. An `iat` that is further in the future says nothing of the order of two JWTs.
+const CLOCK_SKEW: i64 = 60;
 
 /// SHA-256 of a JWT, or the exclusive or of those of several.
 pub(crate) type Hash = [u8; 32];
@@ -47,6 +49,8 @@ pub(crate) enum Rejection {
     Untrusted,
     /// The account is here, with a later JWT.
     Outdated,
+    /// It is from the future, and lacks a revocation that is in force.
+    Ahead,
     /// The account was deleted with a later JWT.
     Superseded,
     Deleted,
@@ -61,6 +65,7 @@ impl std::fmt::Display for Rejection {
             Self::Invalid(what) => write!(f, "validation errors: [{what}]"),
             Self::Untrusted => f.write_str("no trusted operator has signed it"),
             Self::Outdated => f.write_str("a JWT that was issued later is in force"),
+            Self::Ahead => f.write_str("its iat is in the future, and it would undo a revocation"),
             Self::Superseded => f.write_str("the account was deleted with a JWT that was issued later"),
             Self::Deleted => f.write_str("the account was deleted here; push it to bring it back"),
             Self::Full => f.write_str("jwt store is full"),
@@ -88,11 +93,7 @@ impl Entry {
     /// race may come in different orders: so more revocations always win, and if the other server sticks to its JWT for
     /// longer than it needs to fetch this one, the hashes decide.
     fn yields_to(&mut self, other: &AccountToken, hash: &Hash, kind: Option<Kind>) -> bool {
-        let revoked = |token: &AccountToken| {
-            let all = &token.claims.revocations;
-            (all.len(), all.values().map(|until| i128::from(*until)).sum::<i128>())
-        };
-        match revoked(other).cmp(&revoked(&self.token)) {
+        match revokes_all_of(other, &self.token).cmp(&revokes_all_of(&self.token, other)) {
             Ordering::Equal if self.superseded.contains(hash) => {
                 let disputed_for = self.disputed_since.get_or_insert_with(Instant::now).elapsed();
                 match kind {
@@ -103,6 +104,12 @@ impl Entry {
             order => order.is_ge(),
         }
     }
+}
+
+/// Whether each user whom `other` revokes is revoked by `token` too.
+fn revokes_all_of(token: &AccountToken, other: &AccountToken) -> bool {
+    let own = &token.claims.revocations;
+    other.claims.revocations.iter().all(|(user, until)| own.get(user).max(own.get("*")) >= Some(until))
 }
 
 /// All JWTs here are signed by a trusted operator.
@@ -248,15 +255,18 @@ impl Store {
         // What was signed by a clock that is ahead must not keep a revocation out.
         let now = unix_seconds(SystemTime::now());
         let precedes = |issued_at: i64| token.issued_at < issued_at && (origin != Origin::Push || issued_at <= now);
+        // Nor must it come back from another server, and undo one.
+        let is_ahead = origin == Origin::Copy && token.issued_at > now + CLOCK_SKEW;
         let (kind, count) = (self.kind(), self.entries.len());
         match (self.entries.get_mut(&token.subject), self.deleted.get(&token.subject)) {
+            (Some(known), _) if is_ahead && !revokes_all_of(token, &known.token) => return Err(Rejection::Ahead),
             (Some(known), _) => {
                 let is_tie = known.token.issued_at == token.issued_at && origin == Origin::Copy;
                 if precedes(known.token.issued_at) || (is_tie && !known.yields_to(token, hash, kind)) {
                     return Err(Rejection::Outdated);
                 }
             }
-            (None, Some(deleted)) if origin == Origin::Copy && token.issued_at <= *deleted => {
+            (None, Some(deleted)) if is_ahead || origin == Origin::Copy && token.issued_at <= *deleted => {
                 return Err(Rejection::Deleted);
             }
             (None, Some(deleted)) if origin == Origin::Push && precedes(*deleted) => return Err(Rejection::Superseded),

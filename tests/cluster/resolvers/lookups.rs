@@ -106,6 +106,22 @@ fn a_cache_serves_alone_and_learns_what_it_has_missed() {
 }
 
 #[test]
+fn a_cache_takes_no_answer_about_an_account_that_was_just_deleted() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let jwt = realm.account(&account, &json!({}));
+    // It refuses the deletion, so its answers are like those that were on their way.
+    let full = Site::start(Leat(1), &realm.text("type: full", &cluster("", &[])));
+    realm.push(&mut realm.admin(&full.server), &jwt);
+    let cache = Site::start(Leat(1), &realm.text("type: cache, timeout: \"10s\"", &cluster("", &[full.route])));
+    let mut client = realm.log_in(&cache.server, &account);
+    realm.admin(&cache.server).insist("$SYS.REQ.CLAIMS.DELETE", &[], &realm.deletion(&account));
+    client.expect_then_close("-ERR 'Account Authentication Expired'\r\n");
+    realm.expect_refused(&cache.server, &account);
+    realm.push(&mut realm.admin(&cache.server), &jwt);
+    wait_until("it is back", PATIENCE, || realm.try_log_in(&cache.server, &account).is_ok());
+}
+
+#[test]
 fn accounts_are_fetched_from_a_url_and_updated_by_request() {
     side_by_side([Leat(2), Reference], |kind| {
         let (realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());

@@ -248,3 +248,70 @@ fn neither_a_clock_that_was_ahead_nor_a_second_connect_keeps_a_revocation_out() 
     realm.push(admin, &realm.revoking(&account));
     client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
 }
+
+#[test]
+fn a_jwt_from_the_future_spreads_unless_it_undoes_a_revocation() {
+    let (realm, [kept, changed]) = (Realm::new(), std::array::from_fn(|_| KeyPair::new_account()));
+    let ahead =
+        |account, claims: Value| realm.world.account_of(account, &claims, &json!({"iat": jwt::now() + 100_000}));
+    let present = [realm.revoking(&kept), realm.revoking(&changed)];
+    let future = [ahead(&kept, json!({})), ahead(&changed, json!({"revocations": {"*": jwt::now() + 2000}}))];
+    let sites = [&future, &present].map(|jwts| {
+        let site = Site::start(Leat(1), &realm.text(FULL, &cluster("", &[])));
+        jwts.iter().for_each(|jwt| realm.push(&mut realm.admin(&site.server), jwt));
+        site
+    });
+    sites[1].reload(&realm.text(FULL, &cluster("", &[sites[0].route])));
+    let server = &sites[1].server;
+    server.await_stderr("its iat is in the future, and it would undo a revocation");
+    wait_until("the other has come", PATIENCE, || stored(server, &changed, ".jwt").as_ref() == Some(&future[1]));
+    assert_eq!(stored(server, &kept, ".jwt").as_ref(), Some(&present[0]));
+}
+
+#[test]
+fn a_lame_duck_closes_the_clients_that_are_revoked() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let site = Site::start(Leat(1), &realm.text(FULL, "lame_duck_grace_period: \"10m\"\nlame_duck_duration: \"20m\""));
+    let admin = &mut realm.admin(&site.server);
+    realm.push(admin, &realm.account(&account, &json!({})));
+    let mut client = realm.log_in(&site.server, &account);
+    site.server.signal(libc::SIGUSR2);
+    site.server.await_stderr("Entering lame duck mode");
+    realm.push(admin, &realm.revoking(&account));
+    assert!(client.read_to_end().ends_with(b"-ERR 'User Authentication Revoked'\r\n"));
+}
+
+#[test]
+fn consumers_go_on_rightly_when_their_account_is_back() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let (site, jwt) =
+        (Site::start(Leat(1), &realm.text(FULL, "jetstream { store_dir: store }")), realm.storing(&account));
+    let admin = &mut realm.admin(&site.server);
+    realm.push(admin, &jwt);
+    let mut caller = Caller::new(realm.log_in(&site.server, &account));
+    caller.expect("STREAM.CREATE.S", &json!({"name": "S"}));
+    let create = |caller: &mut Caller, name: &str, mut config: Value| {
+        config["durable_name"] = json!(name);
+        caller.expect(&format!("CONSUMER.CREATE.S.{name}"), &json!({"stream_name": "S", "config": config}));
+    };
+    let brief = json!({"inactive_threshold": 300_000_000});
+    create(&mut caller, "pulled", json!({"max_waiting": 1}));
+    caller.client.subscribe("inbox", "inbox");
+    caller.client.send("PUB $JS.API.CONSUMER.MSG.NEXT.S.pulled inbox 1\r\n1\r\n");
+    create(&mut caller, "idle", brief.clone());
+    ask(admin, DELETE, &realm.deletion(&account));
+
+    // A consumer of another account tells when the threshold has passed.
+    let other = KeyPair::new_account();
+    realm.push(admin, &realm.storing(&other));
+    let mut clock = Caller::new(realm.log_in(&site.server, &other));
+    clock.expect("STREAM.CREATE.S", &json!({"name": "S"}));
+    create(&mut clock, "idle", brief);
+    let has = |caller: &mut Caller, names: Value| caller.expect("CONSUMER.NAMES.S", &json!({}))["consumers"] == names;
+    wait_until("the threshold has passed", PATIENCE, || has(&mut clock, json!([])));
+
+    realm.push(admin, &jwt);
+    let mut caller = Caller::new(realm.log_in(&site.server, &account));
+    wait_until("the idle one is removed", PATIENCE, || has(&mut caller, json!(["pulled"])));
+    assert_eq!(caller.expect("CONSUMER.INFO.S.pulled", &json!({}))["num_waiting"], 0);
+}
