@@ -1,6 +1,6 @@
 //! The HTTP server: a thread with a runtime of its own, routes, and answers in the reference's shape.
 //!
-//! Questions to the shards run on at most [`QUESTIONS_MAX`] further threads, because they may wait; probes have one more.
+//! Questions to the shards run on at most [`QUESTIONS_MAX`] further threads, because they may wait; probes have two more.
 //! A question keeps its place until it has ended, also if its client has left. Answers that slow readers have not taken yet hold at most [`ANSWERS_KIB_MAX`]. What exceeds either bound waits its turn, and
 //! those who wait are bounded by the number of connections and the time of a request.
 
@@ -94,7 +94,8 @@ pub(crate) fn serve(
         sampler: Sampler::new(Arc::clone(&reporter.source)),
         documents: live::Documents::default(),
         sampling: Arc::new(Semaphore::new(1)),
-        probing: Arc::new(Semaphore::new(1)),
+        readiness: Arc::new(Semaphore::new(1)),
+        liveness: Arc::new(Semaphore::new(1)),
         reporter,
         questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
         answers: Arc::new(Semaphore::new(ANSWERS_KIB_MAX as usize)),
@@ -116,7 +117,7 @@ pub(crate) fn serve_while_importing(
 
 fn start(listeners: Vec<TcpListener>, tls: Option<Current>, router: Router) -> io::Result<MonitorServer> {
     listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
-    let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(QUESTIONS_MAX + 1).build()?;
+    let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(QUESTIONS_MAX + 2).build()?;
     let listener = {
         let _inside = runtime.enter();
         let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect::<Result<_, _>>()?;
@@ -160,7 +161,9 @@ pub(crate) struct Shared {
     pub(super) documents: live::Documents,
     /// Those who use the sampler take turns, so that a thread is left for other documents however many pages are open.
     sampling: Arc<Semaphore>,
-    probing: Arc<Semaphore>,
+    readiness: Arc<Semaphore>,
+    /// Apart, since a server is restarted if these probes wait too long.
+    liveness: Arc<Semaphore>,
     questions: Arc<Semaphore>,
     answers: Arc<Semaphore>,
 }
@@ -264,7 +267,8 @@ async fn health(shared: &Shared, params: HealthzParams) -> Option<Health> {
     if !reporter.source.facts().stores {
         return reporter.health(&params).ok();
     }
-    let turn = Arc::clone(&shared.probing).acquire_owned().await.ok()?;
+    let turns = if params.only_enabled { &shared.liveness } else { &shared.readiness };
+    let turn = Arc::clone(turns).acquire_owned().await.ok()?;
     tokio::task::spawn_blocking(move || (reporter.health(&params), turn)).await.ok()?.0.ok()
 }
 

@@ -22,7 +22,7 @@ pub(crate) struct HealthzParams {
     /// Accounts and streams do not matter.
     only_server: bool,
     /// Nor do other servers and disks: this is a liveness probe, and a restart would not help.
-    only_enabled: bool,
+    pub(crate) only_enabled: bool,
     /// Of a cluster, only the meta group matters.
     only_meta: bool,
     sought: Arc<Sought>,
