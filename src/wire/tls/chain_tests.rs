@@ -261,6 +261,10 @@ fn names_of_all_kinds_are_constrained() {
             assert_eq!(outcome(&[&middle], &[&client]).is_none(), expected, "{limit:?} {name}");
         }
     }
+    // Only a DNS name that is not UTF-8 is permitted.
+    let latin = b"\x30\x09\xa0\x07\x30\x05\x82\x03m\xfcl";
+    let middle = below(&ca, with(authority("m"), |params| params.custom_extensions.push(extension(30, latin, false))));
+    assert!(outcome(&[&ca], &[&below(&middle, named(params("joe"), "b.org")), &middle]).is_some());
     // The directory name CN=joe is permitted.
     let joe = b"\x30\x16\xa0\x14\x30\x12\xa4\x10\x30\x0e\x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x13\x03joe";
     let middle = below(&ca, with(authority("m"), |params| params.custom_extensions.push(extension(30, joe, false))));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls_pki_types::UnixTime;
-use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate, X509Version};
+use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate, X509Extension, X509Version};
 
 use super::algorithms::provider;
 use super::der;
@@ -39,7 +39,8 @@ impl<'a> Link<'a> {
             && certificate.extensions_map().is_ok();
         let link = Self { der, certificate, key_algorithm };
         let is_damaged = link.extensions().any(|says| matches!(says, ParsedExtension::ParseError { .. }))
-            || link.names().iter().any(|name| matches!(name, GeneralName::Invalid(..)));
+            || link.names().iter().any(|name| matches!(name, GeneralName::Invalid(..)))
+            || link.certificate.extensions().iter().any(has_unread_constraint);
         (is_sound && !is_damaged).then_some(link)
     }
 
@@ -97,4 +98,13 @@ impl<'a> Link<'a> {
         }
         Ok(())
     }
+}
+
+/// Whether the parser has passed over a name constraint, which would then allow more than it says.
+fn has_unread_constraint(extension: &X509Extension<'_>) -> bool {
+    let ParsedExtension::NameConstraints(says) = extension.parsed_extension() else { return false };
+    let read = says.permitted_subtrees.iter().chain(&says.excluded_subtrees).flatten();
+    let read = read.filter(|subtree| !matches!(subtree.base, GeneralName::Invalid(..))).count();
+    let lists = der::elements(extension.value).unwrap_or_default();
+    lists.iter().map(|list| der::elements(list).map(|subtrees| subtrees.len())).sum::<Option<usize>>() != Some(read)
 }
