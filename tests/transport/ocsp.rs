@@ -141,10 +141,16 @@ fn an_older_response_does_not_undo_a_revocation() {
     let store = format!("store_dir: {:?}", responder.authority.file("store"));
     let config = Config::new(&stapling(&responder, "must", &store));
     responder.revoke("must");
+    responder.answer(Answer::Timed { age: 50, lifetime: 3600 });
     config.server().start().kill();
-    responder.set_good("must", Some(true));
-    responder.answer(Answer::Timed { age: 100, lifetime: 3600 });
-    assert_eq!(staple(&responder, &config.server().start()), "revoked");
+    for (is_good, age) in [(None, 0), (Some(true), 100)] {
+        responder.set_good("must", is_good);
+        responder.answer(Answer::Timed { age, lifetime: 3600 });
+        let said = config.server().start_in_vain().stderr;
+        assert!(said.contains("the certificate was revoked"), "{said}");
+    }
+    responder.answer(Answer::SignedBy("ca"));
+    assert_eq!(staple(&responder, &config.server().start()), "good");
 }
 
 #[test]
@@ -225,6 +231,7 @@ fn the_keys_of_ocsp_peer_say_who_gets_in() {
         responder.set_good(name, is_good);
     }
     responder.issue("bare", |params| params.custom_extensions.clear());
+    responder.answer(Answer::Timed { age: 50, lifetime: 3600 });
     let store = format!("ocsp_cache {{ local_store: {:?} }}", responder.authority.file("cache"));
     let config = Config::new(&(checking(&responder, "") + &store));
     let mut server = config.server().start();

@@ -86,6 +86,15 @@ impl Query {
     /// # Errors
     /// It says nothing of this certificate, or neither the issuer has signed it nor a responder that the issuer names.
     pub(crate) fn read(&self, response: &[u8], now: SystemTime) -> Result<Response, String> {
+        self.read_with(response, |basic| self.signed_part(basic, now))
+    }
+
+    /// What a response says that this server has checked and stored. Its signer may have expired since.
+    pub(crate) fn read_stored(&self, response: &[u8]) -> Option<Response> {
+        self.read_with(response, |basic| der::elements(basic)?.first().copied()).ok()
+    }
+
+    fn read_with(&self, response: &[u8], signed_part: impl Fn(&[u8]) -> Option<&[u8]>) -> Result<Response, String> {
         let malformed = |error: x509_cert::der::Error| format!("malformed OCSP response: {error}");
         let response = OcspResponse::from_der(response).map_err(malformed)?;
         if response.response_status != OcspResponseStatus::Successful {
@@ -93,7 +102,7 @@ impl Query {
         }
         let basic = response.response_bytes.filter(|bytes| bytes.response_type == BasicOcspResponse::OID);
         let basic = basic.ok_or("the OCSP response is of an unknown type")?.response;
-        let signed = self.signed_part(basic.as_bytes(), now);
+        let signed = signed_part(basic.as_bytes());
         let signed = signed.ok_or("the OCSP response is not signed by the issuer or by its responder")?;
         let data = ResponseData::from_der(signed).map_err(malformed)?;
         let is_own = |id: &CertId| {

@@ -46,15 +46,8 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
     let (options, subject) = (&check.options, &query.subject);
     let (began, entry) = (Instant::now(), check.cache.entry(query));
     let mut entry = entry.lock().await;
-    if let Some(file) = check.cache.file(query).filter(|_| entry.response.is_none()) {
-        // A revocation from before the start has to be compared with what a responder says now.
-        let stored = spawn_blocking(move || Some((fs::metadata(&file).ok()?.modified().ok()?, fs::read(file))));
-        entry.response = stored.await.ok().flatten().map(|(written, der)| {
-            let read = der.ok().and_then(|der| query.read(&der, written).ok());
-            read.unwrap_or(Response { status: Status::Revoked, this_update: written, next_update: None })
-        });
-    }
     let is_current = |response: &Response| response.is_current(SystemTime::now(), options);
+    // A revocation from a file has not been confirmed by a responder yet.
     let was_answered = matches!(entry.attempt, Some((_, Ok(_))));
     let kept = entry.response.filter(|response| check.cache.options.is_on && was_answered && is_current(response));
     // Whoever has waited for another one's request shares its outcome, or each would wait for all before it.
@@ -64,11 +57,11 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
         None => ask(check, query, &mut entry).await,
     };
     match outcome {
-        Ok(response) if !is_current(&response) => {
+        Ok(response) if !is_current(&response) && response.status != Status::Revoked => {
             Err(format!("New OCSP CA response obtained for [{subject}] but not current"))
         }
         Ok(Response { status: Status::Good, .. }) => Ok(()),
-        Ok(Response { status: Status::Unknown, .. }) if options.unknown_is_good && !entry.is_revoked() => Ok(()),
+        Ok(Response { status: Status::Unknown, .. }) if options.unknown_is_good => Ok(()),
         Ok(Response { status, .. }) => Err(format!("OCSP verify fail for [{subject}] with CA status [{status}]")),
         Err(Failure::Invalid(reason)) => Err(format!("Could not parse OCSP CA response for [{subject}]: {reason}")),
         Err(Failure::Unreachable(reason)) => {
@@ -89,25 +82,60 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
 async fn ask(check: &PeerCheck, query: &Query, entry: &mut Entry) -> Result<Response, Failure> {
     let answer = responder::ask(query, check.options.timeout).await.map_err(Failure::Unreachable);
     let read = answer.and_then(|der| Ok((query.read(&der, SystemTime::now()).map_err(Failure::Invalid)?, der)));
-    let outcome = match (read, entry.response) {
-        (Err(failure), _) => Err(failure),
-        // Responses are not made for a request: an older one, from a cache on the way, must not undo a revocation.
-        (Ok((new, _)), Some(old)) if entry.is_revoked() && new.this_update < old.this_update => Ok(old),
-        (Ok((new, der)), _) => {
-            // Neither must one that is not believed, or that knows nothing.
-            let is_good = new.status == Status::Good && new.is_current(SystemTime::now(), &check.options);
-            if is_good || new.status == Status::Revoked || !entry.is_revoked() {
-                entry.response = Some(new);
-            }
-            match check.cache.file(query) {
-                Some(file) if new.status == Status::Revoked => save(file, der).await,
-                // Mostly there is none.
-                Some(file) if is_good => drop(spawn_blocking(move || fs::remove_file(file)).await),
-                _ => {}
+    if let Some(stored) = stored_revocation(check, query).await
+        && entry.response.is_none_or(|known| !entry.is_revoked() || known.this_update < stored.this_update)
+    {
+        entry.response = Some(stored);
+    }
+    let (now, revocation) = (SystemTime::now(), entry.response.filter(|_| entry.is_revoked()));
+    let outcome = match read {
+        Err(failure) => Err(failure),
+        Ok((new, der)) if new.status == Status::Revoked => {
+            let made = believed(new.this_update, now, check);
+            let this_update = revocation.map_or(made, |old| old.this_update.max(made));
+            entry.response = Some(Response { this_update, ..new });
+            if let Some(file) = check.cache.file(query).filter(|_| made == this_update) {
+                save(file, der).await;
             }
             Ok(new)
         }
+        Ok((new, _)) => match revocation {
+            // Responses are not made for a request: an older one, from a cache on the way, must not undo a revocation.
+            // Neither must one that is not believed, or that knows nothing.
+            Some(old)
+                if new.status != Status::Good
+                    || new.this_update <= old.this_update
+                    || !new.is_current(now, &check.options) =>
+            {
+                Ok(old)
+            }
+            _ => {
+                entry.response = Some(new);
+                if let Some(file) = check.cache.file(query).filter(|_| revocation.is_some()) {
+                    drop(spawn_blocking(move || fs::remove_file(file)).await);
+                }
+                Ok(new)
+            }
+        },
     };
     entry.attempt = Some((Instant::now(), outcome.clone()));
     outcome
+}
+
+/// The revocation in the cache's directory: from before the start, or from a server that shares it. A damaged one counts too.
+async fn stored_revocation(check: &PeerCheck, query: &Query) -> Option<Response> {
+    let file = check.cache.file(query)?;
+    let stored = spawn_blocking(move || Some((fs::metadata(&file).ok()?.modified().ok()?, fs::read(file))));
+    let (written, der) = stored.await.ok()??;
+    let said = der.ok().and_then(|der| query.read_stored(&der)).map(|response| response.this_update);
+    Some(Response {
+        status: Status::Revoked,
+        this_update: said.map_or(written, |said| believed(said, written, check)),
+        next_update: None,
+    })
+}
+
+/// The time of a revocation. One in the future would make all later responses seem older.
+fn believed(said: SystemTime, received: SystemTime, check: &PeerCheck) -> SystemTime {
+    if said.duration_since(received).is_ok_and(|ahead| ahead > check.options.clock_skew) { received } else { said }
 }

@@ -61,10 +61,10 @@ impl Renewal {
         let at = certificate.file.display();
         let bad = |reason: String| format!("bad OCSP status update for certificate at '{at}': {reason}");
         let query = certificate.query(tls, &options.urls).map_err(bad)?;
-        let (is_due, first) = match kept.and_then(|der| read(&query, der).ok()) {
-            Some(kept) if kept.1.status == Status::Good => (true, kept),
-            kept => (false, wait_for(fetch(&query, file.clone(), kept)).map_err(bad)?),
-        };
+        let last = kept.as_deref().and_then(|der| query.read_stored(der));
+        let kept = kept.and_then(|der| read(&query, der).ok()).filter(|(_, response)| response.status == Status::Good);
+        let is_due = kept.is_some();
+        let first = kept.map_or_else(|| wait_for(fetch(&query, file.clone(), last)), Ok).map_err(bad)?;
         let (status, is_vital) = (first.1.status, options.mode != StaplingMode::Auto);
         if is_vital && status != Status::Good {
             return Err(format!("found existing OCSP status for certificate at '{at}': {status}"));
@@ -81,7 +81,7 @@ impl Renewal {
         self.log("Found", &first, pause);
         loop {
             sleep(pause).await;
-            match fetch(&self.query, self.file.clone(), Some(self.staple.get())).await {
+            match fetch(&self.query, self.file.clone(), Some(self.staple.get().1)).await {
                 Ok((der, response)) => {
                     self.staple.replace((der, response));
                     if self.is_vital && response.status != Status::Good {
@@ -142,17 +142,18 @@ pub(super) fn file_name(certificate: &OwnCertificate) -> String {
     HEXLOWER.encode(&Sha256::digest(certificate.der()))
 }
 
-/// Gets a current response, and keeps it in `file`. An older one, from a cache on the way, does not undo a revocation in the `last`.
-async fn fetch(
-    query: &Query,
-    file: Option<PathBuf>,
-    last: Option<(Vec<u8>, Response)>,
-) -> Result<(Vec<u8>, Response), String> {
+/// Gets a current response, and keeps it in `file`. If the `last` was a revocation, only a later "good" undoes that: a cache on
+/// the way may have an older one.
+async fn fetch(query: &Query, file: Option<PathBuf>, last: Option<Response>) -> Result<(Vec<u8>, Response), String> {
     let (der, response) = read(query, responder::ask(query, PATIENCE).await?)?;
-    if let Some(last) =
-        last.filter(|(_, last)| last.status == Status::Revoked && response.this_update < last.this_update)
-    {
-        return Ok(last);
+    let is_stale = |revocation: Response| match response.status {
+        Status::Good => response.this_update <= revocation.this_update,
+        status => status == Status::Unknown,
+    };
+    if last.filter(|last| last.status == Status::Revoked).is_some_and(is_stale) {
+        return Err(
+            "the certificate was revoked, and the OCSP response is no later than that or does not know it".to_owned()
+        );
     }
     if let Some(file) = file {
         save(file, der.clone()).await;
