@@ -17,9 +17,10 @@ use crate::shard::links::batch::Origin;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::routing::traced::Verdict;
+use crate::shard::routing::traced::headers::{Wish, without_destination};
 use crate::shard::service::Purpose;
 use crate::shard::slots::ConnSlot;
-use crate::wire::cluster::{Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
+use crate::wire::cluster::{ACKS, Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
 use crate::wire::errors::{CloseReason, Quoted, Violation};
 use crate::wire::message::{Message, Tail};
 
@@ -180,12 +181,21 @@ impl Shard {
         passage: &Passage<'_>,
     ) {
         self.shared.arrivals.note(account, message.reply(), self.now);
+        // What a consumer delivers is not traced, and not marked: a mirror would skip it if it grew over its limit.
+        let is_delivery = message.reply().starts_with(ACKS);
         let wish = self.trace_wish(account, &message.body()[..message.header_bytes]);
+        let wish = wish.filter(|wish| !is_delivery || *wish != Wish::Sampled);
         // What a server sends itself has the headers of a stored message.
         let Some(wish) = wish.filter(|_| self.local.neighbour(slot).purpose_heard.is_none()) else {
             return self.publish_of_neighbour(io, slot, account, message, passage);
         };
-        match self.begin_trace((slot, account), wish, message.destination(), (message.body(), message.header_bytes)) {
+        let verdict = if is_delivery {
+            let (body, header_bytes) = without_destination(message.body(), message.header_bytes);
+            Verdict::Untraced(body, header_bytes)
+        } else {
+            self.begin_trace((slot, account), wish, message.destination(), (message.body(), message.header_bytes))
+        };
+        match verdict {
             Verdict::Traced => {
                 self.publish_of_neighbour(io, slot, account, message, passage);
                 self.end_trace(io);

@@ -209,12 +209,12 @@ impl Shard {
         }
         let dialect = neighbour.dialect;
         let purpose = publisher.origin.purpose_in_cluster().filter(|_| dialect.has_purposes);
-        let (departure, changed, disabled, untraced);
+        let (departure, changed, cleaned, untraced);
         let mut message = message;
         // The other server does not trace what has a purpose.
         if message.header_bytes != 0 && purpose.is_none() {
-            disabled = local.tracer.disable_unchecked(message, self.config.max_payload);
-            if let Some(owned) = &disabled {
+            cleaned = local.tracer.drop_unchecked(message);
+            if let Some(owned) = &cleaned {
                 untraced = owned.message(message.subject, message.to);
                 message = &untraced;
             }

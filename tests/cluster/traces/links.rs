@@ -6,7 +6,8 @@ use super::{ONLY, PARENT, TRACED, assert_same, client, records, trace};
 use crate::gateways::gateway;
 use crate::nodes::Kind::{self, Leat, Reference};
 use crate::sites::{Site, cluster, talk};
-use crate::support::{free_port, side_by_side};
+use crate::support::cluster::Caller;
+use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
 
 const ACCOUNTS: &str = "
 system_account: SYS
@@ -111,6 +112,38 @@ fn a_traced_message_of_the_largest_size_closes_no_leafnode() {
         sender.send(format!("HPUB plain {} 8192\r\n{block:x<8192}\r\n", block.len()));
         assert_eq!(receiver.next_msg().payload.len(), 8192 - block.len());
     }
+}
+
+#[test]
+fn a_request_without_room_for_the_destination_of_an_import_goes_on_untraced() {
+    let site = Site::start(Leat(1), &format!("max_payload: 8192\n{ACCOUNTS}"));
+    let mut service = client(&site.server, 0, "B", "service", &["open"]);
+    let mut sender = client(&site.server, 0, "A", "sender", &[]);
+    let block = format!("NATS/1.0\r\n{PARENT}\r\n\r\n");
+    // The import says who asks, in fewer than 60 bytes.
+    for size in 8080..8132 {
+        sender.send(format!("HPUB open {} {size}\r\n{block:x<size$}\r\n", block.len()));
+        let request = service.next_msg();
+        assert!(request.payload.len() + request.headers.unwrap().len() <= 8192, "{size}");
+    }
+}
+
+#[test]
+fn a_mirror_gets_sampled_messages_as_they_are_stored() {
+    let (port, accounts) = (free_port(), ACCOUNTS.replace("msg_trace", "jetstream: enabled, msg_trace"));
+    let text = format!(
+        "{accounts}jetstream {{ domain: hub, store_dir: store }}\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}"
+    );
+    let hub = Site::start(Leat(1), &text);
+    let remote = format!("leafnodes {{ remotes: [{{url: \"nats://A:x@127.0.0.1:{port}\"}}] }}");
+    let leaf = Site::start(Leat(1), &format!("jetstream {{ domain: edge, store_dir: store }}\n{remote}"));
+    let mut origin = Caller::new(leaf.server.requester());
+    origin.expect("STREAM.CREATE.S", &json!({"name": "S", "max_msg_size": 100}));
+    assert_eq!(origin.insist("S", &[PARENT], "stored")["seq"], 1);
+    let mut copy = Caller::new(client(&hub.server, 0, "A", "copy", &[]));
+    let mirror = json!({"name": "S", "external": {"api": "$JS.edge.API"}});
+    copy.expect("STREAM.CREATE.M", &json!({"name": "M", "max_msg_size": 100, "mirror": mirror}));
+    wait_until("it is copied", PATIENCE, || copy.expect("STREAM.INFO.M", &json!({}))["state"]["messages"] == 1);
 }
 
 #[test]

@@ -46,18 +46,28 @@ pub(crate) fn wish(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
 #[inline(never)]
 fn read(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
     let destinations = || values(headers, DESTINATION);
-    let is_well_formed = headers.starts_with(STATUS_LINE) && headers.ends_with(b"\r\n\r\n");
     let Some(first) = destinations().next() else {
         let is_sampled = |(name, value): (&[u8], &[u8])| name.eq_ignore_ascii_case(b"traceparent") && is_sampled(value);
-        return (samples && is_well_formed && fields(headers).any(is_sampled)).then_some(Wish::Sampled);
+        return (samples && fields(headers).any(is_sampled) && is_well_formed(headers)).then_some(Wish::Sampled);
     };
     if destinations().all(|destination| destination == DISABLED) {
         return None;
     }
     let is_yes = |only: &[u8]| [&b"1"[..], b"true", b"on"].iter().any(|yes| only.eq_ignore_ascii_case(yes));
-    let is_only = is_well_formed && first != DISABLED && values(headers, ONLY).next().is_some_and(is_yes);
-    let is_clear = is_well_formed && destinations().count() == 1 && values(headers, ORIGIN).next().is_none();
+    let is_only = first != DISABLED && values(headers, ONLY).next().is_some_and(is_yes);
+    let is_clear = is_well_formed(headers) && destinations().count() == 1 && values(headers, ORIGIN).next().is_none();
     Some(Wish::To { destination: is_clear.then_some(first), is_only })
+}
+
+/// Whether all servers find the same fields in a block. In any other, the server before may have overlooked the
+/// destination, and so not have checked it.
+fn is_well_formed(headers: &[u8]) -> bool {
+    let is_field = |line: &[u8]| {
+        line.strip_suffix(b"\r\n")
+            .is_some_and(|text| text.contains(&b':') && memchr::memchr2(b'\r', 0x0c, text).is_none())
+    };
+    let lines = headers.strip_prefix(STATUS_LINE).and_then(|rest| rest.strip_suffix(b"\r\n"));
+    lines.is_some_and(|lines| lines.split_inclusive(|byte| *byte == b'\n').all(is_field))
 }
 
 /// The fields that have a value.
@@ -122,6 +132,11 @@ pub(super) fn disabled(body: &[u8], header_bytes: usize, max_payload: usize) -> 
     if marked.0.len() - 2 <= max_payload {
         return marked;
     }
+    without_destination(body, header_bytes)
+}
+
+/// The same for a message that must not grow, since a mirror may have to store it.
+pub(crate) fn without_destination(body: &[u8], header_bytes: usize) -> (Vec<u8>, usize) {
     let (body, header_bytes) = with_field(body, header_bytes, DESTINATION, b"");
     with_field(&body, header_bytes, HOP, b"")
 }
@@ -149,6 +164,12 @@ mod tests {
             ("Nats-Trace-Dest: t.a\r\nNats-Trace-Dest: trace disabled\r\n", unclear(false)),
             ("Nats-Trace-Dest: trace disabled\r\nNats-Trace-Dest: t.a\r\n", unclear(false)),
             ("Nats-Trace-Dest: t.a\r\nNats-Trace-Only: on\r\nNats-Trace-Origin-Account: A\r\n", unclear(true)),
+            ("A: b\nNats-Trace-Dest: t.a\r\n", unclear(false)),
+            ("Nats-Trace-Only: 1\r\nA: \x0c\r\nNats-Trace-Dest: t.a\r\n", unclear(true)),
+            ("junk\r\nNats-Trace-Dest: t.a\r\n", unclear(false)),
+            ("\r\nNats-Trace-Dest: t.a\r\n", unclear(false)),
+            ("Nats-Trace-Dest: t.a\nA: b\r\n", unclear(false)),
+            ("Nats-Trace-Dest:\x0ct.a\r\n", unclear(false)),
             ("TraceParent: 00-1-2-01\r\nNats-Trace-Only: true\r\n", Some(Wish::Sampled)),
             ("traceparent: 00-1-2-02\r\n", None),
             ("traceparent: 00-1-01\r\n", None),

@@ -127,9 +127,9 @@ impl Tracer {
     /// The message without its destination, if it has one although it is not being traced: a version that knew no
     /// traces has stored it. It may have come from another account, and the next server would believe it.
     #[inline]
-    pub(crate) fn disable_unchecked(&self, message: &Message<'_>, max_payload: usize) -> Option<Owned> {
+    pub(crate) fn drop_unchecked(&self, message: &Message<'_>) -> Option<Owned> {
         headers::wish(&message.body()[..message.header_bytes], false).filter(|_| !self.is_on())?;
-        let (body, header_bytes) = headers::disabled(message.body(), message.header_bytes, max_payload);
+        let (body, header_bytes) = headers::without_destination(message.body(), message.header_bytes);
         Some(Owned::with_body(body, header_bytes, message.reply()))
     }
 
@@ -407,6 +407,9 @@ impl Shard {
             // That field had no effect without a destination, and must not gain one.
             (body, header_bytes) = headers::with_field(&body, header_bytes, ONLY, b"");
         }
+        if body.len() - 2 > outer.trace.max_payload {
+            return self.leave_trace(request, route);
+        }
         let redirected = Owned::with_body(body, header_bytes, request.reply());
         let account = Some(name).filter(|_| service.to != outer.trace.account);
         let scope = Scope { account, destination: destination.into(), ..outer };
@@ -463,17 +466,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_destination_outside_of_a_trace_is_disabled() {
-        let disabled = |field: &str| {
+    fn a_destination_outside_of_a_trace_is_dropped() {
+        let changed = |field: &str| {
             let block = format!("NATS/1.0\r\n{field}\r\n\r\n");
             let stored = Owned::with_body(format!("{block}hi\r\n").into(), block.len(), b"");
-            let changed = Tracer::default().disable_unchecked(&stored.message(b"a", b""), 1000)?;
+            let changed = Tracer::default().drop_unchecked(&stored.message(b"a", b""))?;
             Some(changed.message(b"a", b"").body().to_vec())
         };
-        assert_eq!(
-            disabled("Nats-Trace-Dest: b").unwrap(),
-            b"NATS/1.0\r\nNats-Trace-Dest: trace disabled\r\n\r\nhi\r\n"
-        );
-        assert_eq!([disabled("Nats-Trace-Dest: trace disabled"), disabled("A: b")], [None, None]);
+        assert_eq!(changed("Nats-Trace-Dest: b").unwrap(), b"NATS/1.0\r\n\r\nhi\r\n");
+        assert_eq!([changed("Nats-Trace-Dest: trace disabled"), changed("A: b")], [None, None]);
     }
 }
