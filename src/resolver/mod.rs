@@ -136,6 +136,10 @@ impl Resolver {
         self.store.read_directory().map_err(|error| format!("the directory of the JWTs cannot be used: {error}"))?;
         // A JWT says itself whose it is, and some tools list it under a placeholder.
         for (_, token) in &operators.preload {
+            if self.get(&token.subject).is_some_and(|own| own.issued_at == token.issued_at) {
+                // It is this one, or one that a push has replaced it with.
+                continue;
+            }
             match self.store.put(token.clone(), Origin::Copy) {
                 Ok(_) | Err(Rejection::Outdated) => {}
                 Err(rejection) => tracing::warn!("Account [{}] of resolver_preload: {rejection}", token.subject),
@@ -197,13 +201,13 @@ impl Resolver {
     /// # Errors
     /// See [`Rejection`].
     pub(crate) fn push(&mut self, token: AccountToken) -> Result<bool, Rejection> {
-        if self.store.trusts(&token.issuer) {
-            self.quarantined.remove(&token.subject);
+        let key = token.subject.clone();
+        let is_in_use = self.is_full() || self.get(&key).is_some() || self.lookups.has(&key);
+        if is_in_use {
+            self.put(token, Origin::Push)?;
         }
-        if !self.is_full() && self.get(&token.subject).is_none() && !self.lookups.has(&token.subject) {
-            return Ok(false);
-        }
-        self.put(token, Origin::Push).map(|_| true)
+        self.quarantined.remove(&key);
+        Ok(is_in_use)
     }
 
     /// Carries out an operator's request to delete accounts. Gives how many it has named, and why files are left.
@@ -290,6 +294,10 @@ impl Resolver {
         if matches!(outcome, Ok(_) | Err(Rejection::Outdated | Rejection::Ahead | Rejection::Unsaved(_))) {
             let in_force = self.get(&token.subject).cloned().expect("it was taken, or a later one is there");
             self.keep(&in_force, Instant::now());
+        }
+        if outcome == Err(Rejection::Ahead) && self.fetcher.is_some() {
+            // Nothing else would ask the web server again.
+            self.lookups.need(&token.subject, Instant::now() + config::INTERVAL);
         }
         outcome
     }

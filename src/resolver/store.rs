@@ -22,7 +22,7 @@ use crate::wire::jwt::{self, TOKEN_BYTES_MAX, Token, unix_seconds};
 
 const SUFFIX: &str = ".jwt";
 const DELETED: &str = ".jwt.deleted";
-/// JWTs of an account's last second that are remembered as replaced.
+/// JWTs of an account that are remembered as superseded, and as overruled.
 const SUPERSEDED_MAX: usize = 64;
 /// Seconds by which clocks may differ. An `iat` that is further in the future says nothing of the order of two JWTs.
 const CLOCK_SKEW: i64 = 60;
@@ -79,7 +79,9 @@ struct Entry {
     hash: Hash,
     /// Earlier JWTs with the same `iat`, which counts seconds.
     superseded: Vec<Hash>,
-    /// Since when another server offers one of those.
+    /// JWTs with a later `iat`, of a clock that was ahead, which a push has replaced.
+    overruled: Vec<Hash>,
+    /// Since when another server offers one that is superseded.
     disputed_since: Option<Instant>,
     /// When it has last come from elsewhere.
     confirmed_at: Instant,
@@ -119,7 +121,7 @@ pub(super) struct Store {
     entries: BTreeMap<String, Entry>,
     /// Of all entries.
     hash: Hash,
-    /// `iat` of the JWTs that a full resolver has deleted: servers that have missed that go on offering them.
+    /// `iat` of the JWTs that were deleted. Earlier ones cannot be pushed, and a full resolver takes none from servers that have missed that.
     deleted: HashMap<String, i64>,
     /// The files of a cache, in the order in which they were made.
     files: VecDeque<String>,
@@ -229,13 +231,25 @@ impl Store {
         let is_new = self.entries.get(&key).is_none_or(|entry| entry.hash != hash);
         if is_new {
             self.admit(&token, &hash, origin)?;
-            let mut superseded = Vec::new();
-            if let Some(old) = self.remove_entry(&key).filter(|old| old.token.issued_at == token.issued_at) {
-                superseded.extend([old.hash].into_iter().chain(old.superseded).take(SUPERSEDED_MAX));
+            let (mut superseded, mut overruled) = (Vec::new(), Vec::new());
+            if let Some(old) = self.remove_entry(&key) {
+                let order = old.token.issued_at.cmp(&token.issued_at);
+                if order.is_eq() {
+                    superseded.extend([old.hash].into_iter().chain(old.superseded).take(SUPERSEDED_MAX));
+                }
+                overruled
+                    .extend(order.is_gt().then_some(old.hash).into_iter().chain(old.overruled).take(SUPERSEDED_MAX));
             }
             self.toggle(&hash);
-            let entry =
-                Entry { token, hash, superseded, disputed_since: None, confirmed_at: Instant::now(), is_saved: false };
+            let entry = Entry {
+                token,
+                hash,
+                superseded,
+                overruled,
+                disputed_since: None,
+                confirmed_at: Instant::now(),
+                is_saved: false,
+            };
             self.entries.insert(key.clone(), entry);
         }
         let entry = self.entries.get_mut(&key).expect("it was there, or has just been put there");
@@ -258,7 +272,11 @@ impl Store {
         // Nor must it come back from another server, and undo one.
         let is_ahead = origin == Origin::Copy && token.issued_at > now + CLOCK_SKEW;
         let (kind, count) = (self.kind(), self.entries.len());
+        let is_full = matches!(kind, Some(Kind::Full { .. }));
         match (self.entries.get_mut(&token.subject), self.deleted.get(&token.subject)) {
+            (Some(known), _) if origin == Origin::Copy && known.overruled.contains(hash) => {
+                return Err(Rejection::Outdated);
+            }
             (Some(known), _) if is_ahead && !revokes_all_of(token, &known.token) => return Err(Rejection::Ahead),
             (Some(known), _) => {
                 let is_tie = known.token.issued_at == token.issued_at && origin == Origin::Copy;
@@ -266,12 +284,11 @@ impl Store {
                     return Err(Rejection::Outdated);
                 }
             }
-            (None, Some(deleted)) if is_ahead || origin == Origin::Copy && token.issued_at <= *deleted => {
+            (None, Some(deleted)) if is_full && (is_ahead || origin == Origin::Copy && token.issued_at <= *deleted) => {
                 return Err(Rejection::Deleted);
             }
             (None, Some(deleted)) if origin == Origin::Push && precedes(*deleted) => return Err(Rejection::Superseded),
-            (None, _) if matches!(self.directory, Some(Directory { kind: Kind::Full { .. }, limit, .. }) if count >= limit) =>
-            {
+            (None, _) if is_full && self.directory.as_ref().is_some_and(|directory| count >= directory.limit) => {
                 return Err(Rejection::Full);
             }
             (None, _) => {}
@@ -309,7 +326,7 @@ impl Store {
         let entry = self.remove_entry(key);
         self.files.retain(|known| known != key);
         let Some(Directory { path, kind, .. }) = self.directory.clone() else { return Ok(()) };
-        if let (Some(entry), Kind::Full { .. }) = (entry, kind) {
+        if let Some(entry) = entry {
             self.bury(&entry.token);
         }
         let file = path.join(format!("{key}{SUFFIX}"));

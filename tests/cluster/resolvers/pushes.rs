@@ -269,6 +269,26 @@ fn a_jwt_from_the_future_spreads_unless_it_undoes_a_revocation() {
 }
 
 #[test]
+fn resolver_preload_does_not_undo_a_push() {
+    for iat in [1, jwt::now() + 30] {
+        let (realm, account) = (Realm::new(), KeyPair::new_account());
+        let issued = |iat: i64, claims: Value| realm.world.account_of(&account, &claims, &json!({"iat": iat}));
+        let preload = format!("resolver_preload {{ {}: {:?}, ", account.public_key(), issued(iat, json!({})));
+        let text = realm.text(FULL, "").replace("resolver_preload {", &preload);
+        let (mut site, pushed) = (Site::start(Leat(1), &text), issued(1, json!({"description": "pushed"})));
+        realm.push(&mut realm.admin(&site.server), &pushed);
+        // What a push has overruled is known until a restart.
+        if iat == 1 {
+            site.server.restart_same_port();
+        }
+        site.reload(&text);
+        // Answered by the thread of the resolver, after the reload.
+        ask(&mut realm.admin(&site.server), "$SYS.REQ.CLAIMS.LIST", "");
+        assert_eq!(stored(&site.server, &account, ".jwt"), Some(pushed));
+    }
+}
+
+#[test]
 fn a_lame_duck_closes_the_clients_that_are_revoked() {
     let (realm, account) = (Realm::new(), KeyPair::new_account());
     let site = Site::start(Leat(1), &realm.text(FULL, "lame_duck_grace_period: \"10m\"\nlame_duck_duration: \"20m\""));
