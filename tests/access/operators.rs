@@ -321,6 +321,13 @@ fn signing_keys_give_what_their_templates_say(shards: usize) {
         let server = world.config(&json!({"signing_keys": [key]})).server().shards(shards).start();
         expect_refused(&server, &scoped_claims(json!({})), Some(&world.user), what);
     }
+    // As `nats auth` makes it: limits that are left out are none.
+    let key = json!({"kind": "user_scope", "key": scoped.public_key(), "template": {"pub": {"allow": ["a"]}}});
+    let server = world.config(&json!({"signing_keys": [key]})).server().shards(shards).start();
+    let mut client = log_in(&server, &world, &scoped_claims(json!({})));
+    client.subscribe("a", "1");
+    client.publish("a", "x");
+    assert_eq!(client.next_msg().text(), "x");
 }
 
 fn users_go_when_their_time_is_over(shards: usize) {

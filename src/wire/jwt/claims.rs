@@ -109,7 +109,7 @@ pub(crate) enum SigningKey {
         /// The key.
         key: String,
         /// What all its users may do.
-        #[serde(default)]
+        #[serde(default = "unlimited", deserialize_with = "template")]
         template: Box<UserRules>,
     },
 }
@@ -390,4 +390,17 @@ fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D
             text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
         }
     })
+}
+
+fn unlimited() -> Box<UserRules> {
+    Box::new(UserRules { subs: -1, payload: -1, data: -1, ..UserRules::default() })
+}
+
+/// A limit that a template leaves out is none, unlike one that a user's token leaves out.
+fn template<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<UserRules>, D::Error> {
+    let mut members = Option::<serde_json::Map<_, _>>::deserialize(deserializer)?.unwrap_or_default();
+    for limit in ["subs", "payload", "data"] {
+        members.entry(limit).or_insert((-1).into());
+    }
+    serde_json::from_value(members.into()).map_err(serde::de::Error::custom)
 }
