@@ -10,6 +10,7 @@ use tokio::task::spawn_local;
 use super::client::{Client, Message, Subscription};
 use super::error::Result;
 use crate::jetstream::api::config::stream::StreamConfig;
+use crate::shard::routing::traced::headers;
 
 pub(super) struct Forwarder {
     origin: Client,
@@ -63,6 +64,10 @@ impl Forwarder {
                 // A link between the two sides has brought it back.
                 if message.reply.starts_with(&prefix) {
                     continue;
+                }
+                // The origin has traced it, and this command's user may not be allowed to publish where the events go.
+                if headers::wish(&message.headers, false).is_some() {
+                    message.headers = headers::without_destination(&message.headers, message.headers.len()).0;
                 }
                 // Leat would close the connection.
                 if message.headers.len() + message.payload.len() > target.info().max_payload {

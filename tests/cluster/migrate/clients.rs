@@ -168,6 +168,20 @@ async fn a_cluster_moves_into_a_cluster_whose_leader_changes() -> Outcome {
     Ok(())
 }
 
+/// Leat would check the destination against the permissions of the command, and drop the message.
+#[test]
+fn a_traced_publish_is_forwarded_without_its_destination() {
+    let sides = Sides::start();
+    let [mut old, mut new] = sides.callers();
+    create(&mut old, "S", &json!({}));
+    let _run = sides.spawn(&["switch", PATIENT]);
+    wait_until("it is forwarded", ELECTION, || {
+        old.insist("S.a", &["Nats-Trace-Dest: events"], "traced");
+        let last = new.insist("$JS.API.STREAM.MSG.GET.S", &[], r#"{"last_by_subj": "S.a"}"#);
+        last["message"]["hdrs"] == data_encoding::BASE64.encode(b"NATS/1.0\r\n\r\n")
+    });
+}
+
 /// Forwarding would send each publish round in a circle.
 #[test]
 fn a_leafnode_connection_carries_publishes_instead_of_the_command() {
