@@ -268,7 +268,8 @@ impl Store {
         }
         // What was signed by a clock that is ahead must not keep a revocation out.
         let now = unix_seconds(SystemTime::now());
-        let precedes = |issued_at: i64| token.issued_at < issued_at && (origin != Origin::Push || issued_at <= now);
+        let precedes =
+            |issued_at: i64| token.issued_at < issued_at && (origin != Origin::Push || issued_at <= now + CLOCK_SKEW);
         // Nor must it come back from another server, and undo one.
         let is_ahead = origin == Origin::Copy && token.issued_at > now + CLOCK_SKEW;
         let (kind, count) = (self.kind(), self.entries.len());

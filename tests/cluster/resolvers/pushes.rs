@@ -79,12 +79,15 @@ fn what_would_undo_or_forge_an_account_is_refused() {
     let (realm, account) = (Realm::new(), KeyPair::new_account());
     let site = Site::start(Leat(1), &realm.text("type: full, limit: 2", ""));
     let admin = &mut realm.admin(&site.server);
-    let (before, revoking) = (realm.account(&account, &json!({})), realm.revoking(&account));
+    // A clock that is a little ahead still orders JWTs.
+    let (revocations, soon) = (json!({"revocations": {"*": jwt::now() + 1000}}), json!({"iat": jwt::now() + 50}));
+    let (before, revoking) =
+        (realm.account(&account, &json!({})), realm.world.account_of(&account, &revocations, &soon));
     realm.push(admin, &revoking);
     for (subject, body, reason) in [
         (UPDATE, before, "a JWT that was issued later is in force"),
         (UPDATE, World::new().account_of(&account, &json!({}), &json!({})), "no trusted operator has signed it"),
-        (UPDATE, realm.account(&account, &json!({"signing_keys": ["x"]})), "jwt validation failed"),
+        (UPDATE, realm.world.account_of(&account, &json!({"signing_keys": ["x"]}), &soon), "jwt validation failed"),
         (UPDATE, realm.account(&KeyPair::new_account(), &json!({})), "jwt store is full"),
         (UPDATE, String::new(), "cannot be read"),
         (DELETE, realm.deletion(&account), "delete must be enabled in server config"),
@@ -270,7 +273,7 @@ fn a_jwt_from_the_future_spreads_unless_it_undoes_a_revocation() {
 
 #[test]
 fn resolver_preload_does_not_undo_a_push() {
-    for iat in [1, jwt::now() + 30] {
+    for iat in [1, jwt::now() + 3600] {
         let (realm, account) = (Realm::new(), KeyPair::new_account());
         let issued = |iat: i64, claims: Value| realm.world.account_of(&account, &claims, &json!({"iat": iat}));
         let preload = format!("resolver_preload {{ {}: {:?}, ", account.public_key(), issued(iat, json!({})));
