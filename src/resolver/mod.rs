@@ -40,6 +40,8 @@ pub(crate) use store::{Hash, Rejection};
 
 /// A full resolver asks for a pack this soon after news, and then at gaps that double up to its interval.
 const SYNC_GAP_MIN: Duration = Duration::from_millis(250);
+/// A pack that has not ended after so long a silence never will.
+const PACK_SILENCE: Duration = Duration::from_secs(5);
 /// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. An access
 /// table costs as much as it has accounts, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
@@ -73,6 +75,8 @@ pub(crate) struct Resolver {
     found: Vec<Login>,
     /// When other servers are next asked about all accounts, and the gap before that.
     next_sync: Option<(Instant, Duration)>,
+    /// No pack is asked for before this. While one is on its way, another would only queue behind it on the link.
+    next_pack: Instant,
     /// Until then, changes for which nobody waits are gathered.
     rests_until: Instant,
     /// Accounts of packs that were rejected, of which the log has told.
@@ -107,6 +111,7 @@ impl Resolver {
             lookups: Lookups::default(),
             found: Vec::new(),
             next_sync: None,
+            next_pack: Instant::now(),
             rests_until: Instant::now(),
             rejected: HashSet::new(),
             quarantined: HashMap::new(),
@@ -260,8 +265,9 @@ impl Resolver {
         }
     }
 
-    /// Another server has sent a part of a pack: lines of `key|JWT`.
+    /// Another server has sent a part of a pack: lines of `key|JWT`, or nothing at the end.
     pub(crate) fn hear_pack(&mut self, part: &[u8]) {
+        self.next_pack = Instant::now() + if part.is_empty() { SYNC_GAP_MIN } else { PACK_SILENCE };
         for (key, jwt) in String::from_utf8_lossy(part).lines().filter_map(|line| line.split_once('|')) {
             // What did not fit into the queue of the system account comes with the next pack.
             if self.take_copy(key, jwt.as_bytes()) == Some(true) {
@@ -372,7 +378,10 @@ impl Resolver {
     /// When [`Resolver::turn`] or [`Resolver::apply_changes`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let changes = self.store.is_changed().then_some(self.rests_until);
-        [self.lookups.deadline(), self.next_sync.map(|(at, _)| at), changes].into_iter().flatten().min()
+        [self.lookups.deadline(), self.next_sync.map(|(at, _)| at.max(self.next_pack)), changes]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Does what is due. `has_servers`: others are heard in the system account.
@@ -388,9 +397,11 @@ impl Resolver {
                 (Due::Timeout(key), _) => self.fail(&key, now),
             }
         }
-        if let Some((_, gap)) = self.next_sync.take_if(|(at, _)| *at <= now).filter(|_| has_servers) {
+        if let Some((_, gap)) = self.next_sync.take_if(|(at, _)| self.next_pack.max(*at) <= now).filter(|_| has_servers)
+        {
             let gap = if let Some(Kind::Full { interval, .. }) = self.kind() {
                 questions.push(Question::Pack(self.hash()));
+                self.next_pack = now + self.timeout.min(PACK_SILENCE);
                 (gap * 2).min(interval)
             } else {
                 // A link further away may have been down during a push.
@@ -450,5 +461,27 @@ impl Resolver {
         for Login { account, waiter } in std::mem::take(&mut self.found) {
             waiter(is_in_force && self.get(&account).is_some());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_pack_is_asked_for_while_one_comes_in() {
+        let (dir, mut options) = (tempfile::tempdir().unwrap(), Options::default());
+        let kind = Kind::Full { interval: config::INTERVAL, deletion: Deletion::Refused };
+        let directory = config::Directory { path: dir.path().into(), kind, limit: 1, timeout: config::TIMEOUT };
+        options.access.operators.resolver = Some(config::Resolver::Directory(directory));
+        let mut resolver = Resolver::open(&options, Arc::default()).unwrap().unwrap();
+        resolver.apply_changes(true, |_| true);
+        let before = Instant::now();
+        assert!(matches!(resolver.turn(true)[..], [Question::Pack(_)]));
+        assert!(resolver.deadline() >= Some(before + config::TIMEOUT));
+        resolver.hear_pack(b"a part");
+        assert!(resolver.deadline() >= Some(before + PACK_SILENCE));
+        resolver.hear_pack(b"");
+        assert!(resolver.deadline().unwrap() <= Instant::now() + SYNC_GAP_MIN);
     }
 }
