@@ -268,8 +268,10 @@ impl Store {
         }
         // What was signed by a clock that is ahead must not keep a revocation out.
         let now = unix_seconds(SystemTime::now());
+        // The margin keeps two pushes of one wrong clock in their order.
+        let may_overrule = origin == Origin::Push && token.issued_at <= now + CLOCK_SKEW;
         let precedes =
-            |issued_at: i64| token.issued_at < issued_at && (origin != Origin::Push || issued_at <= now + CLOCK_SKEW);
+            |issued_at: i64| token.issued_at < issued_at && !(may_overrule && issued_at > now + 2 * CLOCK_SKEW);
         // Nor must it come back from another server, and undo one.
         let is_ahead = origin == Origin::Copy && token.issued_at > now + CLOCK_SKEW;
         let (kind, count) = (self.kind(), self.entries.len());
