@@ -1,6 +1,6 @@
 //! The accounts that are being looked up, or will be: who waits for each, and until when.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use crate::auth::accounts::wanted::Waiter;
@@ -9,6 +9,8 @@ use crate::auth::accounts::wanted::Waiter;
 const FOR_LOGINS_MAX: usize = 4096;
 /// Accounts that are looked up for any reason.
 const LOOKUPS_MAX: usize = 1 << 16;
+/// Attempts under way for which no login waits. More answers at once would fill a slow link, time out, and be asked for again.
+const IN_BACKGROUND_MAX: usize = 32;
 /// The pause after an attempt that has failed doubles from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -42,7 +44,11 @@ pub(super) enum Due {
 #[derive(Default)]
 pub(super) struct Lookups {
     all: HashMap<String, Lookup>,
+    /// The ends of attempts, and the beginnings of those for logins.
     timers: BTreeSet<(Instant, String)>,
+    /// The beginnings of the others, and those of them that are under way.
+    planned: BTreeSet<(Instant, String)>,
+    in_background: HashSet<String>,
     /// Those that are not needed.
     for_logins: usize,
 }
@@ -61,7 +67,7 @@ impl Lookups {
     /// As [`Lookups::need`], but an attempt that is planned for later, or for never, begins now.
     pub(super) fn refresh(&mut self, key: &str, now: Instant) {
         self.need(key, now);
-        if self.all.get(key).is_some_and(|lookup| lookup.misses.is_none()) {
+        if self.all.get(key).is_some_and(|lookup| lookup.misses.is_none() && lookup.due.is_none_or(|due| due > now)) {
             self.schedule(key, Some(now));
         }
     }
@@ -104,19 +110,26 @@ impl Lookups {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
+        self.first().map(|(at, _)| *at)
+    }
+
+    fn first(&self) -> Option<&(Instant, String)> {
+        let planned = self.planned.first().filter(|_| self.in_background.len() < IN_BACKGROUND_MAX);
+        self.timers.first().into_iter().chain(planned).min()
     }
 
     /// The next thing that is due. An attempt counts as begun, and may take `timeout`; one whose time is over has to be
     /// ended by the caller.
     pub(super) fn next_due(&mut self, now: Instant, timeout: Duration) -> Option<Due> {
-        let key = self.timers.first().filter(|(at, _)| *at <= now)?.1.clone();
+        let key = self.first().filter(|(at, _)| *at <= now)?.1.clone();
         let lookup = self.all.get_mut(&key).expect("a timer goes with its lookup");
         if lookup.misses.is_some() {
             return Some(Due::Timeout(key));
         }
         lookup.misses = Some(0);
+        let is_awaited = !lookup.logins.is_empty();
         self.schedule(&key, Some(now + timeout));
+        self.in_background.extend((!is_awaited).then(|| key.clone()));
         Some(Due::Attempt(key))
     }
 
@@ -148,8 +161,32 @@ impl Lookups {
     fn schedule(&mut self, key: &str, due: Option<Instant>) {
         let Some(lookup) = self.all.get_mut(key) else { return };
         if let Some(before) = std::mem::replace(&mut lookup.due, due) {
-            self.timers.remove(&(before, key.to_owned()));
+            let before = (before, key.to_owned());
+            self.timers.remove(&before);
+            self.planned.remove(&before);
         }
-        self.timers.extend(due.map(|due| (due, key.to_owned())));
+        self.in_background.remove(key);
+        let is_planned = lookup.misses.is_none() && lookup.logins.is_empty();
+        let set = if is_planned { &mut self.planned } else { &mut self.timers };
+        set.extend(due.map(|due| (due, key.to_owned())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_lookups_run_in_the_background_and_logins_pass_them() {
+        let (mut lookups, now, timeout) = (Lookups::default(), Instant::now(), Duration::from_secs(1));
+        let begun = |lookups: &mut Lookups| std::iter::from_fn(|| lookups.next_due(now, timeout)).count();
+        (100..200).for_each(|key| lookups.need(&key.to_string(), now));
+        assert_eq!((begun(&mut lookups), lookups.deadline()), (IN_BACKGROUND_MAX, Some(now + timeout)));
+
+        assert!(lookups.join("199", Login { account: "199".to_owned(), waiter: Box::new(|_| ()) }, now).is_ok());
+        assert_eq!(begun(&mut lookups), 1);
+        lookups.end("100");
+        lookups.fail("101", now, true);
+        assert_eq!(begun(&mut lookups), 2);
     }
 }
