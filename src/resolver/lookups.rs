@@ -19,6 +19,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 pub(super) struct Login {
     pub(super) account: String,
     pub(super) waiter: Waiter,
+    /// After this it waits for no further exporter.
+    pub(super) deadline: Instant,
 }
 
 #[derive(Default)]
@@ -137,6 +139,10 @@ impl Lookups {
     pub(super) fn count_misses(&mut self, key: &str, more: usize) -> Option<usize> {
         let misses = self.all.get_mut(key)?.misses.as_mut()?;
         *misses += more;
+        if more > 0 {
+            // Probably nothing large is on its way, and servers with a cache would let it run into the timeout.
+            self.in_background.remove(key);
+        }
         Some(*misses)
     }
 
@@ -183,10 +189,15 @@ mod tests {
         (100..200).for_each(|key| lookups.need(&key.to_string(), now));
         assert_eq!((begun(&mut lookups), lookups.deadline()), (IN_BACKGROUND_MAX, Some(now + timeout)));
 
-        assert!(lookups.join("199", Login { account: "199".to_owned(), waiter: Box::new(|_| ()) }, now).is_ok());
+        assert!(
+            lookups
+                .join("199", Login { account: "199".to_owned(), waiter: Box::new(|_| ()), deadline: now }, now)
+                .is_ok()
+        );
         assert_eq!(begun(&mut lookups), 1);
         lookups.end("100");
         lookups.fail("101", now, true);
-        assert_eq!(begun(&mut lookups), 2);
+        lookups.count_misses("102", 1);
+        assert_eq!(begun(&mut lookups), 3);
     }
 }

@@ -45,6 +45,9 @@ const PACK_SILENCE: Duration = Duration::from_secs(5);
 /// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. An access
 /// table costs as much as it has accounts, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
+/// The time until a web server is asked again for an account that has expired, and at most for one that will.
+const EXPIRED_PAUSE: Duration = Duration::from_secs(10);
+const UNEXPIRED_PAUSE_MAX: Duration = Duration::from_secs(86_400);
 /// For so long after a deletion a cache believes no answer about the account: one may have been on its way. After that the
 /// full resolvers decide again, which may have refused the deletion.
 const QUARANTINE: Duration = Duration::from_secs(30);
@@ -315,6 +318,12 @@ impl Resolver {
             // An answer that is outdated does not renew the JWT, and must not be asked for again at once.
             self.lookups.need(&token.subject, at.max(now + self.store.ttl().unwrap_or_default() / 2));
         }
+        if let Some(expires) = token.expires.filter(|_| self.fetcher.is_some()) {
+            // It may be renewed without a push, and nothing else would ask the web server again.
+            let left = expires.saturating_sub(unix_seconds(SystemTime::now()));
+            let pause = if left > 0 { Duration::from_secs(left.unsigned_abs()) } else { EXPIRED_PAUSE };
+            self.lookups.need(&token.subject, now + pause.min(UNEXPIRED_PAUSE_MAX));
+        }
         for import in token.claims.imports.iter().filter(|import| self.store.get(&import.account).is_none()) {
             self.lookups.need(&import.account, now);
         }
@@ -343,7 +352,7 @@ impl Resolver {
         for login in logins {
             if self.get(&login.account).is_none() {
                 (login.waiter)(false);
-            } else if let Some(exporter) = self.awaited_exporter(&login.account) {
+            } else if let Some(exporter) = self.awaited_exporter(&login.account).filter(|_| now < login.deadline) {
                 self.rests_until = self.rests_until.max(now + self.timeout);
                 self.found.extend(self.lookups.join(&exporter, login, now).err());
             } else {
@@ -415,7 +424,8 @@ impl Resolver {
 
     fn take_wants(&mut self, now: Instant) {
         for (key, want) in self.wanted.take() {
-            let logins = want.waiters.into_iter().map(|waiter| Login { account: key.clone(), waiter });
+            let deadline = now + self.timeout;
+            let logins = want.waiters.into_iter().map(|waiter| Login { account: key.clone(), waiter, deadline });
             if self.get(&key).is_some() {
                 self.settle(logins.collect(), now);
                 continue;
@@ -458,7 +468,7 @@ impl Resolver {
             is_in_force = install(Arc::new(tokens));
             self.rests_until = Instant::now() + begin.elapsed() * REST_FACTOR;
         }
-        for Login { account, waiter } in std::mem::take(&mut self.found) {
+        for Login { account, waiter, .. } in std::mem::take(&mut self.found) {
             waiter(is_in_force && self.get(&account).is_some());
         }
     }

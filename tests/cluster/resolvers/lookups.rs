@@ -15,7 +15,7 @@ use crate::nodes::Kind::{Leat, Reference};
 use crate::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::tls::Authority;
-use crate::support::{PATIENCE, side_by_side, wait_until};
+use crate::support::{PATIENCE, jwt, side_by_side, wait_until};
 
 /// A web server that has JWTs below `/jwt/`, for the user `u` with the password `p`.
 struct AccountServer {
@@ -196,6 +196,19 @@ fn the_first_request_of_a_new_account_reaches_the_leader() {
         let answer = caller.attempt("$JS.API.STREAM.CREATE.S", &[], r#"{"name": "S", "num_replicas": 3}"#, PATIENCE);
         assert_eq!(answer.expect("it is answered")["error"], json!(null));
     }
+}
+
+#[test]
+fn an_account_that_expires_is_fetched_again() {
+    let (realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
+    let now = jwt::now();
+    web.put(&account, &realm.world.account_of(&account, &json!({}), &json!({"iat": 1, "exp": now + 2})));
+    let site = Site::start(Leat(1), &web.text(&realm, ""));
+    drop(realm.try_log_in(&site.server, &account));
+    web.put(&account, &realm.account(&account, &json!({})));
+    wait_until("it is in force beyond that time", PATIENCE, || {
+        jwt::now() > now + 2 && realm.try_log_in(&site.server, &account).is_ok()
+    });
 }
 
 #[test]
