@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::archives::{entry, restore};
+use crate::support::cluster::Caller;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::{copies, replicas};
@@ -30,19 +31,22 @@ fn copies_wait_for_room_and_skip_nothing(shards: usize) {
     let mut api = JsApi::new(server.requester());
     api.create_stream("O", &json!({}));
     (0..15).for_each(|_| drop(api.ask("O", &"x".repeat(10_000))));
+    // A replica that learns of the deletion before it reads a request answers that too, so each gets its own inbox.
+    let mut caller = Caller::new(server.requester());
+    let mut info = || caller.expect("STREAM.INFO.C", &Value::Null);
     for (kind, origin, error) in
         [("sources", json!([{"name": "O"}]), "/sources/0/error"), ("mirror", json!({"name": "O"}), "/mirror/error")]
     {
         api.expect("STREAM.CREATE.C", &json!({"name": "C", "storage": "memory", kind: origin}));
         // In a cluster it may stop earlier too, until its server has heard that the former copy takes no room any more.
         wait_until("the copy stops", PATIENCE, || {
-            let info = api.expect("STREAM.INFO.C", &Value::Null);
+            let info = info();
             info.pointer(error).is_some() && (replicas().is_none() || info["state"]["messages"].as_u64() >= Some(9))
         });
-        assert_eq!(api.messages("C"), 9, "{kind}");
+        assert_eq!(info()["state"]["messages"], 9, "{kind}");
         api.expect("STREAM.PURGE.C", &Value::Null);
-        wait_until("the copy goes on", PATIENCE, || api.messages("C") == 6);
-        assert_eq!(api.stream_state("C")["last_seq"], 15, "{kind}");
+        wait_until("the copy goes on", PATIENCE, || info()["state"]["messages"] == 6);
+        assert_eq!(info()["state"]["last_seq"], 15, "{kind}");
         api.expect("STREAM.DELETE.C", &Value::Null);
     }
 }
