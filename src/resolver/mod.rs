@@ -69,7 +69,6 @@ pub(crate) struct Resolver {
     /// The last request to the web server has failed, and the log has said so.
     is_unreachable: bool,
     timeout: Duration,
-    system_account: Option<String>,
     /// Stands in for the JWT of the system account in a new directory, so that its users can push the first ones.
     bootstrap: Option<AccountToken>,
     wanted: Arc<WantedAccounts>,
@@ -103,12 +102,16 @@ impl Resolver {
             let which = if matches!(directory.kind, Kind::Full { .. }) { "all" } else { "some" };
             tracing::info!("Managing {which} jwt in exclusive directory {}", directory.path.display());
         }
+        let system = options.access.system_account();
         let mut resolver = Self {
             timeout: directory.as_ref().map_or(config::TIMEOUT, |directory| directory.timeout),
-            store: Store::new(directory, options.access.operators.keys().map(str::to_owned).collect()),
+            store: Store::new(
+                directory,
+                options.access.operators.keys().map(str::to_owned).collect(),
+                system.map(str::to_owned),
+            ),
             fetcher,
             is_unreachable: false,
-            system_account: options.access.system_account().map(str::to_owned),
             bootstrap: None,
             wanted,
             lookups: Lookups::default(),
@@ -120,7 +123,6 @@ impl Resolver {
             quarantined: HashMap::new(),
         };
         resolver.reload(options)?;
-        let system = options.access.system_account();
         let system =
             system.filter(|key| resolver.is_full() && resolver.get(key).is_none() && !resolver.store.has_file(key));
         if let Some((key, operator)) = system.zip(options.access.operators.keys().next()) {
@@ -153,8 +155,8 @@ impl Resolver {
                 Err(rejection) => tracing::warn!("Account [{}] of resolver_preload: {rejection}", token.subject),
             }
         }
-        let of_remotes = options.leafnodes.remotes.iter().map(|remote| &remote.account);
-        for key in of_remotes.chain(&self.system_account) {
+        let of_remotes = options.leafnodes.remotes.iter().map(|remote| remote.account.as_str());
+        for key in of_remotes.chain(self.store.system_account()) {
             self.wanted.add(key, None);
         }
         for token in Vec::from_iter(self.store.all().cloned()) {
@@ -238,7 +240,7 @@ impl Resolver {
             _ if !request.is_in_force(unix_seconds(SystemTime::now())) => Err("expired or not yet valid"),
             keys => keys.ok_or("malformed request"),
         }?;
-        if self.system_account.as_deref().is_some_and(|system| keys.contains(&system)) {
+        if self.store.system_account().is_some_and(|system| keys.contains(&system)) {
             return Err("not allowed to delete system account");
         }
         if !self.is_full() {
@@ -334,7 +336,7 @@ impl Resolver {
     fn fail(&mut self, key: &str, now: Instant) {
         let is_denied = self.lookups.count_misses(key, 0).is_some_and(|misses| misses > 0);
         let is_stale = self.store.stale_at(key).is_some_and(|at| at <= now);
-        if is_denied && is_stale && self.system_account.as_deref() != Some(key) {
+        if is_denied && is_stale && self.store.system_account() != Some(key) {
             tracing::info!("Account [{key}] has reached its ttl, and no other server has it");
             return self
                 .remove(key)

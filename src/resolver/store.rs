@@ -118,21 +118,23 @@ fn revokes_all_of(token: &AccountToken, other: &AccountToken) -> bool {
 pub(super) struct Store {
     directory: Option<Directory>,
     issuers: HashSet<String>,
+    /// A cache keeps its file: without that account it could ask no other server after a restart.
+    system_account: Option<String>,
     entries: BTreeMap<String, Entry>,
     /// Of all entries.
     hash: Hash,
     /// `iat` of the JWTs that were deleted. Earlier ones cannot be pushed, and a full resolver takes none from servers that have missed that.
     deleted: HashMap<String, i64>,
-    /// The files of a cache, in the order in which they were made.
+    /// The other files of a cache, in the order in which they were made.
     files: VecDeque<String>,
     is_changed: bool,
 }
 
 impl Store {
     /// One without accounts; see [`Store::read_directory`].
-    pub(super) fn new(directory: Option<Directory>, issuers: HashSet<String>) -> Self {
+    pub(super) fn new(directory: Option<Directory>, issuers: HashSet<String>, system_account: Option<String>) -> Self {
         let (entries, deleted, files) = Default::default();
-        Self { directory, issuers, entries, hash: Hash::default(), deleted, files, is_changed: true }
+        Self { directory, issuers, system_account, entries, hash: Hash::default(), deleted, files, is_changed: true }
     }
 
     pub(super) fn kind(&self) -> Option<Kind> {
@@ -142,6 +144,10 @@ impl Store {
     /// The age at which a JWT is looked up again.
     pub(super) fn ttl(&self) -> Option<Duration> {
         if let Some(Kind::Cache { ttl }) = self.kind() { ttl } else { None }
+    }
+
+    pub(super) fn system_account(&self) -> Option<&str> {
+        self.system_account.as_deref()
     }
 
     pub(super) fn trusts(&self, issuer: &str) -> bool {
@@ -312,7 +318,9 @@ impl Store {
     /// A cache has written or found a file. Beyond its limit the oldest one goes; the account stays in force.
     fn note_file(&mut self, key: &str) {
         let Some(Directory { path, kind: Kind::Cache { .. }, limit, .. }) = &self.directory else { return };
-        self.files.push_back(key.to_owned());
+        if self.system_account.as_deref() != Some(key) {
+            self.files.push_back(key.to_owned());
+        }
         for oldest in self.files.drain(..self.files.len().saturating_sub(*limit)) {
             let file = path.join(format!("{oldest}{SUFFIX}"));
             if let Err(error) = fs::remove_file(&file) {

@@ -94,7 +94,9 @@ fn a_cache_serves_alone_and_learns_what_it_has_missed() {
     let mut cache =
         Site::start(Leat(2), &realm.text("type: cache, limit: 2, timeout: \"10s\"", &cluster("", &[full.route])));
     accounts.iter().for_each(|account| drop(realm.log_in(&cache.server, account)));
-    assert_eq!(std::fs::read_dir(cache.server.dir().join("jwt")).unwrap().count(), 2);
+    let has_file = |account: &KeyPair| cache.server.dir().join(format!("jwt/{}.jwt", account.public_key())).exists();
+    assert_eq!(Vec::from_iter(accounts.iter().map(has_file)), [false, true, true]);
+    assert!(has_file(&realm.world.account), "the system account stays");
     cache.server.kill();
     realm.push(&mut realm.admin(&full.server), &realm.revoking(&accounts[2]));
     full.server.kill();
