@@ -12,7 +12,7 @@ use crate::config::keys::{KeyChange, Reload};
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::server;
 use crate::config::values::duration;
-use crate::config::{ListenAddress, Options, PortSpec, host_and_port, streaming};
+use crate::config::{ListenAddress, Options, PortSpec, host_and_port, jetstream, streaming};
 use crate::wire::tls::{HandshakeFirst, TlsOptions};
 
 /// A change that has been or can be applied, as the log line says it.
@@ -50,7 +50,7 @@ pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloa
     if let Some(refusal) = refusals.iter().find_map(|refusal| refusal(old, new)) {
         return Err(refusal);
     }
-    let mut lines = Vec::new();
+    let mut lines = raised_jetstream_limits(old, new)?;
     for change in server::changes(old, new) {
         let KeyChange { field, old: old_value, new: new_value, .. } = change;
         if change.reload == Reload::Restart && !(change.key == "no_auth_user" && closes_to_strangers(old, new)) {
@@ -81,6 +81,36 @@ fn changed_streaming(old: &Options, new: &Options) -> Option<NotReloadable> {
     };
     let KeyChange { field, old, new, .. } = streaming::changes(before, after).next()?;
     Some(NotReloadable { field: format!("streaming.{field}"), old, new })
+}
+
+/// Of JetStream, limits that are given as numbers can rise, as in the reference. All else is what it was at the start.
+fn raised_jetstream_limits(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloadable> {
+    let (Some(before), Some(after)) = (&old.jetstream, &new.jetstream) else {
+        let [old, new] = [old, new].map(|options| on_or_off(options.jetstream.as_ref()));
+        return if old == new {
+            Ok(Vec::new())
+        } else {
+            Err(NotReloadable { field: "jetstream".to_owned(), old, new })
+        };
+    };
+    let mut lines = Vec::new();
+    for KeyChange { key, old, new, .. } in jetstream::changes(before, after) {
+        let name = match key {
+            "max_memory_store" if before.max_memory.is_some() && before.max_memory < after.max_memory => {
+                "max_mem_store"
+            }
+            "max_file_store" if before.max_storage.is_some() && before.max_storage < after.max_storage => key,
+            _ => return Err(NotReloadable { field: format!("jetstream.{key}"), old, new }),
+        };
+        lines.push(Change(format!("Reloaded: JetStream {name} = {new}")));
+    }
+    // The budget of the process is set at the start.
+    let [budget, needed] = [old, new].map(Options::memory_limit);
+    if old.memory_limit == new.memory_limit && budget != needed {
+        let field = "memory_limit, whose default follows max_memory_store".to_owned();
+        return Err(NotReloadable { field, old: budget.log_value(), new: needed.log_value() });
+    }
+    Ok(lines)
 }
 
 /// The listener for routes stays where it is.

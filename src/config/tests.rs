@@ -13,6 +13,7 @@ use crate::config::access::mappings::TransformToken;
 use crate::config::access::permissions::{Permissions, ResponsePermission, SubjectRule, SubjectRules};
 use crate::config::grammar::{self, Sources};
 use crate::config::keys::{KeyDescription, Status};
+use crate::config::machine::Machine;
 use crate::config::server::SECTIONS;
 use crate::config::{ConfigError, IoMethod, Loaded, Options, PortSpec, Secret, diff, load, sample};
 use crate::wire::tls::{Certificate, HandshakeFirst, TlsVersion};
@@ -116,6 +117,41 @@ fn keys_to_options() {
         let default = Options::default();
         let is_seen = expected == default || diff(&default, &expected) != Ok(Vec::new());
         assert!(is_seen, "a reload passes over {text}");
+    }
+}
+
+#[test]
+fn a_reload_raises_limits_of_jetstream_and_names_any_other_change() {
+    let reload = |old: &str, new: &str| {
+        let machine = Machine { memory: Some(8000), disk: None };
+        let [old, new] = [old, new].map(|keys| Options { machine, ..options(&format!("jetstream {{ {keys} }}")) });
+        match diff(&old, &new) {
+            Ok(changes) => changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
+            Err(refusal) => refusal.to_string().replace("config reload not supported for ", ""),
+        }
+    };
+    let cases = [
+        ("max_file: 1", "max_file: 2", "Reloaded: JetStream max_file_store = 2"),
+        ("max_mem: 0", "max_mem: 2", "Reloaded: JetStream max_mem_store = 2"),
+        ("max_file: 2", "max_file: 1", "jetstream.max_file_store: old=2, new=1"),
+        ("", "max_file: 1", "jetstream.max_file_store: old=default, new=1"),
+        ("max_mem: 1", "max_mem: -1", "jetstream.max_memory_store: old=1, new=-1"),
+        ("", "max_mem: -1", "jetstream.max_memory_store: old=default, new=-1"),
+        ("max_mem: 1", "max_mem: 4800", "memory_limit, whose default follows max_memory_store: old=6000, new=6400"),
+        ("max_file: 1", "max_file: 2, domain: d", "jetstream.domain: old=, new=d"),
+        ("key: a", "key: b", "jetstream.key: old=[REDACTED], new=[REDACTED]"),
+        ("", "enabled: false", "jetstream: old=enabled, new=disabled"),
+    ];
+    for (old, new, expected) in cases {
+        assert_eq!(reload(old, new), expected);
+    }
+    let limits = ["max_ack_pending", "max_ha_assets", "max_request_batch", "default_max_consumers", "duplicate_window"];
+    let batch = ["max_inflight_per_stream", "max_inflight_total", "max_msgs", "timeout"];
+    let others = ["store_dir: a", "channels: true", "strict: false", "key: a, prev_key: b", "unique_tag: a"];
+    let others = others.into_iter().map(str::to_owned);
+    let limits = limits.into_iter().map(|key| format!("limits {{ {key}: 7 }}"));
+    for new in others.chain(limits).chain(batch.map(|key| format!("limits {{ batch {{ {key}: 7 }} }}"))) {
+        assert!(reload("", &new).starts_with("jetstream."), "a reload passes over {new}");
     }
 }
 

@@ -174,6 +174,7 @@ impl JetStream {
         self.server.name.clone_from(&config.info.server_name);
         self.server.max_payload = config.max_payload;
         self.server.budget = config.budget.clone();
+        self.raise_limits(logs, config);
         self.server.accounts.learn(&config.access);
         self.cluster.iter_mut().for_each(|cluster| cluster.configured(&self.server, &config.server_tags));
         for (number, facts) in config.access.accounts().iter().enumerate().skip(self.scopes.len()) {
@@ -193,6 +194,17 @@ impl JetStream {
         self.homes.iter_mut().for_each(|home| home.close_revoked_pulls(&config.access));
         for (source, said) in std::mem::take(&mut self.early_relays) {
             self.relayed(now, logs, source, &said, out);
+        }
+    }
+
+    /// Takes the server's limits where a reload has raised them.
+    fn raise_limits(&mut self, logs: &mut [SharedLog], config: &shard::Config) {
+        if self.server.options.max_memory < config.max_memory_store {
+            Arc::make_mut(&mut self.server.options).max_memory = config.max_memory_store;
+        }
+        if let Some(bytes) = config.max_file_store.filter(|bytes| self.server.options.max_storage < Some(*bytes)) {
+            Arc::make_mut(&mut self.server.options).max_storage = Some(bytes);
+            logs.iter_mut().for_each(|log| log.store.set_quota(bytes.unsigned_abs()));
         }
     }
 

@@ -167,6 +167,10 @@ pub struct Config {
     pub budget: Arc<Budget>,
     /// Caches may grow beyond the size that they begin with.
     pub caches_grow: bool,
+    /// JetStream's limits, if they are given.
+    pub max_memory_store: Option<i64>,
+    /// See [`Config::max_memory_store`].
+    pub max_file_store: Option<i64>,
 }
 
 impl Config {
@@ -197,6 +201,8 @@ impl Config {
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),
             caches_grow: options.cache_size.is_none() && options.memory_limit().is_some(),
+            max_memory_store: options.jetstream.as_ref().and_then(|jetstream| jetstream.max_memory),
+            max_file_store: options.jetstream.as_ref().and_then(|jetstream| jetstream.max_storage),
             has_other_servers: options.has_links() || options.streaming_elsewhere().is_some(),
             websocket_ping_interval: nanos(websocket_ping_interval.unwrap_or(options.ping_interval)),
             websocket_auth_timeout: nanos(websocket_auth_timeout.unwrap_or_else(|| options.auth_timeout())),

@@ -72,6 +72,30 @@ fn files_stay_near_the_limit_while_keys_are_overwritten() {
 }
 
 #[test]
+fn a_reload_raises_the_limits_of_the_server() {
+    let limits = |megabytes| format!("max_file_store: {megabytes}MB, max_memory_store: {megabytes}MB");
+    let (server, mut api, config) = start(&limits(1));
+    let reload =
+        |megabytes| config.reload(&server, &format!("jetstream {{ store_dir: store, {} }}", limits(megabytes)));
+    let (kinds, payload) = (["file", "memory"], "x".repeat(200_000));
+    let fill = |api: &mut JsApi, name| (0..100).take_while(|_| error_of(&api.ask(name, &payload)) == 0).count();
+    for kind in kinds {
+        api.create_stream(kind, &json!({"storage": kind}));
+        assert_eq!(fill(&mut api, kind), 6, "{kind}");
+    }
+    let said = reload(3);
+    assert!(said.contains("Reloaded: JetStream max_file_store = "), "{said}");
+    assert!(reload(2).contains("config reload not supported for "));
+    for kind in kinds {
+        assert_eq!(fill(&mut api, kind), 10, "{kind}");
+    }
+    reload(10);
+    for kind in kinds {
+        api.create_stream(&format!("large-{kind}"), &json!({"storage": kind, "max_bytes": 5 * MIB}));
+    }
+}
+
+#[test]
 fn compression_leaves_no_original() {
     if skip_on_peer("the files are Leat's") {
         return;

@@ -10,7 +10,8 @@ pub(crate) use options::{Options, REPLICAS_MAX, StorageLimits, TIER, Tiers};
 use super::Secret;
 use super::grammar::{Node, Value};
 use super::keys::read;
-use super::keys::{Item, Key, KeyDescription, KeyReader, rows};
+use super::keys::{Comparison, Item, Key, KeyChange, KeyDescription, KeyReader, compare, rows};
+use super::reload::LogValue;
 
 /// Why a key changes nothing.
 const ALWAYS_FLUSHED: &str = "whatever is acknowledged has been flushed before";
@@ -29,29 +30,40 @@ const KEYS: &[Key<Options>] = &[
             options.store_dir = (!text.is_empty()).then(|| PathBuf::from(text));
             Ok(())
         },
-    ),
+    )
+    .compared(compare!(store_dir)),
     Key::<Options>::other(
         &["max_memory_store", "max_mem_store", "max_mem", "max_memory"],
         "size",
         "unlimited",
-        "Memory that streams may reserve together; 3/4 of memory_limit if absent",
+        "Memory that streams may reserve together; 3/4 of memory_limit if absent. A reload can only raise it",
         |options, item, _| {
             options.max_memory = size(item.node)?;
             options.is_memory_unlimited = options.max_memory.is_none();
             Ok(())
         },
-    ),
+    )
+    .compared(Comparison {
+        differ: |old, new| (old.max_memory, old.is_memory_unlimited) != (new.max_memory, new.is_memory_unlimited),
+        show: |options| show_size(options.max_memory, options.is_memory_unlimited),
+    })
+    .live(),
     Key::<Options>::other(
         &["max_file_store", "max_file", "max_store", "max_disk"],
         "size",
         "unlimited",
-        "Disk space that streams may reserve together; 3/4 of the disk if absent",
+        "Disk space that streams may reserve together; 3/4 of the disk if absent. A reload can only raise it",
         |options, item, _| {
             options.max_storage = size(item.node)?;
             options.is_storage_unlimited = options.max_storage.is_none();
             Ok(())
         },
-    ),
+    )
+    .compared(Comparison {
+        differ: |old, new| (old.max_storage, old.is_storage_unlimited) != (new.max_storage, new.is_storage_unlimited),
+        show: |options| show_size(options.max_storage, options.is_storage_unlimited),
+    })
+    .live(),
     Key::<Options>::text(
         &["domain"],
         "\"\"",
@@ -63,10 +75,12 @@ const KEYS: &[Key<Options>] = &[
             options.domain = (!text.is_empty()).then(|| text.to_owned());
             Ok(())
         },
-    ),
+    )
+    .compared(compare!(domain)),
     Key::<Options>::boolean(&["channels"], "false", "Serve channels of NATS Streaming as streams", |options, on| {
         options.serves_channels = on;
-    }),
+    })
+    .compared(compare!(serves_channels)),
     Key::<Options>::block(
         &["limits"],
         "Limits of streams and consumers",
@@ -75,6 +89,10 @@ const KEYS: &[Key<Options>] = &[
     ),
     Key::<Options>::boolean(&["strict"], "true", "Refuse requests with unknown members", |options, on| {
         options.is_lenient = !on;
+    })
+    .compared(Comparison {
+        differ: |old, new| old.is_lenient != new.is_lenient,
+        show: |options| (!options.is_lenient).log_value(),
     }),
     Key::<Options>::text(
         &["key", "ek", "encryption_key"],
@@ -84,7 +102,8 @@ const KEYS: &[Key<Options>] = &[
             options.key = secret(text);
             Ok(())
         },
-    ),
+    )
+    .compared(compare!(key)),
     Key::<Options>::text(
         &["prev_key", "prev_ek", "prev_encryption_key"],
         "\"\"",
@@ -93,7 +112,8 @@ const KEYS: &[Key<Options>] = &[
             options.previous_key = secret(text);
             Ok(())
         },
-    ),
+    )
+    .compared(compare!(previous_key)),
     Key::<Options>::text(&["cipher"], "chacha", "chacha or aes", |_, text| match text.to_ascii_lowercase().as_str() {
         "chacha" | "chachapoly" | "aes" => Ok(()),
         _ => Err(format!("Unknown cipher type: \"{}\"", text.escape_debug())),
@@ -114,7 +134,8 @@ const KEYS: &[Key<Options>] = &[
     Key::<Options>::text(&["unique_tag"], "\"\"", "Replicas go to servers that differ in this tag", |options, text| {
         options.unique_tag = Some(text.trim().to_lowercase()).filter(|tag| !tag.is_empty());
         Ok(())
-    }),
+    })
+    .compared(compare!(unique_tag)),
     number(
         &["max_outstanding_catchup"],
         "Bytes on their way to replicas that catch up",
@@ -141,7 +162,8 @@ const KEYS: &[Key<Options>] = &[
             }
             other => Err(format!("expected tpm to be a map, got {}", other.kind())),
         },
-    ),
+    )
+    .compared(compare!(has_tpm)),
 ];
 
 const fn word(names: &'static [&'static str], help: &'static str, reason: &'static str) -> Key<Options> {
@@ -198,15 +220,18 @@ const BATCH: &[Key<Options>] = &[
             at_least_one(&mut options.batch.max_per_stream, number);
             Ok(())
         },
-    ),
+    )
+    .compared(compare!(batch.max_per_stream)),
     Key::<Options>::integer(&["max_inflight_total"], "1000", "Those of all streams", |options, number| {
         at_least_one(&mut options.batch.max_of_server, number);
         Ok(())
-    }),
+    })
+    .compared(compare!(batch.max_of_server)),
     Key::<Options>::integer(&["max_msgs"], "1000", "Messages of a batch", |options, number| {
         at_least_one(&mut options.batch.max_messages, number);
         Ok(())
-    }),
+    })
+    .compared(compare!(batch.max_messages)),
     Key::<Options>::duration(
         &["timeout"],
         "10s",
@@ -215,22 +240,29 @@ const BATCH: &[Key<Options>] = &[
             let timeout = i64::try_from(time.as_nanos()).ok().filter(|timeout| *timeout > 0);
             options.batch.timeout = timeout.unwrap_or(options.batch.timeout);
         },
-    ),
+    )
+    .compared(Comparison {
+        differ: |old, new| old.batch.timeout != new.batch.timeout,
+        show: |options| show_nanos(Some(options.batch.timeout)),
+    }),
 ];
 
 const LIMITS: &[Key<Options>] = &[
     Key::<Options>::integer(&["max_ack_pending"], "-1", "Unacknowledged messages of a consumer", |options, number| {
         options.max_ack_pending = limit(number);
         Ok(())
-    }),
+    })
+    .compared(compare!(max_ack_pending)),
     Key::<Options>::integer(&["max_ha_assets"], "-1", "Replicated streams on this server", |options, number| {
         options.max_ha_assets = limit(number);
         Ok(())
-    }),
+    })
+    .compared(compare!(max_ha_assets)),
     Key::<Options>::integer(&["max_request_batch"], "-1", "Messages asked for at once", |options, number| {
         options.max_request_batch = limit(number);
         Ok(())
-    }),
+    })
+    .compared(compare!(max_request_batch)),
     Key::<Options>::integer(
         &["default_max_consumers"],
         "1000",
@@ -239,13 +271,21 @@ const LIMITS: &[Key<Options>] = &[
             options.default_max_consumers = Some(number.max(-1)).filter(|number| *number != 0);
             Ok(())
         },
-    ),
+    )
+    .compared(Comparison {
+        differ: |old, new| old.default_max_consumers != new.default_max_consumers,
+        show: |options| options.default_max_consumers().to_string(),
+    }),
     Key::<Options>::duration(
         &["duplicate_window"],
         "unlimited",
         "Longest window of duplicate detection",
         |options, time: Duration| options.duplicate_window = i64::try_from(time.as_nanos()).ok(),
-    ),
+    )
+    .compared(Comparison {
+        differ: |old, new| old.duplicate_window != new.duplicate_window,
+        show: |options| show_nanos(options.duplicate_window),
+    }),
     Key::<Options>::block(
         &["batch"],
         "Limits of atomic batches",
@@ -295,6 +335,31 @@ fn enabled(item: &Item<'_>) -> Result<bool, String> {
         let kind = item.node.value.kind();
         Err(format!("Expected map, bool or string to define JetStream, got {kind}"))
     })
+}
+
+/// The keys of the block whose values differ.
+pub(super) fn changes(old: &Options, new: &Options) -> impl Iterator<Item = KeyChange> {
+    KEYS.iter().chain(LIMITS).chain(BATCH).filter_map(|key| key.change(old, new))
+}
+
+fn show_size(bytes: Option<i64>, is_unlimited: bool) -> String {
+    if bytes.is_some() || is_unlimited { bytes.log_value() } else { "default".to_owned() }
+}
+
+fn show_nanos(nanos: Option<i64>) -> String {
+    nanos.map(|nanos| Duration::from_nanos(nanos.unsigned_abs())).log_value()
+}
+
+impl LogValue for Option<i64> {
+    fn log_value(&self) -> String {
+        self.unwrap_or(-1).to_string()
+    }
+}
+
+impl LogValue for Option<Secret> {
+    fn log_value(&self) -> String {
+        self.as_ref().map(|secret| format!("{secret:?}")).unwrap_or_default()
+    }
 }
 
 /// The keys of the block.

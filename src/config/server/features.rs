@@ -14,10 +14,6 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, item, reader| jetstream::server(&mut options.jetstream, item, reader),
     )
     .entries(jetstream::jetstream_rows)
-    .compared(Comparison {
-        differ: |old, new| old.jetstream != new.jetstream,
-        show: |options| format!("{:?}", options.jetstream),
-    })
     .switch(&["-js"])
     .flag_set_by(|options, text| flag::switch(&mut options.jetstream, text)),
     Key::<Options>::path(

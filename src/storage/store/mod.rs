@@ -390,6 +390,11 @@ impl Store {
         &self.log
     }
 
+    /// Changes what the files of all logs should take together.
+    pub(crate) fn set_quota(&mut self, bytes: u64) {
+        self.log.set_quota(bytes);
+    }
+
     /// Whether more may be published. Whoever publishes waits while it says no.
     #[must_use]
     pub fn has_room(&self) -> bool {

@@ -43,6 +43,20 @@ fn tags_and_room_choose_the_servers() {
 }
 
 #[test]
+fn a_reload_makes_room_on_a_server() {
+    let limit = |size| Some(format!("max_file_store: {size}"));
+    let mut cluster =
+        Cluster::start_with(&[1, 2, 1], |server, settings| settings.jetstream = limit(["1GB", "1MB", "1GB"][server]));
+    let (mut caller, large) = (cluster.caller(0), json!({"num_replicas": 3, "max_bytes": 200 << 20}));
+    assert_refused(&mut caller, &large, 10005, "insufficient storage");
+    cluster.settings(1).jetstream = limit("1GB");
+    cluster.reload(1);
+    wait_until("the meta leader knows of the room", ELECTION, || {
+        error_of(&caller.request("STREAM.CREATE.LARGE", &config("LARGE", &large))) == 0
+    });
+}
+
+#[test]
 fn each_replica_counts_against_the_account() {
     let cluster = Cluster::start_with(&[1, 2, 1], |_, settings| {
         settings.top = settings.top.replace("jetstream: enabled", "jetstream { max_file: 1000000, max_streams: 2 }");

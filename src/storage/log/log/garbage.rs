@@ -91,6 +91,11 @@ impl Log {
         self.segments.set_largest(self.usage.volume.min(self.options.quota.saturating_mul(2)) / FILES_PER_VOLUME);
     }
 
+    /// Takes effect with the next turn.
+    pub(crate) fn set_quota(&mut self, bytes: u64) {
+        self.options.quota = bytes;
+    }
+
     /// One part in how many of a segment has to be garbage, if `coming` bytes of files are about to be recycled.
     fn parts(&self, coming: u64) -> u64 {
         let Usage { all, volume, credit, .. } = self.usage;
