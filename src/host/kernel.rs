@@ -82,9 +82,10 @@ fn judge_release(release: &str) -> Result<(), Problem> {
 
 fn explain_io_uring(error: &io::Error, disabled_setting: Option<&str>) -> Problem {
     match (error.raw_os_error(), disabled_setting) {
-        (Some(libc::ENOSYS), _) => Problem::new(
+        (Some(libc::ENOSYS), None) => Problem::new(
             "the kernel has no io_uring, or a sandbox hides it",
-            "use a kernel with CONFIG_IO_URING, outside of sandboxes such as gVisor",
+            "allow it in the container's seccomp profile, or use a kernel with CONFIG_IO_URING outside of sandboxes \
+             such as gVisor",
         ),
         (Some(libc::EPERM), Some("1")) => Problem::new(
             "io_uring is reserved for privileged users here",
@@ -93,7 +94,8 @@ fn explain_io_uring(error: &io::Error, disabled_setting: Option<&str>) -> Proble
         (Some(libc::EPERM), Some("2")) => {
             Problem::new("io_uring is switched off on this machine", "sysctl kernel.io_uring_disabled=0")
         }
-        (Some(libc::EPERM | libc::EACCES), _) => Problem::new(
+        // Podman's profile answers ENOSYS, though a kernel with that setting has io_uring.
+        (Some(libc::EPERM | libc::EACCES | libc::ENOSYS), _) => Problem::new(
             "a seccomp or security profile forbids io_uring",
             "allow io_uring_setup, io_uring_enter and io_uring_register in the container's profile \
              (docker run --security-opt seccomp=<profile>)",
@@ -138,6 +140,7 @@ mod tests {
     fn refusals_are_told_apart() {
         let cases = [
             (libc::ENOSYS, None, "CONFIG_IO_URING"),
+            (libc::ENOSYS, Some("0"), "seccomp=<profile>"),
             (libc::EPERM, Some("1"), "kernel.io_uring_group"),
             (libc::EPERM, Some("2"), "switched off"),
             (libc::EPERM, Some("0"), "seccomp"),
