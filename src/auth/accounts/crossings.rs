@@ -9,6 +9,7 @@ use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
 use crate::base::subject::{PatternMap, has_wildcard, intersection, is_subset};
 use crate::config::access::accounts::{Account, TraceSettings};
+use crate::config::access::exporters::{self, Exporter};
 use crate::config::access::exports::{ExportKind, Import, ImportKind, Latency, ResponseType, Service};
 
 /// How long answers of an imported service are waited for, unless the export says otherwise.
@@ -84,7 +85,7 @@ impl Crossings {
         numbers: &HashMap<&str, AccountNo>,
         cluster: Option<&str>,
     ) -> HashMap<AccountNo, Self> {
-        let by_name: HashMap<&str, &Account> = accounts.iter().map(|account| (&*account.name, *account)).collect();
+        let by_name = exporters::by_name(accounts.iter().copied());
         let mut all: HashMap<AccountNo, Self> = HashMap::new();
         for account in accounts {
             let here = numbers[&*account.name];
@@ -138,13 +139,11 @@ impl Crossings {
 
 /// The exported service that is imported, and its subject. Of several exports that cover the import the narrowest
 /// decides, wherever it stands; of several for the same subject, the last one.
-fn service(exporter: &Account, import: &Import) -> (Arc<str>, Service) {
+fn service(exporter: &Exporter<'_>, import: &Import) -> (Arc<str>, Service) {
     let is_within = |inner: &str, outer: &str| is_subset(inner.as_bytes(), outer.as_bytes());
-    let services = exporter.exports.iter().filter_map(|export| match &export.kind {
-        ExportKind::Service(service) if is_within(&import.subject, &export.subject) => {
-            Some((export.subject.as_str(), service))
-        }
-        _ => None,
+    let services = exporter.exports.covering(&import.subject, false).filter_map(|(_, export)| match &export.kind {
+        ExportKind::Service(service) => Some((export.subject.as_str(), service)),
+        ExportKind::Stream => None,
     });
     let narrowest = services.reduce(|best, next| if is_within(next.0, best.0) { next } else { best });
     let (subject, service) = narrowest.map(|(subject, service)| (subject, service.clone())).unwrap_or_default();

@@ -13,6 +13,7 @@ use crate::config::Secret;
 use crate::config::access::accounts::{Access, Account};
 use crate::config::access::authorization::AuthCallout;
 use crate::config::access::claims::{self, DecodedAccount};
+use crate::config::access::exporters;
 use crate::config::access::exports::{self, AcceptedImports, Export};
 use crate::config::access::operators::AccountToken;
 use crate::wire::jwt::Token;
@@ -118,8 +119,7 @@ impl Trust {
 
     /// The accounts with the imports that they may have.
     fn with_imports(&mut self, usable: &[(&Token<AccountClaims>, DecodedAccount)], now: i64) -> Vec<Account> {
-        let by_name: HashMap<&str, &Account> =
-            usable.iter().map(|(_, claimed)| (claimed.account.name.as_str(), &claimed.account)).collect();
+        let by_name = exporters::by_name(usable.iter().map(|(_, claimed)| &claimed.account));
         let tokens: HashMap<&str, &Token<AccountClaims>> =
             usable.iter().map(|(token, _)| (token.subject.as_str(), *token)).collect();
         let mut accounts = Vec::with_capacity(usable.len());

@@ -8,6 +8,7 @@ use nkeys::KeyPairType;
 use crate::base::subject;
 use crate::config::access::accounts::{Account, AccountLimits, TraceSettings};
 use crate::config::access::authorization::{self, ConnectionType};
+use crate::config::access::exporters::ExportIndex;
 use crate::config::access::exports::{self, Export, ExportKind, Import, ImportKind, Latency, ResponseType, Service};
 use crate::config::access::mappings::{self, Destination, Mapping, TransformPurpose};
 use crate::config::access::permissions::{Direction, Permissions, ResponsePermission, SubjectRules, rule};
@@ -176,15 +177,16 @@ fn check_counts(claims: &claims::Account) -> Result<(), String> {
 }
 
 fn exports(claims: &[claims::Export]) -> Result<Vec<Export>, String> {
-    for (n, export) in claims.iter().enumerate() {
-        let others = claims.iter().enumerate().filter(|(m, other)| *m != n && other.shared == export.shared);
-        for (_, other) in others {
-            if subject::is_subset(export.subject.as_bytes(), other.subject.as_bytes()) {
-                return Err(format!("export subject \"{}\" already exports \"{}\"", other.subject, export.subject));
-            }
+    let exports = claims.iter().map(export).collect::<Result<Vec<_>, _>>()?;
+    let index = ExportIndex::new(&exports);
+    for (n, export) in exports.iter().enumerate() {
+        if let Some((_, other)) =
+            index.covering(&export.subject, export.kind == ExportKind::Stream).find(|(m, _)| *m != n)
+        {
+            return Err(format!("export subject \"{}\" already exports \"{}\"", other.subject, export.subject));
         }
     }
-    claims.iter().map(export).collect()
+    Ok(exports)
 }
 
 fn export(claims: &claims::Export) -> Result<Export, String> {

@@ -4,30 +4,44 @@ use std::collections::{HashMap, HashSet};
 
 use crate::base::subject;
 use crate::config::access::accounts::Account;
+use crate::config::access::exporters::Exporters;
 use crate::config::access::exports::Import;
 use crate::config::access::mappings::TransformToken;
 
 /// Longest way that is followed. Subjects can become longer on the way without end.
 const STEPS_MAX: usize = 64;
-/// Most accounts and subjects that are looked at for one import.
-const PLACES_MAX: usize = 10_000;
+/// Most comparisons for all imports of one account. Each access table repeats them, so one account would hold up the
+/// revocations of all others. A cycle that is not found does no harm: streams cross once, and chains of services are bounded.
+const COMPARISONS_MAX: usize = 100_000;
+/// So many bytes of subjects count as another comparison.
+const COMPARISON_BYTES: usize = 32;
+/// Following an import costs about as much as so many comparisons.
+const STEP_COMPARISONS: usize = 16;
 
 /// True if a message or request of `account` can pass `import`, go on through imports of others and come to pass it
-/// again.
-pub(crate) fn is_in_cycle(accounts: &HashMap<&str, &Account>, account: &Account, import: &Import) -> bool {
+/// again. `spent` counts the comparisons.
+pub(crate) fn is_in_cycle(accounts: &Exporters<'_>, account: &Account, import: &Import, spent: &mut usize) -> bool {
     let own_pattern = import.local_pattern();
     let mut seen: HashSet<(&str, Vec<u8>)> = HashSet::new();
     let mut pending = vec![(import.account.as_str(), import.subject.clone().into_bytes(), 0)];
     while let Some((name, subject, steps)) = pending.pop() {
-        let imports = accounts.get(name).into_iter().flat_map(|account| &account.imports);
-        for next in imports.filter(|next| next.is_stream() == import.is_stream() && next.account != name) {
-            let Some(met) = subject::intersection(next.local_pattern().as_bytes(), &subject) else { continue };
+        for next in accounts.get(name).into_iter().flat_map(|exporter| &exporter.account.imports) {
+            *spent += 1;
+            if *spent > COMPARISONS_MAX {
+                return false;
+            }
+            if next.is_stream() != import.is_stream() || next.account == name {
+                continue;
+            }
+            let local = next.local_pattern();
+            *spent += (local.len() + next.subject.len() + subject.len()) / COMPARISON_BYTES;
+            let Some(met) = subject::intersection(local.as_bytes(), &subject) else { continue };
+            *spent += STEP_COMPARISONS;
             let there = subject_there(next, met);
             if next.account == account.name && subject::overlaps(own_pattern.as_bytes(), &there) {
                 return true;
             }
-            let is_within = steps < STEPS_MAX && seen.len() < PLACES_MAX;
-            if is_within && seen.insert((&next.account, there.clone())) {
+            if steps < STEPS_MAX && seen.insert((&next.account, there.clone())) {
                 pending.push((&next.account, there, steps + 1));
             }
         }
@@ -66,6 +80,8 @@ fn subject_there(import: &Import, local: Vec<u8>) -> Vec<u8> {
 mod tests {
     use std::path::Path;
 
+    use super::*;
+    use crate::config::access::exporters;
     use crate::config::load;
     use crate::config::tests::Text;
 
@@ -99,6 +115,25 @@ mod tests {
         ] {
             assert!(forms_cycle(accounts), "{accounts}");
         }
+    }
+
+    #[test]
+    fn the_search_is_bounded_for_all_imports_of_an_account_together() {
+        let imports = |name: &str| {
+            let import = |n| format!("{{stream: {{account: {name}, subject: \"p{n}.>\"}}, to: \">\"}}");
+            format!("imports: [{}]", Vec::from_iter((0..10).map(import)).join(", "))
+        };
+        let exports = "exports: [{stream: \">\"}]";
+        let text =
+            format!("accounts {{ A {{ {} }}, B {{ {exports} }}, C {{ {exports}, {} }} }}", imports("B"), imports("B"));
+        let mut accounts = load(Path::new("c.conf"), &Text(text)).unwrap().options.access.accounts;
+        let [a, b, c] = ["A", "B", "C"].map(|name| accounts.iter().position(|it| it.name == name).unwrap());
+        // As JWTs can: subjects grow between B and C without end, and never come back to A.
+        accounts[b].imports =
+            accounts[c].imports.iter().map(|it| Import { account: "C".into(), ..it.clone() }).collect();
+        let (by_name, mut spent) = (exporters::by_name(&accounts), 0);
+        assert!(!accounts[a].imports.iter().any(|import| is_in_cycle(&by_name, &accounts[a], import, &mut spent)));
+        assert!((COMPARISONS_MAX..COMPARISONS_MAX + 100).contains(&spent), "{spent}");
     }
 
     /// Some of these the reference refuses now and then, by the order in which it happens to meet the accounts.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::base::subject;
 use crate::config::access::accounts::Account;
 use crate::config::access::cycles;
+use crate::config::access::exporters::{self, Exporter, Exporters};
 use crate::config::access::mappings::{self, Transform, TransformPurpose, TransformToken};
 use crate::config::grammar::{Node, Value};
 use crate::config::keys::read;
@@ -436,7 +437,7 @@ impl Import {
 
 /// Checks exports and imports of all accounts against each other.
 pub(crate) fn check(item: &Item<'_>, accounts: &[Account], reader: &mut KeyReader) {
-    let by_name: HashMap<&str, &Account> = accounts.iter().map(|account| (account.name.as_str(), account)).collect();
+    let by_name = exporters::by_name(accounts);
     for account in accounts {
         for export in &account.exports {
             for name in export.accounts.iter().flatten().filter(|name| !by_name.contains_key(name.as_str())) {
@@ -466,7 +467,11 @@ pub(crate) fn check(item: &Item<'_>, accounts: &[Account], reader: &mut KeyReade
 
 /// The imports of an account that were accepted already.
 #[derive(Default)]
-pub(crate) struct AcceptedImports<'a>(HashSet<(bool, &'a str, String)>);
+pub(crate) struct AcceptedImports<'a> {
+    places: HashSet<(bool, &'a str, String)>,
+    /// What the search for cycles has cost so far.
+    comparisons: usize,
+}
 
 /// Error of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -492,21 +497,23 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Error that keeps `account` from having an import beside those that `places` has; without one it has it from then on.
+/// Error that keeps `account` from having an import beside those that are `accepted`; without one it has it from then on.
 /// `admits` says whether it may use the exporting account's export of this index.
 pub(crate) fn refusal<'a>(
-    accounts: &HashMap<&str, &Account>,
+    accounts: &Exporters<'_>,
     account: &Account,
     import: &'a Import,
-    places: &mut AcceptedImports<'a>,
+    accepted: &mut AcceptedImports<'a>,
     admits: impl Fn(usize, &Export) -> bool,
 ) -> Option<Refusal> {
     let Some(exporter) = accounts.get(import.account.as_str()) else { return Some(Refusal::NoAccount) };
     if !is_authorized(exporter, import, &account.name, admits) {
         Some(Refusal::NotAuthorized)
-    } else if !places.0.insert(place(import)) {
+    } else if !accepted.places.insert(place(import)) {
         Some(Refusal::Exists)
-    } else if exporter.name != account.name && cycles::is_in_cycle(accounts, account, import) {
+    } else if import.account != account.name
+        && cycles::is_in_cycle(accounts, account, import, &mut accepted.comparisons)
+    {
         Some(Refusal::Cycle)
     } else {
         None
@@ -515,13 +522,14 @@ pub(crate) fn refusal<'a>(
 
 /// True if `exporter` lets the account `importer` have what it imports. All exports of one subject are one, with the
 /// conditions of each; one of the very subject that is imported decides alone.
-fn is_authorized(exporter: &Account, import: &Import, importer: &str, admits: impl Fn(usize, &Export) -> bool) -> bool {
-    let is_covering = |export: &Export| {
-        (export.kind == ExportKind::Stream) == import.is_stream()
-            && subject::is_subset(import.subject.as_bytes(), export.subject.as_bytes())
-    };
+fn is_authorized(
+    exporter: &Exporter<'_>,
+    import: &Import,
+    importer: &str,
+    admits: impl Fn(usize, &Export) -> bool,
+) -> bool {
     let mut covering: HashMap<&str, Vec<(usize, &Export)>> = HashMap::new();
-    for (index, export) in exporter.exports.iter().enumerate().filter(|(_, export)| is_covering(export)) {
+    for (index, export) in exporter.exports.covering(&import.subject, import.is_stream()) {
         covering.entry(&export.subject).or_default().push((index, export));
     }
     let approves = |exports: &Vec<(usize, &Export)>| {

@@ -4,6 +4,7 @@ pub(crate) mod accounts;
 pub(crate) mod authorization;
 pub(crate) mod claims;
 mod cycles;
+pub(crate) mod exporters;
 pub(crate) mod exports;
 pub(crate) mod mappings;
 pub(crate) mod operators;
