@@ -23,7 +23,7 @@ shard_suite!(one_shard = 1, three_shards = 3 => {
     requests_that_nobody_may_receive_are_refused,
     many_requests_are_answered_by_many,
     mappings_of_the_service_apply,
-    two_services_under_one_subject,
+    two_services_under_one_subject, requests_leave_circles_of_services,
     requests_are_no_news,
     names_without_wildcards_are_free,
     answers_outlive_the_import,
@@ -501,6 +501,25 @@ fn two_services_under_one_subject(shards: usize) {
     b.publish(&replies[1], "from b");
     c.expect("MSG r 9 6\r\nfrom b\r\n");
     c.expect_nothing();
+}
+
+fn requests_leave_circles_of_services(shards: usize) {
+    // With the mapping the subject is a new one at each turn.
+    for (mappings, count) in [("", 3), (r#"mappings { "l.>": "l.l.>" }"#, 3 + 256)] {
+        let imports =
+            ["l.>", "*.>", ">"].map(|subject| format!("{{ service: {{ account: A, subject: {subject:?} }} }}"));
+        let config = Config::new(&format!(
+            "accounts {{ A {{ users: [ {{ user: a, password: x }} ], exports: [ {{ service: \">\" }} ]
+                              imports: [ {} ]
+                              {mappings} }} }}",
+            imports.join(", ")
+        ));
+        let server = config.server().shards(shards).start();
+        let mut a = client(&server, "a");
+        a.send("SUB > 1\r\nPUB l.x 0\r\n\r\n");
+        (0..1 + count).for_each(|_| drop(a.next_msg()));
+        a.expect_nothing();
+    }
 }
 
 /// A request that comes from another account is not passed on to those that import a stream of the same subject.

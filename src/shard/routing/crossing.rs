@@ -12,6 +12,7 @@
 //! gateways carry both in the exporting account.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,8 +46,10 @@ const AWAITED_MAX: usize = 1 << 20;
 const EXPIRY_SLACK: usize = 1024;
 /// Traces whose events a shard takes back from other accounts at once; the oldest are forgotten beyond that.
 const TRACES_MAX: usize = 16 << 10;
-/// Services that lead on to another service, at most. The configuration refuses circles.
+/// Services that lead on to another service, at most.
 const CHAIN_MAX: usize = 16;
+/// How often services pass one request on. Each may lead to several, so the length of a chain does not bound that.
+const PASSES_MAX: usize = 256;
 /// Is set in the ids under which other servers send the events of a trace.
 const FOR_EVENTS: u64 = 2;
 /// Begins the reply subjects of requests to imported services.
@@ -255,6 +258,31 @@ enum Caller<'a> {
     Answer { by: Answerer<'a>, of: AccountNo, service: &'a Asked },
 }
 
+/// The way that a request has come. The configuration refuses most circles, but not those through mappings.
+#[derive(Clone, Copy)]
+struct Chain<'a> {
+    /// Account and subject of the last service, and the way there.
+    last: Option<(AccountNo, &'a [u8], &'a Chain<'a>)>,
+    /// How often the request has been passed on, on any way.
+    passes: &'a Cell<usize>,
+}
+
+impl<'a> Chain<'a> {
+    fn new(passes: &'a Cell<usize>) -> Self {
+        Self { last: None, passes }
+    }
+
+    fn services(&self) -> impl Iterator<Item = (AccountNo, &'a [u8])> {
+        std::iter::successors(self.last, |(_, _, before)| before.last).map(|(account, subject, _)| (account, subject))
+    }
+
+    /// Counts one more service, unless that is too many.
+    fn may_go_on(&self) -> bool {
+        self.last.is_none()
+            || self.services().count() < CHAIN_MAX && self.passes.replace(self.passes.get() + 1) < PASSES_MAX
+    }
+}
+
 /// Who gives an answer.
 #[derive(Clone, Copy)]
 enum Answerer<'a> {
@@ -343,7 +371,14 @@ impl Shard {
                 }
                 _ => Passage::OWN,
             };
-            spread += self.ask_services(account, publisher, &message, status, Caller::Client(&passage), 0);
+            spread += self.ask_services(
+                account,
+                publisher,
+                &message,
+                status,
+                Caller::Client(&passage),
+                Chain::new(&Cell::new(0)),
+            );
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
             spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message, 0);
@@ -479,8 +514,11 @@ impl Shard {
         message: &Message<'_>,
         status: Status,
         caller: Caller<'_>,
-        depth: usize,
+        chain: Chain<'_>,
     ) -> Spread {
+        if chain.last.is_some() && chain.passes.get() >= PASSES_MAX {
+            return Spread::default();
+        }
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
         let mut spread = Spread::default();
@@ -494,7 +532,7 @@ impl Shard {
             Caller::Client(passage) | Caller::Passed(_, passage) => passage,
             Caller::Answer { .. } => &Passage::OWN,
         };
-        for service in imported.iter().copied().chain(&built_in).filter(|_| depth < CHAIN_MAX) {
+        for service in imported.iter().copied().chain(&built_in).take_while(|_| chain.may_go_on()) {
             let asker = match caller {
                 // It would ask itself.
                 Caller::Answer { of, service: answered, .. }
@@ -523,6 +561,9 @@ impl Shard {
             };
             let subject = service.carry(message.destination());
             let subject = self.mapped(service.to, &subject).unwrap_or(subject);
+            if chain.services().any(|passed| passed == (service.to, &subject[..])) {
+                continue;
+            }
             let (id, mut reply) = self.await_answer(account, service, message.reply());
             // The server's own documents are not measured: one could cause the next, without end.
             let is_measured = service.latency.is_some()
@@ -534,7 +575,8 @@ impl Shard {
             let route = |shard: &mut Self, request: &Message<'_>| {
                 let mut asked = shard.publish_in(service.to, publisher, request, passage, status);
                 let caller = Caller::Passed(&asker, passage);
-                asked += shard.ask_services(service.to, publisher, request, status, caller, depth + 1);
+                let chain = Chain { last: Some((service.to, &subject, &chain)), ..chain };
+                asked += shard.ask_services(service.to, publisher, request, status, caller, chain);
                 asked
             };
             let asked = if self.local.tracer.is_on() {
@@ -761,7 +803,8 @@ impl Shard {
             }
         } else {
             let caller = Caller::Answer { by, of: account, service: &service };
-            spread += self.ask_services(asking, unauthorised, &answer, Status::Unwanted, caller, 0);
+            spread +=
+                self.ask_services(asking, unauthorised, &answer, Status::Unwanted, caller, Chain::new(&Cell::new(0)));
         }
         self.after_deliveries();
         spread.taken + spread.sent
