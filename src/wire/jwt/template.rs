@@ -2,8 +2,11 @@
 
 use crate::base::subject;
 
-/// Subjects that one template may become: every tag of a user makes one, for each time tags are asked for.
-const SUBJECTS_MAX: usize = 1024;
+/// Subjects that the templates of one list may add to it: every tag of a user makes one, for each time tags are asked for.
+const SUBJECTS_MAX: usize = 4096;
+/// Bytes that are written, and tags that are looked at, for one list. Other logins wait meanwhile.
+const WORK_MAX: usize = 4 << 20;
+const TOO_MANY: &str = "the templates of the signing key become too many subjects, or too long ones";
 
 /// What templates take from.
 #[derive(Clone, Copy, Debug)]
@@ -28,13 +31,14 @@ pub(crate) struct Values<'a> {
 /// # Errors
 /// When a function is not known or makes too many subjects; and, if `strict`, when a template becomes no subject.
 pub(crate) fn expand(list: &[String], values: &Values<'_>, strict: bool) -> Result<Vec<String>, &'static str> {
-    let mut subjects = Vec::new();
+    let (mut subjects, mut room, mut work) = (Vec::new(), SUBJECTS_MAX, 0);
     for template in list {
         if !template.contains("{{") {
             subjects.push(template.clone());
             continue;
         }
-        let made = substitute(template, values)?;
+        let made = substitute(template, values, &mut work)?;
+        room = room.checked_sub(made.len().saturating_sub(1)).ok_or(TOO_MANY)?;
         let (good, bad): (Vec<_>, Vec<_>) = made.into_iter().partition(|text| is_subject(text));
         if strict && (good.is_empty() || !bad.is_empty()) {
             return Err("a denied subject of the signing key's template cannot be made");
@@ -49,20 +53,31 @@ fn is_subject(text: &str) -> bool {
     subject::is_valid_subscription(text.as_bytes()) && !text.bytes().any(|byte| byte.is_ascii_whitespace())
 }
 
-fn substitute(template: &str, values: &Values<'_>) -> Result<Vec<String>, &'static str> {
+fn substitute(template: &str, values: &Values<'_>, work: &mut usize) -> Result<Vec<String>, &'static str> {
     let mut made = vec![String::new()];
     let mut rest = template;
     while let Some((before, after)) = rest.split_once("{{") {
         let (call, after) = after.split_once("}}").ok_or("a template of the signing key has no end")?;
         let found = function(call, values)?;
-        if made.len().saturating_mul(found.len()) > SUBJECTS_MAX {
-            return Err("a template of the signing key becomes too many subjects");
+        let count = made.len().saturating_mul(found.len());
+        if count > SUBJECTS_MAX {
+            return Err(TOO_MANY);
         }
+        let (begun, added) =
+            (made.iter().map(String::len).sum::<usize>(), found.iter().map(|it| it.len()).sum::<usize>());
+        let bytes = begun * found.len() + count * (before.len() + 1) + added * made.len();
+        spend(work, bytes + values.tags.len() + values.account_tags.len())?;
         made = made.iter().flat_map(|begun| found.iter().map(move |value| format!("{begun}{before}{value}"))).collect();
         rest = after;
     }
+    spend(work, made.len() * rest.len())?;
     made.iter_mut().for_each(|text| text.push_str(rest));
     Ok(made)
+}
+
+fn spend(work: &mut usize, more: usize) -> Result<(), &'static str> {
+    *work += more;
+    if *work > WORK_MAX { Err(TOO_MANY) } else { Ok(()) }
 }
 
 fn function<'a>(call: &str, values: &Values<'a>) -> Result<Vec<&'a str>, &'static str> {
@@ -123,6 +138,17 @@ mod tests {
         let many: Vec<String> = (0..100).map(|n| format!("x:{n}")).collect();
         let values = Values { tags: &many, ..values };
         assert!(expand(&texts(&["{{tag(x)}}.{{tag(x)}}"]), &values, false).is_err());
+        let repeated =
+            |template: &str, times| expand(&vec![template.to_owned(); times], &values, false).map(|it| it.len());
+        assert_eq!(repeated("{{tag(x)}}", 40), Ok(4000));
+        assert_eq!(repeated("{{name()}}", 5000), Ok(5000));
+        for (template, times) in [
+            ("{{tag(x)}}".to_owned(), 42),
+            ("{{name()}}".repeat(10_000), 1),
+            ("{{tag(x)}}".to_owned() + &"a".repeat(50_000), 1),
+        ] {
+            assert_eq!(repeated(&template, times), Err(TOO_MANY));
+        }
         let nameless = Values { name: "", ..values };
         assert_eq!(expand(&texts(&["p.{{name()}}"]), &nameless, false), Ok(Vec::new()));
     }
