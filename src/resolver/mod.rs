@@ -25,7 +25,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crossbeam_channel::Select;
 use nkeys::KeyPairType;
 
-use self::lookups::{Due, Login, Lookups};
+use self::lookups::{Due, Login, Lookups, Reason};
 use self::store::{Origin, Store};
 use self::url::Fetcher;
 use crate::auth::accounts::trust::AccountTokens;
@@ -45,7 +45,7 @@ const PACK_SILENCE: Duration = Duration::from_secs(5);
 /// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. An access
 /// table costs as much as it has accounts, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
-/// The time until a web server is asked again for an account that has expired, and at most for one that will.
+/// The time until a web server is asked again for an account that is not in force, and at most for one that will expire.
 const EXPIRED_PAUSE: Duration = Duration::from_secs(10);
 const UNEXPIRED_PAUSE_MAX: Duration = Duration::from_secs(86_400);
 /// For so long after a deletion a cache believes no answer about the account: one may have been on its way. After that the
@@ -150,7 +150,8 @@ impl Resolver {
                 // It is this one, or one that a push has replaced it with.
                 continue;
             }
-            match self.store.put(token.clone(), Origin::Copy) {
+            let is_deleted = self.store.has_deleted(token);
+            match if is_deleted { Err(Rejection::Deleted) } else { self.store.put(token.clone(), Origin::Copy) } {
                 Ok(_) | Err(Rejection::Outdated) => {}
                 Err(rejection) => tracing::warn!("Account [{}] of resolver_preload: {rejection}", token.subject),
             }
@@ -308,7 +309,7 @@ impl Resolver {
         }
         if outcome == Err(Rejection::Ahead) && self.fetcher.is_some() {
             // Nothing else would ask the web server again.
-            self.lookups.need(&token.subject, Instant::now() + config::INTERVAL);
+            self.lookups.need(&token.subject, Reason::Needed, Instant::now() + config::INTERVAL);
         }
         outcome
     }
@@ -318,18 +319,25 @@ impl Resolver {
         let logins = self.lookups.end(&token.subject);
         if let Some(at) = self.store.stale_at(&token.subject) {
             // An answer that is outdated does not renew the JWT, and must not be asked for again at once.
-            self.lookups.need(&token.subject, at.max(now + self.store.ttl().unwrap_or_default() / 2));
+            self.lookups.need(&token.subject, Reason::Needed, at.max(now + self.store.ttl().unwrap_or_default() / 2));
         }
-        if let Some(expires) = token.expires.filter(|_| self.fetcher.is_some()) {
-            // It may be renewed without a push, and nothing else would ask the web server again.
-            let left = expires.saturating_sub(unix_seconds(SystemTime::now()));
-            let pause = if left > 0 { Duration::from_secs(left.unsigned_abs()) } else { EXPIRED_PAUSE };
-            self.lookups.need(&token.subject, now + pause.min(UNEXPIRED_PAUSE_MAX));
+        if let Some(pause) = self.pause_until_renewal(token) {
+            self.lookups.need(&token.subject, Reason::Needed, now + pause);
         }
         for import in token.claims.imports.iter().filter(|import| self.store.get(&import.account).is_none()) {
-            self.lookups.need(&import.account, now);
+            self.lookups.need(&import.account, Reason::Import, now);
         }
         self.settle(logins, now);
+    }
+
+    /// When a web server is asked again for a JWT that is not in force, or will not be. It may be renewed without a push.
+    fn pause_until_renewal(&self, token: &AccountToken) -> Option<Duration> {
+        self.fetcher.as_ref()?;
+        let now = unix_seconds(SystemTime::now());
+        if !token.is_in_force(now) {
+            return Some(EXPIRED_PAUSE);
+        }
+        Some(Duration::from_secs(token.expires?.abs_diff(now)).min(UNEXPIRED_PAUSE_MAX))
     }
 
     /// An attempt has found nothing.
@@ -343,7 +351,8 @@ impl Resolver {
                 .unwrap_or_else(|error| tracing::warn!("The file of account [{key}] is left: {error}"));
         }
         // A full resolver gets what it lacks with a pack, and nobody can tell more of an account that is here.
-        let is_settled = self.is_full() || (is_denied && self.get(key).is_some() && self.store.ttl().is_none());
+        let lasts = |token| self.store.ttl().is_none() && self.pause_until_renewal(token).is_none();
+        let is_settled = self.is_full() || (is_denied && self.get(key).is_some_and(lasts));
         let logins = self.lookups.fail(key, now, !is_settled);
         self.settle(logins, now);
     }
@@ -432,8 +441,8 @@ impl Resolver {
                 self.settle(logins.collect(), now);
                 continue;
             }
-            if want.is_needed {
-                self.lookups.need(&key, now);
+            if want.is_needed && self.lookups.has_room() {
+                self.lookups.need(&key, Reason::Needed, now);
             }
             logins
                 .filter_map(|login| self.lookups.join(&key, login, now).err())
@@ -464,6 +473,8 @@ impl Resolver {
         let (begin, mut is_in_force) = (Instant::now(), true);
         if self.store.is_changed() && (is_awaited || !self.found.is_empty() || begin >= self.rests_until) {
             let mut tokens = self.store.take_tokens();
+            let imports = tokens.values().flat_map(|token| &token.claims.imports);
+            self.lookups.retain_imports(&imports.map(|import| import.account.as_str()).collect());
             if let Some(bootstrap) = &self.bootstrap {
                 tokens.entry(bootstrap.subject.clone()).or_insert_with(|| bootstrap.clone());
             }

@@ -182,6 +182,11 @@ impl Store {
         self.directory.iter().any(|it| !matches!(it.path.join(format!("{key}{SUFFIX}")).try_exists(), Ok(false)))
     }
 
+    /// Whether an account is gone, with this JWT or a later one.
+    pub(super) fn has_deleted(&self, token: &AccountToken) -> bool {
+        self.get(&token.subject).is_none() && self.deleted.get(&token.subject) >= Some(&token.issued_at)
+    }
+
     /// When the JWT of an account reaches its `ttl`.
     pub(super) fn stale_at(&self, key: &str) -> Option<Instant> {
         Some(self.entries.get(key)?.confirmed_at + self.ttl()?)

@@ -1,6 +1,6 @@
 //! Resolvers that have only the accounts in use: the cache, which asks other servers, and the one with a URL.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -22,6 +22,8 @@ struct AccountServer {
     address: SocketAddr,
     /// By key. It answers with 503 while there is none at all.
     jwts: Arc<Mutex<HashMap<String, String>>>,
+    /// The keys that it has been asked for, and did not have.
+    missed: Arc<Mutex<HashSet<String>>>,
 }
 
 impl AccountServer {
@@ -32,8 +34,9 @@ impl AccountServer {
     /// Speaks through what `wrap` makes of each socket.
     fn start_inside<S: Read + Write>(wrap: impl Fn(TcpStream) -> S + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let server = Self { address: listener.local_addr().expect("it is bound"), jwts: Arc::default() };
-        let jwts = server.jwts.clone();
+        let server =
+            Self { address: listener.local_addr().expect("it is bound"), jwts: Arc::default(), missed: Arc::default() };
+        let (jwts, missed) = (server.jwts.clone(), server.missed.clone());
         std::thread::spawn(move || {
             for mut socket in listener.incoming().map_while(Result::ok).map(wrap) {
                 let Some(head) = read_through(&mut socket, "\r\n\r\n") else { continue };
@@ -45,6 +48,7 @@ impl AccountServer {
                     Some(jwt) => (200, jwt.as_str()),
                     None => (if key.is_empty() { 200 } else { 404 }, ""),
                 };
+                missed.lock().expect("nobody has panicked").extend((status == 404).then(|| key.to_owned()));
                 let head = format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
                 let _ = write!(socket, "{head}\r\n\r\n{body}");
             }
@@ -121,6 +125,21 @@ fn a_cache_takes_no_answer_about_an_account_that_was_just_deleted() {
     realm.expect_refused(&cache.server, &account);
     realm.push(&mut realm.admin(&cache.server), &jwt);
     wait_until("it is back", PATIENCE, || realm.try_log_in(&cache.server, &account).is_ok());
+}
+
+#[test]
+fn a_reload_brings_no_deleted_account_back_to_a_cache() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let preload =
+        format!("resolver_preload {{ {}: \"{}\", ", account.public_key(), realm.account(&account, &json!({})));
+    let text = realm.text("type: cache", "").replace("resolver_preload {", &preload);
+    let cache = Site::start(Leat(1), &text);
+    let mut client = realm.log_in(&cache.server, &account);
+    realm.admin(&cache.server).insist("$SYS.REQ.CLAIMS.DELETE", &[], &realm.deletion(&account));
+    client.expect_then_close("-ERR 'Account Authentication Expired'\r\n");
+    cache.reload(&text);
+    cache.server.await_stderr("of resolver_preload: the account was deleted here");
+    realm.expect_refused(&cache.server, &account);
 }
 
 #[test]
@@ -201,12 +220,19 @@ fn the_first_request_of_a_new_account_reaches_the_leader() {
 }
 
 #[test]
-fn an_account_that_expires_is_fetched_again() {
+fn an_account_that_expires_is_fetched_until_it_is_renewed() {
     let (realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
     let now = jwt::now();
     web.put(&account, &realm.world.account_of(&account, &json!({}), &json!({"iat": 1, "exp": now + 2})));
+    web.put(&realm.world.account, &realm.system_jwt);
     let site = Site::start(Leat(1), &web.text(&realm, ""));
     drop(realm.try_log_in(&site.server, &account));
+    web.jwts.lock().unwrap().remove(&account.public_key());
+    wait_until("it is asked for in vain", PATIENCE, || {
+        // On a slow machine the first login may have given up before the answer.
+        drop(realm.try_log_in(&site.server, &account));
+        web.missed.lock().unwrap().contains(&account.public_key())
+    });
     web.put(&account, &realm.account(&account, &json!({})));
     wait_until("it is in force beyond that time", PATIENCE, || {
         jwt::now() > now + 2 && realm.try_log_in(&site.server, &account).is_ok()
