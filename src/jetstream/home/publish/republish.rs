@@ -10,11 +10,16 @@ use crate::shard::service::Letter;
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::stream::{Marked, SUBJECT_BYTES_MAX};
 
+/// How often a stream republishes the same message. Once would do, but streams of several accounts may share a name.
+const LAPS_MAX: usize = 3;
+
 /// How a stream does it.
 #[derive(Debug)]
 pub(in crate::jetstream::home) struct Republisher {
     mappings: Mappings,
     headers_only: bool,
+    /// The log has told of a circle.
+    has_warned: bool,
 }
 
 /// A message that was stored.
@@ -33,12 +38,26 @@ impl Republisher {
     pub(in crate::jetstream::home) fn new(config: &StreamConfig) -> Option<Box<Self>> {
         let headers_only = config.republish.as_ref()?.headers_only;
         let mappings = config.republish_mappings();
-        (!mappings.is_empty()).then(|| Box::new(Self { mappings, headers_only }))
+        (!mappings.is_empty()).then(|| Box::new(Self { mappings, headers_only, has_warned: false }))
     }
 }
 
 impl Home {
-    /// The same for a marker, which the engine has made.
+    /// Whether a message has come back to a stream too often to be republished. Where imports open two ways back, it
+    /// would double with each lap.
+    pub(super) fn ends_circle(&mut self, of: Incarnation, headers: &[u8]) -> bool {
+        let Some(entry) = self.streams.get_mut(&of) else { return false };
+        let (Some(republisher), name) = (&mut entry.republisher, &entry.config.name) else { return false };
+        // Each lap appends this line, also to headers that cannot be parsed.
+        let is_over = memchr::memmem::find_iter(headers, &format!("Nats-Stream: {name}\r\n")).count() >= LAPS_MAX;
+        if is_over && !std::mem::replace(&mut republisher.has_warned, true) {
+            let account = &entry.account_name;
+            tracing::warn!("Stream '{account} > {name}' does not republish messages that keep coming back to it");
+        }
+        is_over
+    }
+
+    /// The same as [`Home::republish`] for a marker, which the engine has made.
     pub(in crate::jetstream::home) fn republish_marker(
         &mut self,
         context: &mut Context<'_>,
