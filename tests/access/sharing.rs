@@ -23,7 +23,7 @@ shard_suite!(one_shard = 1, three_shards = 3 => {
     requests_that_nobody_may_receive_are_refused,
     many_requests_are_answered_by_many,
     mappings_of_the_service_apply,
-    two_services_under_one_subject, requests_leave_circles_of_services,
+    two_services_under_one_subject, requests_leave_circles_of_services, imports_and_mappings_do_not_blow_a_message_up,
     requests_are_no_news,
     names_without_wildcards_are_free,
     answers_outlive_the_import,
@@ -520,6 +520,28 @@ fn requests_leave_circles_of_services(shards: usize) {
         (0..1 + count).for_each(|_| drop(a.next_msg()));
         a.expect_nothing();
     }
+}
+
+fn imports_and_mappings_do_not_blow_a_message_up(shards: usize) {
+    let pattern = |bits: u8| [0, 1, 2, 3, 4].map(|n| if bits >> n & 1 == 1 { "*" } else { "a" }).join(".");
+    let imports =
+        Vec::from_iter((0..32).map(|bits| format!("{{ service: {{ account: B, subject: {:?} }} }}", pattern(bits))));
+    let config = Config::new(&format!(
+        "accounts {{ A {{ users: [ {{ user: a, password: x }} ], imports: [ {} ], mappings {{ \"m.*\": \"{}\" }} }}
+                     B {{ users: [ {{ user: b, password: x }} ], exports: [ {{ service: \">\" }} ] }} }}",
+        imports.join(", "),
+        ["$1"; 100].join(".")
+    ));
+    let server = config.server().shards(shards).start();
+    let [mut a, mut b] = ["a", "b"].map(|user| client(&server, user));
+    subscribe(&mut b, "SUB > 1\r\n");
+    a.publish(&pattern(0), "");
+    (0..1 + 16).for_each(|_| drop(b.next_msg()));
+    b.expect_nothing();
+
+    subscribe(&mut a, "SUB > 1\r\n");
+    ["t".repeat(1000), "t".to_owned()].iter().for_each(|token| a.publish(&format!("m.{token}"), ""));
+    assert_eq!(a.next_msg().subject, ["t"; 100].join("."));
 }
 
 /// A request that comes from another account is not passed on to those that import a stream of the same subject.

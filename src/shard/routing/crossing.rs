@@ -13,7 +13,7 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -50,6 +50,10 @@ const TRACES_MAX: usize = 16 << 10;
 const CHAIN_MAX: usize = 16;
 /// How often services pass one request on. Each may lead to several, so the length of a chain does not bound that.
 const PASSES_MAX: usize = 256;
+/// Imports under one subject that lead to an account to which an earlier one has led. Each copies the request.
+const REPEATS_MAX: usize = 16;
+/// Bytes that a mapping may add to a subject. Its destination can repeat a token thousands of times.
+const GROWTH_MAX: usize = 64 << 10;
 /// Is set in the ids under which other servers send the events of a trace.
 const FOR_EVENTS: u64 = 2;
 /// Begins the reply subjects of requests to imported services.
@@ -144,10 +148,15 @@ impl Awaited {
     /// Forgets the requests with streamed answers whose import a reload has removed. Each answer renews such a request, and
     /// a responder on another server cannot know that it should stop.
     pub(crate) fn forget_revoked(&mut self, before: &AccessTable, now: &AccessTable) {
+        // Many requests share an import, and finding that takes a look at all of the account.
+        let mut stays = HashMap::new();
         self.by_id.retain(|_, PendingRequest { asking, answering, response, service, .. }| {
             let has_import = |access: &AccessTable| access.has_service_import(*asking, *answering, &service.exported);
             // Built-in services are in neither table.
-            *response == ResponseType::Single || has_import(now) || !has_import(before)
+            *response == ResponseType::Single
+                || *stays
+                    .entry((*asking, *answering, service.exported.clone()))
+                    .or_insert_with(|| has_import(now) || !has_import(before))
         });
     }
 
@@ -323,7 +332,8 @@ impl Shard {
     fn mapped(&mut self, account: AccountNo, subject: &[u8]) -> Option<Vec<u8>> {
         let mappings = self.config.access.account(account).mappings()?;
         let rng = &mut self.rng;
-        mappings.map(subject, &mut |below| rng.u32(..below))
+        let mapped = mappings.map(subject, &mut |below| rng.u32(..below))?;
+        Some(if mapped.len() > subject.len() + GROWTH_MAX { Vec::new() } else { mapped })
     }
 
     /// Sends a message to everybody who wants it, in whichever account.
@@ -523,7 +533,11 @@ impl Shard {
         let facts = access.account(account);
         let mut spread = Spread::default();
         let imported = facts.crossings.as_ref().map(|crossings| crossings.services.matching(message.destination()));
-        let imported = imported.unwrap_or_default();
+        let mut imported = imported.unwrap_or_default();
+        if imported.len() > REPEATS_MAX {
+            let (mut reached, mut repeats) = (HashSet::new(), 0..REPEATS_MAX);
+            imported.retain(|service| reached.insert(service.to) || repeats.next().is_some());
+        }
         let built_in = imported
             .is_empty()
             .then(|| self.built_in_service(account, publisher, message.destination(), caller))
