@@ -557,6 +557,7 @@ fn accounts_that_contradict_themselves() {
         json!({"limits": limits(&json!({"exports": 1, "wildcards": false})), "exports": [export("a.>")]}),
         json!({"exports": [export("a"), export("a")]}),
         json!({"exports": [export("a..")]}),
+        json!({"exports": [{"subject": "a", "type": "service", "service_latency": {"sampling": 100, "results": "r".repeat(4097)}}]}),
         json!({"mappings": {"w": [{"subject": "a", "weight": 90}, {"subject": "b", "weight": 50}]}}),
         json!({"signing_keys": ["x"]}),
         json!({"default_permissions": {"pub": {"allow": ["a..b"]}}}),
@@ -567,6 +568,28 @@ fn accounts_that_contradict_themselves() {
         expect_refused(&server, &world.user_jwt(&json!({})), Some(&world.user), &claims.to_string());
         log_in_as(&server, &second, &world.user, &json!({})).fence();
     }
+}
+
+#[test]
+fn imports_that_too_many_exports_cover_are_left_out() {
+    let (world, exporter) = (World::new(), KeyPair::new_account());
+    // 252 patterns with five wildcards among ten tokens: none covers another, and all cover `a.a.a…`.
+    let pattern = |bits: u32| (0..10).map(|n| if bits >> n & 1 == 1 { "*." } else { "a." }).collect::<String>() + ">";
+    let exports = (0..1024_u32).filter(|bits| bits.count_ones() == 5);
+    let exports = Vec::from_iter(exports.map(|bits| json!({"subject": pattern(bits), "type": "stream"})));
+    let subject = |n| format!("{}{n}", "a.".repeat(10));
+    let import = |n| json!({"subject": subject(n), "account": exporter.public_key(), "type": "stream"});
+    let accounts = [
+        (&world.account, world.account(&json!({"imports": Vec::from_iter((0..200).map(import))}))),
+        (&exporter, world.account_of(&exporter, &json!({"exports": exports}), &json!({}))),
+    ];
+    let server = Config::new(&world.text(&accounts, "")).server().start();
+    let [mut importing, mut exporting] =
+        [&world.account, &exporter].map(|it| log_in_as(&server, it, &world.user, &json!({})));
+    importing.subscribe(">", "1");
+    [198, 197].into_iter().for_each(|n| exporting.publish(&subject(n), ""));
+    assert_eq!(importing.next_msg().subject, subject(197));
+    server.await_stderr("and its later imports: too many exports cover them");
 }
 
 #[test]

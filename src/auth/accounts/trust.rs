@@ -22,6 +22,10 @@ use crate::wire::jwt::claims::{Account as AccountClaims, Activation, SigningKey,
 /// Stands for all users or accounts in a list of revocations.
 const EVERYBODY: &str = "*";
 
+/// Pairs of an import and an export that covers it, for one account. There is one for each import, unless wildcards of
+/// exports overlap; then there can be millions, and each access table looks at them all.
+const COVERS_MAX: usize = 50_000;
+
 /// The JWTs of accounts, by public key.
 pub(crate) type AccountTokens = BTreeMap<String, AccountToken>;
 
@@ -125,8 +129,17 @@ impl Trust {
         let mut accounts = Vec::with_capacity(usable.len());
         for (_, DecodedAccount { account, activations }) in usable {
             let mut places = AcceptedImports::default();
-            let mut imports = Vec::new();
+            let (mut imports, mut covers) = (Vec::new(), 0);
             for (import, activation) in account.imports.iter().zip(activations) {
+                let exporter = by_name.get(import.account.as_str());
+                covers += exporter.map_or(0, |it| it.exports.covering(&import.subject, import.is_stream()).count());
+                if covers > COVERS_MAX {
+                    let (name, subject) = (&account.name, &import.subject);
+                    self.warnings.insert(format!(
+                        "Account [{name}] does not get \"{subject}\" and its later imports: too many exports cover them"
+                    ));
+                    break;
+                }
                 self.note_change(activation.as_ref().and_then(|activation| activation.next_change(now)));
                 let admits = |index: usize, export: &Export| {
                     export.accounts.is_none()

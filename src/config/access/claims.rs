@@ -17,6 +17,9 @@ use crate::config::keys::read;
 use crate::wire::jwt::claims::{self, Activation, Shared, SigningKey};
 use crate::wire::jwt::{Token, is_key};
 
+/// Of exports, imports and mappings. Such a subject is copied for each import or destination that refers to it.
+const SUBJECT_BYTES_MAX: usize = 4096;
+
 /// An account as its token says it.
 #[derive(Debug)]
 pub(crate) struct DecodedAccount {
@@ -33,6 +36,7 @@ pub(crate) struct DecodedAccount {
 pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, String> {
     let claims = &token.claims;
     check_counts(claims)?;
+    check_lengths(claims)?;
     for key in &claims.signing_keys {
         let (SigningKey::Plain(key) | SigningKey::Scoped { key, .. }) = key;
         if !is_key(key, &KeyPairType::Account) {
@@ -172,6 +176,17 @@ fn check_counts(claims: &claims::Account) -> Result<(), String> {
     let has_wildcards = claims.exports.iter().any(|export| subject::has_wildcard(export.subject.as_bytes()));
     if limits.exports >= 0 && !limits.wildcards && has_wildcards {
         return Err("the account contains wildcard exports that are not allowed by the operator".into());
+    }
+    Ok(())
+}
+
+fn check_lengths(claims: &claims::Account) -> Result<(), String> {
+    let exported = claims.exports.iter().map(|export| &export.subject);
+    let results = claims.exports.iter().filter_map(|export| Some(&export.service_latency.as_ref()?.results));
+    let imported = claims.imports.iter().flat_map(|import| [&import.subject, &import.to, &import.local_subject]);
+    let mapped = claims.mappings.iter().flat_map(|(source, to)| to.iter().map(|it| &it.subject).chain([source]));
+    if exported.chain(results).chain(imported).chain(mapped).any(|subject| subject.len() > SUBJECT_BYTES_MAX) {
+        return Err(format!("a subject of its exports, imports or mappings has more than {SUBJECT_BYTES_MAX} bytes"));
     }
     Ok(())
 }
