@@ -15,7 +15,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_leafnode_acts_on_the_subject_that_it_may_publish,
     what_would_be_a_request_does_not_leave_for_another_server,
     a_chain_of_reply_subjects_is_bounded,
-    a_republished_message_does_not_circle_for_ever,
+    copies_in_a_circle_of_streams_are_held_back,
     gateway_prefixes_do_not_hide_a_denied_subject,
     a_gateway_prefix_in_a_reply_subject_diverts_nothing,
 });
@@ -208,17 +208,19 @@ fn a_gateway_prefix_in_a_reply_subject_diverts_nothing(shards: usize) {
     }
 }
 
-fn a_republished_message_does_not_circle_for_ever(shards: usize) {
-    let Setup { server, mut api, .. } = Setup::new(shards);
-    for (name, from, to) in [("X", "x", "y"), ("Y", "y", "x")] {
-        api.create_stream(name, &json!({"subjects": [from], "republish": {"src": from, "dest": to}}));
-    }
-    api.store("x", 1);
-    let warning = "Stream 'A > X' does not republish messages that keep coming back to it";
-    wait_until("the circle ends", PATIENCE, || server.processes().any(|it| it.stderr().contains(warning)));
-    assert_eq!(["X", "Y"].map(|name| api.messages(name)), [4, 3]);
-
-    // A client may send such headers again as often as it likes.
-    api.ask_with("y", &["Nats-Stream: X", "Nats-Stream: Y"].repeat(3), "");
-    wait_until("it is republished", PATIENCE, || api.messages("X") == 5);
+fn copies_in_a_circle_of_streams_are_held_back(shards: usize) {
+    let config = Config::new(
+        r#"jetstream { store_dir: js }
+        accounts { A { jetstream: enabled, users: [{user: a, password: x}], exports: [{service: "in.*"}]
+                       imports: [{service: {account: A, subject: in.a}, to: out.a}
+                                 {service: {account: A, subject: "in.*"}, to: "out.*"}] } }"#,
+    );
+    let server = config.server().shards(shards).start();
+    let mut api = JsApi::new(server.user("a"));
+    let republish = json!({"src": "in.a", "dest": "out.a"});
+    api.create_stream("S", &json!({"subjects": ["in.a"], "storage": "memory", "max_msgs": 1, "republish": republish}));
+    assert_eq!(api.ask("in.a", &"x".repeat(900_000))["seq"], 1);
+    let warning = "Stream 'A > S' does not republish some messages";
+    wait_until("the circle is noticed", PATIENCE, || server.processes().any(|it| it.stderr().contains(warning)));
+    assert!(api.stream_state("S")["last_seq"].as_u64() > Some(32));
 }

@@ -79,7 +79,7 @@ use self::publish::atomic::Batches;
 use self::publish::backlog::Backlog;
 use self::publish::counters::Counters;
 use self::publish::fast::FastBatches;
-use self::publish::republish::Republisher;
+use self::publish::republish::{CircleGuard, Republisher};
 use self::publish::schedules::Schedules;
 use self::publish::throttle::Throttle;
 use self::quota::Charge;
@@ -378,6 +378,7 @@ struct Leader {
     get_pressure: Backpressure,
     /// Markers that streams have stored, and that may have to be published again.
     marked: Vec<(Incarnation, Marked)>,
+    circles: CircleGuard,
     /// Consumers by the flow that their messages are of.
     flows: HashMap<u64, ConsumerKey, RandomState>,
     next_flow: u64,

@@ -24,8 +24,6 @@ use crate::wire::headers::header_value;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::jetstream::home) enum Origin<'a> {
     Client,
-    /// What a server has published itself, such as another stream's republished message.
-    Server,
     /// The schedule on this subject, which is due again at `next`.
     Schedule {
         subject: &'a [u8],
@@ -86,8 +84,8 @@ impl Home {
         match origin {
             Origin::Source { key, position } => values = self.positions.for_entry(context, of, key, position),
             Origin::Mirror | Origin::Gap => {}
-            Origin::Client | Origin::Server | Origin::Archive if !entry.config.allow_msg_schedules => {}
-            Origin::Client | Origin::Server | Origin::Archive | Origin::Schedule { .. } => {
+            Origin::Client | Origin::Archive if !entry.config.allow_msg_schedules => {}
+            Origin::Client | Origin::Archive | Origin::Schedule { .. } => {
                 planned = entry.schedules.changes_by(context.now.time(), all);
                 if let Origin::Schedule { subject, next } = origin {
                     planned.push((subject, next));
@@ -121,7 +119,7 @@ impl Home {
         let first = admitted.seq + 1 - all.len() as u64;
         for ((before, message), seq) in predecessors.into_iter().zip(all).zip(first..) {
             let Inbound { subject, headers, payload, unwanted, .. } = *message;
-            if !unwanted && !(matches!(origin, Origin::Server) && self.ends_circle(of, headers)) {
+            if !unwanted {
                 let stored = Stored { subject, headers, payload, seq, time: admitted.time, before };
                 self.republish(context, of, admitted.after, &stored);
             }

@@ -308,8 +308,7 @@ impl Home {
             said = PublishHeaders::parse(publish.headers);
         }
         let (message, objection) = entry.inbound(context, of, &publish, &said)?;
-        let origin = if publish.source.purpose_in_cluster().is_some() { Origin::Server } else { Origin::Client };
-        let admitted = match self.append(context, of, Messages::One(&message), origin) {
+        let admitted = match self.append(context, of, Messages::One(&message), Origin::Client) {
             Ok(admitted) if admitted.duplicate => return Ok((admitted, None)),
             Ok(admitted) => admitted,
             Err(Rejection::Later) => return Err(Objection::Later),
