@@ -23,7 +23,7 @@ shard_suite!(one_shard = 1, three_shards = 3 => {
     requests_that_nobody_may_receive_are_refused,
     many_requests_are_answered_by_many,
     mappings_of_the_service_apply,
-    two_services_under_one_subject, requests_leave_circles_of_services, imports_and_mappings_do_not_blow_a_message_up,
+    two_services_under_one_subject, requests_leave_circles_of_services, a_service_passes_a_request_on_to_hundreds_of_accounts, imports_and_mappings_do_not_blow_a_message_up,
     requests_are_no_news,
     names_without_wildcards_are_free,
     answers_outlive_the_import,
@@ -505,7 +505,7 @@ fn two_services_under_one_subject(shards: usize) {
 
 fn requests_leave_circles_of_services(shards: usize) {
     // With the mapping the subject is a new one at each turn.
-    for (mappings, count) in [("", 3), (r#"mappings { "l.>": "l.l.>" }"#, 3 + 256)] {
+    for (mappings, count) in [("", 3), (r#"mappings { "l.>": "l.l.>" }"#, 3 + 257)] {
         let imports =
             ["l.>", "*.>", ">"].map(|subject| format!("{{ service: {{ account: A, subject: {subject:?} }} }}"));
         let config = Config::new(&format!(
@@ -520,6 +520,22 @@ fn requests_leave_circles_of_services(shards: usize) {
         (0..1 + count).for_each(|_| drop(a.next_msg()));
         a.expect_nothing();
     }
+}
+
+fn a_service_passes_a_request_on_to_hundreds_of_accounts(shards: usize) {
+    let each = |text: fn(usize) -> String| String::from_iter((0..300).map(text));
+    let config = Config::new(&format!(
+        "accounts {{ {}
+           A {{ users: [ {{ user: a, password: x }} ], imports: [ {{ service: {{ account: HUB, subject: x }} }} ] }}
+           HUB {{ exports: [ {{ service: x }} ], imports: [ {} ] }} }}",
+        each(|n| format!("T{n} {{ users: [ {{ user: t{n}, password: x }} ], exports: [ {{ service: x }} ] }}\n")),
+        each(|n| format!("{{ service: {{ account: T{n}, subject: x }} }}\n")),
+    ));
+    let server = config.server().shards(shards).start();
+    let mut last = client(&server, "t299");
+    subscribe(&mut last, "SUB x 1\r\n");
+    client(&server, "a").publish("x", "hello");
+    assert_eq!(last.next_msg().text(), "hello");
 }
 
 fn imports_and_mappings_do_not_blow_a_message_up(shards: usize) {

@@ -12,8 +12,8 @@
 //! gateways carry both in the exporting account.
 
 use std::borrow::Cow;
-use std::cell::Cell;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -48,7 +48,8 @@ const EXPIRY_SLACK: usize = 1024;
 const TRACES_MAX: usize = 16 << 10;
 /// Services that lead on to another service, at most.
 const CHAIN_MAX: usize = 16;
-/// How often services pass one request on. Each may lead to several, so the length of a chain does not bound that.
+/// How often services pass one request on, beside once to each account. Each service may lead to several, so the length of
+/// a chain does not bound that.
 const PASSES_MAX: usize = 256;
 /// Imports under one subject that lead to an account to which an earlier one has led. Each copies the request.
 const REPEATS_MAX: usize = 16;
@@ -272,12 +273,19 @@ enum Caller<'a> {
 struct Chain<'a> {
     /// Account and subject of the last service, and the way there.
     last: Option<(AccountNo, &'a [u8], &'a Chain<'a>)>,
-    /// How often the request has been passed on, on any way.
-    passes: &'a Cell<usize>,
+    passes: &'a RefCell<Passes>,
+}
+
+/// How often a request has been passed on, on any way.
+#[derive(Default)]
+struct Passes {
+    count: usize,
+    /// The accounts that it has reached beyond [`PASSES_MAX`].
+    beyond: BTreeSet<AccountNo>,
 }
 
 impl<'a> Chain<'a> {
-    fn new(passes: &'a Cell<usize>) -> Self {
+    fn new(passes: &'a RefCell<Passes>) -> Self {
         Self { last: None, passes }
     }
 
@@ -285,10 +293,17 @@ impl<'a> Chain<'a> {
         std::iter::successors(self.last, |(_, _, before)| before.last).map(|(account, subject, _)| (account, subject))
     }
 
-    /// Counts one more service, unless that is too many.
-    fn may_go_on(&self) -> bool {
-        self.last.is_none()
-            || self.services().count() < CHAIN_MAX && self.passes.replace(self.passes.get() + 1) < PASSES_MAX
+    /// Counts one more service, of account `to`, unless that is too many.
+    fn may_go_on(&self, to: AccountNo) -> bool {
+        match self.services().count() {
+            0 => true,
+            CHAIN_MAX.. => false,
+            _ => {
+                let passes = &mut *self.passes.borrow_mut();
+                passes.count += 1;
+                passes.count <= PASSES_MAX || passes.beyond.insert(to)
+            }
+        }
     }
 }
 
@@ -387,7 +402,7 @@ impl Shard {
                 &message,
                 status,
                 Caller::Client(&passage),
-                Chain::new(&Cell::new(0)),
+                Chain::new(&RefCell::default()),
             );
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
@@ -526,9 +541,6 @@ impl Shard {
         caller: Caller<'_>,
         chain: Chain<'_>,
     ) -> Spread {
-        if chain.last.is_some() && chain.passes.get() >= PASSES_MAX {
-            return Spread::default();
-        }
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
         let mut spread = Spread::default();
@@ -546,7 +558,7 @@ impl Shard {
             Caller::Client(passage) | Caller::Passed(_, passage) => passage,
             Caller::Answer { .. } => &Passage::OWN,
         };
-        for service in imported.iter().copied().chain(&built_in).take_while(|_| chain.may_go_on()) {
+        for service in imported.iter().copied().chain(&built_in).filter(|service| chain.may_go_on(service.to)) {
             let asker = match caller {
                 // It would ask itself.
                 Caller::Answer { of, service: answered, .. }
@@ -817,8 +829,14 @@ impl Shard {
             }
         } else {
             let caller = Caller::Answer { by, of: account, service: &service };
-            spread +=
-                self.ask_services(asking, unauthorised, &answer, Status::Unwanted, caller, Chain::new(&Cell::new(0)));
+            spread += self.ask_services(
+                asking,
+                unauthorised,
+                &answer,
+                Status::Unwanted,
+                caller,
+                Chain::new(&RefCell::default()),
+            );
         }
         self.after_deliveries();
         spread.taken + spread.sent
