@@ -15,7 +15,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_leafnode_acts_on_the_subject_that_it_may_publish,
     what_would_be_a_request_does_not_leave_for_another_server,
     a_chain_of_reply_subjects_is_bounded,
-    copies_in_a_circle_of_streams_are_held_back,
+    copies_in_a_circle_of_streams_come_to_an_end,
     gateway_prefixes_do_not_hide_a_denied_subject,
     a_gateway_prefix_in_a_reply_subject_diverts_nothing,
 });
@@ -208,7 +208,7 @@ fn a_gateway_prefix_in_a_reply_subject_diverts_nothing(shards: usize) {
     }
 }
 
-fn copies_in_a_circle_of_streams_are_held_back(shards: usize) {
+fn copies_in_a_circle_of_streams_come_to_an_end(shards: usize) {
     let config = Config::new(
         r#"jetstream { store_dir: js }
         accounts { A { jetstream: enabled, users: [{user: a, password: x}], exports: [{service: "in.*"}]
@@ -219,8 +219,17 @@ fn copies_in_a_circle_of_streams_are_held_back(shards: usize) {
     let mut api = JsApi::new(server.user("a"));
     let republish = json!({"src": "in.a", "dest": "out.a"});
     api.create_stream("S", &json!({"subjects": ["in.a"], "storage": "memory", "max_msgs": 1, "republish": republish}));
-    assert_eq!(api.ask("in.a", &"x".repeat(900_000))["seq"], 1);
+    // The message itself and 16 copies are republished, and each comes back twice. Other messages count for themselves.
+    for count in [35, 70] {
+        assert_eq!(api.ask("in.a", "x")["seq"], count - 34);
+        wait_until("the copies are stored", PATIENCE, || api.stream_state("S")["last_seq"] == count);
+    }
     let warning = "Stream 'A > S' does not republish some messages";
-    wait_until("the circle is noticed", PATIENCE, || server.processes().any(|it| it.stderr().contains(warning)));
-    assert!(api.stream_state("S")["last_seq"].as_u64() > Some(32));
+    wait_until("the log tells of it", PATIENCE, || server.processes().any(|it| it.stderr().contains(warning)));
+
+    // A client splits a message, and copies its headers.
+    for part in 0..20 {
+        api.ask_with("in.a", &["Nats-Sequence: 1", "Nats-Time-Stamp: 1", "Nats-Last-Sequence: 0"], &part.to_string());
+    }
+    wait_until("each part is republished", PATIENCE, || api.stream_state("S")["last_seq"] == 70 + 20 * 33);
 }

@@ -3,6 +3,7 @@
 pub(super) mod append;
 pub(super) mod atomic;
 pub(super) mod backlog;
+pub(super) mod circles;
 mod complete;
 pub(super) mod counters;
 mod decimal;

@@ -1,0 +1,105 @@
+//! Ends circles of streams that republish to each other.
+//!
+//! Where imports open several ways round such a circle, the copies of a message multiply with each lap, and there is no
+//! publisher who could be made to wait. All copies name the same original in their first headers. So each stream
+//! republishes only so many copies of one original; a straight chain brings it just one.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+
+use foldhash::fast::RandomState;
+use memchr::memmem;
+
+use super::republish::Stored;
+use crate::base::clock::Tick;
+use crate::storage::log::Incarnation;
+
+/// Copies with the same subject and payload.
+const EQUAL_MAX: usize = 16;
+/// Copies of any kind, and their bytes. Subjects can change on the way, but so does a client that splits a message.
+const COPIES_MAX: usize = 4096;
+const BYTES_MAX: usize = 16 << 20;
+/// Counts are remembered for one or two periods, which end after so long or so many entries.
+const PERIOD_NS: i64 = 10_000_000_000;
+const ENTRIES_MAX: usize = 200_000;
+
+/// What the streams of one log have republished lately of messages that had been republished before.
+#[derive(Debug, Default)]
+pub(in crate::jetstream::home) struct CircleGuard {
+    /// Shares of [`BYTES_MAX`] by hash, of this period and of the last.
+    spent: [HashMap<u64, usize, RandomState>; 2],
+    period_end: Tick,
+    hasher: RandomState,
+    next_warning: Tick,
+}
+
+impl CircleGuard {
+    /// Whether stream `of` may republish a message. If so, it counts.
+    pub(super) fn admits(&mut self, now: Tick, of: Incarnation, message: &Stored<'_>) -> bool {
+        let Stored { subject, headers, payload, .. } = *message;
+        if first_line(headers, b"Nats-Last-Sequence: ").is_none() {
+            return true;
+        }
+        if self.period_end <= now || self.spent[0].len() >= ENTRIES_MAX {
+            let ended = std::mem::take(&mut self.spent[0]);
+            self.spent[1] = if now < self.period_end + PERIOD_NS { ended } else { HashMap::default() };
+            self.period_end = now + PERIOD_NS;
+        }
+        let stamp = [&b"Nats-Sequence: "[..], b"Nats-Time-Stamp: "].map(|name| first_line(headers, name));
+        let original = self.hasher.hash_one((of, stamp));
+        let equal = self.hasher.hash_one((original, subject, payload));
+        self.spend(equal, BYTES_MAX / EQUAL_MAX)
+            && self.spend(original, (headers.len() + payload.len()).max(BYTES_MAX / COPIES_MAX))
+    }
+
+    fn spend(&mut self, hash: u64, share: usize) -> bool {
+        let [current, last] = &mut self.spent;
+        let spent = current.entry(hash).or_default();
+        let has_room = *spent + last.get(&hash).unwrap_or(&0) < BYTES_MAX;
+        *spent += if has_room { share } else { 0 };
+        has_room
+    }
+
+    /// Whether it is time to tell the log of a refusal again.
+    pub(super) fn may_warn(&mut self, now: Tick) -> bool {
+        let is_due = self.next_warning <= now;
+        if is_due {
+            self.next_warning = now + PERIOD_NS;
+        }
+        is_due
+    }
+}
+
+/// Not by the parser of headers: republishing appends its lines also to a block that cannot be parsed.
+fn first_line<'a>(headers: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+    headers[memmem::find(headers, name)?..].split(|byte| *byte == b'\r').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_of_one_original_are_counted_for_a_while() {
+        let mut guard = CircleGuard::default();
+        let mut admitted = |second: i64, of: u64, headers: &str, subjects: usize, bytes: usize| {
+            let (now, payload) = (Tick::new(second * 1_000_000_000), vec![0; bytes]);
+            let copy =
+                Stored { subject: b"", headers: headers.as_bytes(), payload: &payload, seq: 1, time: 0, before: 0 };
+            let admits = |n: &usize| {
+                guard.admits(
+                    now,
+                    Incarnation::new(of).unwrap(),
+                    &Stored { subject: &(n % subjects).to_le_bytes(), ..copy },
+                )
+            };
+            (0..if bytes == 0 { 5000 } else { 20 }).filter(admits).count()
+        };
+        let [first, second] = [1, 2].map(|seq| format!("Nats-Sequence: {seq}\r\nNats-Last-Sequence: 0\r\n"));
+        assert_eq!(admitted(0, 1, "Nats-Sequence: 1\r\n", 1, 0), 5000, "it has not been republished");
+        assert_eq!(admitted(0, 1, &first, 1, 0), EQUAL_MAX);
+        assert_eq!(admitted(0, 2, &first, 5000, 0), COPIES_MAX);
+        assert_eq!(admitted(0, 1, &second, 20, 1 << 20), 16);
+        assert_eq!([10, 20].map(|second| admitted(second, 1, &first, 1, 0)), [0, EQUAL_MAX]);
+    }
+}
