@@ -255,6 +255,10 @@ impl Resolver {
         let outcome = self.store.delete(key);
         let logins = self.lookups.end(key);
         self.settle(logins, Instant::now());
+        // It stays in use, or a push that brings it back would be passed over.
+        if self.store.all().flat_map(|token| &token.claims.imports).any(|import| import.account == key) {
+            self.lookups.need(key, Reason::Import, Instant::now());
+        }
         outcome
     }
 

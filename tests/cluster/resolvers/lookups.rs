@@ -128,6 +128,22 @@ fn a_cache_takes_no_answer_about_an_account_that_was_just_deleted() {
 }
 
 #[test]
+fn a_cache_takes_a_deleted_exporter_back_when_it_is_pushed() {
+    let (realm, [importer, exporter]) = (Realm::new(), std::array::from_fn(|_| KeyPair::new_account()));
+    let import = json!({"subject": "news", "type": "stream", "account": exporter.public_key()});
+    let jwt = realm.account(&importer, &json!({"imports": [import]}));
+    let preload = format!("resolver_preload {{ {}: \"{jwt}\", ", importer.public_key());
+    let cache = Site::start(Leat(1), &realm.text("type: cache", "").replace("resolver_preload {", &preload));
+    let admin = &mut realm.admin(&cache.server);
+    for _ in 0..2 {
+        realm.push(admin, &realm.account(&exporter, &json!({})));
+        assert!(stored(&cache.server, &exporter, ".jwt").is_some());
+        admin.insist("$SYS.REQ.CLAIMS.DELETE", &[], &realm.deletion(&exporter));
+        assert_eq!(stored(&cache.server, &exporter, ".jwt"), None);
+    }
+}
+
+#[test]
 fn a_reload_brings_no_deleted_account_back_to_a_cache() {
     let (realm, account) = (Realm::new(), KeyPair::new_account());
     let preload =
