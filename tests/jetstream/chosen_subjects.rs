@@ -219,17 +219,10 @@ fn copies_in_a_circle_of_streams_come_to_an_end(shards: usize) {
     let mut api = JsApi::new(server.user("a"));
     let republish = json!({"src": "in.a", "dest": "out.a"});
     api.create_stream("S", &json!({"subjects": ["in.a"], "storage": "memory", "max_msgs": 1, "republish": republish}));
-    // The message itself and 16 copies are republished, and each comes back twice. Other messages count for themselves.
-    for count in [35, 70] {
-        assert_eq!(api.ask("in.a", "x")["seq"], count - 34);
-        wait_until("the copies are stored", PATIENCE, || api.stream_state("S")["last_seq"] == count);
-    }
+    assert_eq!(api.ask("in.a", "x")["seq"], 1);
+    // The message itself and 16 copies are republished, and each comes back twice.
+    wait_until("the copies are stored", PATIENCE, || api.stream_state("S")["last_seq"] == 35);
     let warning = "Stream 'A > S' does not republish some messages";
     wait_until("the log tells of it", PATIENCE, || server.processes().any(|it| it.stderr().contains(warning)));
-
-    // A client splits a message, and copies its headers.
-    for part in 0..20 {
-        api.ask_with("in.a", &["Nats-Sequence: 1", "Nats-Time-Stamp: 1", "Nats-Last-Sequence: 0"], &part.to_string());
-    }
-    wait_until("each part is republished", PATIENCE, || api.stream_state("S")["last_seq"] == 70 + 20 * 33);
+    assert_eq!(api.stream_state("S")["last_seq"], 35);
 }

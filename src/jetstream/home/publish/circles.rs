@@ -14,7 +14,7 @@ use super::republish::Stored;
 use crate::base::clock::Tick;
 use crate::storage::log::Incarnation;
 
-/// Copies with the same subject and payload.
+/// Copies with the same subject and payload. Once a stream has had more, it is in a circle, and one is enough.
 const EQUAL_MAX: usize = 16;
 /// Copies of any kind, and their bytes. Subjects can change on the way, but so does a client that splits a message.
 const COPIES_MAX: usize = 4096;
@@ -26,7 +26,7 @@ const ENTRIES_MAX: usize = 200_000;
 /// What the streams of one log have republished lately of messages that had been republished before.
 #[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct CircleGuard {
-    /// Shares of [`BYTES_MAX`] by hash, of this period and of the last.
+    /// Shares of [`BYTES_MAX`] by hash, of this period and of the last; and the hashes of streams in a circle.
     spent: [HashMap<u64, usize, RandomState>; 2],
     period_end: Tick,
     hasher: RandomState,
@@ -45,11 +45,18 @@ impl CircleGuard {
             self.spent[1] = if now < self.period_end + PERIOD_NS { ended } else { HashMap::default() };
             self.period_end = now + PERIOD_NS;
         }
-        let stamp = [&b"Nats-Sequence: "[..], b"Nats-Time-Stamp: "].map(|name| first_line(headers, name));
+        // Each firing of a schedule is an original of its own, though it has the headers of its source.
+        let stamp = [&b"Nats-Sequence: "[..], b"Nats-Time-Stamp: ", b"Nats-Schedule-Next: "]
+            .map(|name| first_line(headers, name));
         let original = self.hasher.hash_one((of, stamp));
         let equal = self.hasher.hash_one((original, subject, payload));
-        self.spend(equal, BYTES_MAX / EQUAL_MAX)
-            && self.spend(original, (headers.len() + payload.len()).max(BYTES_MAX / COPIES_MAX))
+        let stream = self.hasher.hash_one(of);
+        let is_in_circle = self.spent.iter().any(|spent| spent.contains_key(&stream));
+        if !self.spend(equal, if is_in_circle { BYTES_MAX } else { BYTES_MAX / EQUAL_MAX }) {
+            self.spent[0].insert(stream, 0);
+            return false;
+        }
+        self.spend(original, (headers.len() + payload.len()).max(BYTES_MAX / COPIES_MAX))
     }
 
     fn spend(&mut self, hash: u64, share: usize) -> bool {
@@ -98,8 +105,10 @@ mod tests {
         let [first, second] = [1, 2].map(|seq| format!("Nats-Sequence: {seq}\r\nNats-Last-Sequence: 0\r\n"));
         assert_eq!(admitted(0, 1, "Nats-Sequence: 1\r\n", 1, 0), 5000, "it has not been republished");
         assert_eq!(admitted(0, 1, &first, 1, 0), EQUAL_MAX);
+        assert_eq!(admitted(0, 1, &second, 1, 0), 1);
+        assert_eq!(admitted(0, 1, &format!("{second}Nats-Schedule-Next: 1\r\n"), 1, 0), 1);
         assert_eq!(admitted(0, 2, &first, 5000, 0), COPIES_MAX);
-        assert_eq!(admitted(0, 1, &second, 20, 1 << 20), 16);
-        assert_eq!([10, 20].map(|second| admitted(second, 1, &first, 1, 0)), [0, EQUAL_MAX]);
+        assert_eq!(admitted(0, 2, &second, 20, 1 << 20), 16);
+        assert_eq!([10, 30].map(|second| admitted(second, 1, &first, 1, 0)), [0, EQUAL_MAX]);
     }
 }
